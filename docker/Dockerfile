@@ -1,13 +1,13 @@
-# The image in which nodes run in containers.  `splitbrain image build` makes its context:
+# The image for nodes that run in containers. `splitbrain image build` creates the build context:
 #
-#   dependencies/*.whl   the packages that a node needs, for the base's own Python
-#   splitbrain/*.whl     what a node runs of splitbrain
+#   dependencies/*.whl   the node's dependencies, built for the base image's Python
+#   splitbrain/*.whl     the part of splitbrain that a node runs
 #
-# Only what every builder knows is used here (no mounts, no here-documents): the API's own build
-# suffices.  A base that has the tools needs no network.
+# This file avoids BuildKit features (mounts, here-documents), so that the Docker API's classic
+# builder can build it. If the base image has all the tools, the build needs no network access.
 ARG BASE_IMAGE=python:3.11-slim
 FROM ${BASE_IMAGE}
-# The nodes' data is a volume here, which takes the directory's permissions: any user may write.
+# The node's data volume inherits this directory's permissions, and must be writable by any user.
 RUN mkdir -p /splitbrain/data && chmod 1777 /splitbrain/data
 
 ENV PATH=/opt/splitbrain/bin:${PATH} PYTHONUNBUFFERED=1
@@ -23,9 +23,9 @@ RUN set -e; missing=""; \
         rm -rf /var/lib/apt/lists/*; \
     fi
 
-# PACKAGES of a system under test are installed here, if it has any.
+# splitbrain replaces this line with a command that installs the packages of the system under test.
 
-# Dependencies change seldom: their layers are kept when only splitbrain has changed.
+# Dependencies rarely change, so they come first and stay cached when only splitbrain changes.
 COPY dependencies /tmp/dependencies
 RUN python3 -m venv /opt/splitbrain && \
     /opt/splitbrain/bin/pip install -q --no-index --no-deps --no-cache-dir /tmp/dependencies/*.whl

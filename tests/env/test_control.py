@@ -1,4 +1,4 @@
-"""The control socket: replies, refusals, and the three ways in which there is no reply."""
+"""The control socket: replies, rejected requests, and the three ways that a call can go unanswered."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Toy:
             await self.release.wait()
             return {"waited": True}
         if verb == "bug":
-            raise RuntimeError("a bug of the node")
+            raise RuntimeError("a bug in the node")
         raise ValueError(f"unknown verb {verb!r}; known: add, wait")
 
 
@@ -55,7 +55,7 @@ def test_a_call_returns_fails_crashes_or_times_out(path: str) -> None:
         assert toy.crashes == []
         with pytest.raises(ValueError, match="crashed"):
             await control_call(path, "bug", {})
-        assert [str(error) for error in toy.crashes] == ["a bug of the node"]
+        assert [str(error) for error in toy.crashes] == ["a bug in the node"]
         with pytest.raises(TimeoutError):
             await control_call(path, "wait", {}, timeout_s=0.1)
         await server.close()
@@ -78,21 +78,21 @@ def test_a_slow_request_does_not_delay_others(path: str) -> None:
     asyncio.run(main())
 
 
-def test_an_invalid_line_is_refused_and_the_connection_stays_open(path: str) -> None:
+def test_an_invalid_line_is_rejected_and_the_connection_stays_open(path: str) -> None:
     async def main() -> None:
         server, _ = await serve(path)
         reader, writer = await asyncio.open_unix_connection(path)
         writer.write(b"hello\n" + b'{"id": 2, "verb": "add", "arguments": {"a": 1, "b": 1}}\n')
         lines = {await reader.readline(), await reader.readline()}
         assert b'{"id":2,"ok":{"sum":2}}\n' in lines
-        assert any(b"not a control request" in line for line in lines)
+        assert any(b"invalid control request" in line for line in lines)
         writer.close()
         await server.close()
 
     asyncio.run(main())
 
 
-def test_a_missing_node_is_a_connection_error(path: str, tmp_path: Path) -> None:
+def test_calling_a_missing_node_raises_connection_error(path: str, tmp_path: Path) -> None:
     async def main() -> None:
         with pytest.raises(ConnectionError):
             await control_call(path, "add", {})
@@ -105,11 +105,12 @@ def test_a_missing_node_is_a_connection_error(path: str, tmp_path: Path) -> None
     assert not os.path.exists(path)
 
 
-def test_a_killed_nodes_socket_file_is_replaced(path: str) -> None:
+def test_a_stale_socket_file_is_replaced(path: str) -> None:
     async def main() -> None:
         server, _ = await serve(path)
         assert server._server is not None
-        # A killed process does not remove its socket file, so restore the one that ``close`` removes.
+        # A killed process leaves its socket file behind, so restore the file that ``close``
+        # removes.
         backup = path + ".backup"
         os.link(path, backup)
         await server.close()
@@ -123,7 +124,7 @@ def test_a_killed_nodes_socket_file_is_replaced(path: str) -> None:
     asyncio.run(main())
 
 
-def test_an_end_before_the_response_is_a_connection_error(path: str) -> None:
+def test_disconnecting_before_the_response_raises_connection_error(path: str) -> None:
     async def main() -> None:
         async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readline()
@@ -131,13 +132,13 @@ def test_an_end_before_the_response_is_a_connection_error(path: str) -> None:
 
         os.makedirs(os.path.dirname(path))
         server = await asyncio.start_unix_server(hang_up, path)
-        with pytest.raises(ConnectionError, match="before it answered 'add'"):
+        with pytest.raises(ConnectionError, match="before it responded to 'add'"):
             await control_call(path, "add", {})
         server.close()
 
     asyncio.run(main())
 
 
-def test_a_path_too_long_for_a_socket_is_refused_with_a_solution() -> None:
-    with pytest.raises(ValueError, match="short name"):
+def test_an_overlong_socket_path_is_rejected_with_a_remedy() -> None:
+    with pytest.raises(ValueError, match="shorter path"):
         check_path("/" + "x" * 120)

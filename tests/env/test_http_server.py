@@ -1,4 +1,4 @@
-"""The HTTP servers send responses without waiting for acknowledgements (TCP_NODELAY)."""
+"""The HTTP servers set TCP_NODELAY, so that responses do not wait for delayed ACKs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""If simulated nodes contradict each other, the run is invalid, even if no client notices."""
+"""A simulated run is invalid if its nodes violate an invariant, even if no client observes it."""
 
 import msgspec
 import pytest
@@ -31,7 +31,7 @@ from tests.runs import run_in_memory
 
 
 @pytest.mark.parametrize("bugs", [(), ("no-conflict-truncate",)])
-def test_replicas_that_apply_different_entries(bugs):
+def test_replicas_that_apply_different_entries_are_reported(bugs):
     spec = TestSpec(
         workload="register",
         substrate="sim",
@@ -56,7 +56,7 @@ def test_replicas_that_apply_different_entries(bugs):
         )
 
 
-def test_a_broken_invariant_hides_no_anomaly_of_the_stored_records():
+def test_an_invariant_violation_does_not_hide_anomalies_in_stored_records():
     spec = TestSpec(
         workload="append",
         substrate="sim",
@@ -81,8 +81,8 @@ def test_a_broken_invariant_hides_no_anomaly_of_the_stored_records():
         ("notfound-is-rollback", "bank", "undecided-resolution"),
     ],
 )
-def test_bugs_are_found_before_they_do_harm(bug, workload, kind):
-    """These bugs violate an invariant even in runs without any fault."""
+def test_bugs_are_detected_before_clients_observe_them(bug, workload, kind):
+    """These bugs violate an invariant even in runs without faults."""
     spec = TestSpec(
         workload=workload, substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=1,
         options={"split-keys": 4, "sim-jitter-ms": 20} if workload == "bank" else {},
@@ -94,7 +94,7 @@ def test_bugs_are_found_before_they_do_harm(bug, workload, kind):
     )
 
 
-def test_a_split_that_loses_a_key(monkeypatch):
+def test_a_split_that_loses_a_key_is_reported(monkeypatch):
     split_off = Columns.split_off
 
     def lossy(state, start, end=b""):
@@ -114,7 +114,7 @@ def test_a_split_that_loses_a_key(monkeypatch):
 
 
 LATER_VOTERS = {
-    "take over just after the commit": TestSpec(
+    "voters take over just after the commit": TestSpec(
         workload="cas-register", substrate="sim", nodes=("n1", "n2", "n3", "n4"), time_limit_s=4.0,
         nemesis=("partition", "pause", "change-members", "client-net", "transfer"),
         nemesis_interval_s=1.0, seed=391278525, rate_hz=10, concurrency=5,
@@ -125,7 +125,7 @@ LATER_VOTERS = {
             "check": "replicas",
         },
     ),
-    "join while the leader still applies what came before": TestSpec(
+    "voters join while the leader is applying earlier entries": TestSpec(
         workload="kv", substrate="sim", nodes=("n1", "n2", "n3", "n4", "n5"), time_limit_s=12.0,
         nemesis=("power", "change-members", "transfer"),
         nemesis_interval_s=1.2, seed=534906470, rate_hz=10, concurrency=20,
@@ -143,11 +143,11 @@ LATER_VOTERS = {
 
 
 @pytest.mark.parametrize("spec", LATER_VOTERS.values(), ids=LATER_VOTERS)
-def test_a_commit_needs_a_majority_of_the_voters_at_its_time(spec):
+def test_a_commit_is_checked_against_the_voters_at_commit_time(spec):
     assert run_in_memory(spec, catalogs.builtin()).kinds == set()
 
 
-def test_a_deposed_leader_need_not_know_the_reads_of_its_successor():
+def test_a_deposed_leader_need_not_track_its_successors_reads():
     spec = TestSpec(
         workload="txn-set", substrate="sim", nodes=("n1", "n2", "n3", "n4"), time_limit_s=8.0,
         nemesis=("pause", "unplanned-change"), nemesis_interval_s=3.0, seed=941326730, rate_hz=12.5,
@@ -162,8 +162,8 @@ def test_a_deposed_leader_need_not_know_the_reads_of_its_successor():
     assert run_in_memory(spec, catalogs.builtin()).kinds == set()
 
 
-def test_a_vote_is_judged_by_the_log_at_the_time_of_its_request(monkeypatch):
-    """n5 votes for n1, and gets an entry from the winner n4 before its slow disk has the vote."""
+def test_a_vote_is_checked_against_the_log_at_request_time(monkeypatch):
+    """n5 votes for n1, then gets an entry from the winner n4 before its vote is durable."""
     spec = TestSpec(
         workload="kv", substrate="sim", time_limit_s=0.5, seed=817013522, rate_hz=10,
         options={
@@ -182,7 +182,7 @@ def test_a_vote_is_judged_by_the_log_at_the_time_of_its_request(monkeypatch):
     assert "vote-for-old-log" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
-def test_a_core_that_loses_half_of_a_joint_configuration(monkeypatch):
+def test_losing_half_of_a_joint_configuration_is_reported(monkeypatch):
     set_membership = Raft._set_membership
     spec = TestSpec(
         workload="register", substrate="sim", nodes=("n1", "n2", "n3", "n4"), time_limit_s=8.0,
@@ -196,7 +196,7 @@ def test_a_core_that_loses_half_of_a_joint_configuration(monkeypatch):
     assert "different-members" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
-def test_a_leader_that_takes_a_new_member_for_its_predecessor(monkeypatch):
+def test_reusing_a_removed_members_progress_is_reported(monkeypatch):
     apply_conf, removed_progress = Raft._apply_conf, {}
 
     def broken(core, entry):
@@ -241,7 +241,7 @@ def test_majorities_are_checked_independently_of_the_core(monkeypatch, use, kind
     assert kind in run_in_memory(spec, catalogs.builtin()).kinds
 
 
-def test_a_write_is_answered_for_its_own_entry(visits):
+def test_a_write_must_be_acknowledged_for_its_own_entry(visits):
     callback, other_callback = object(), object()
     stores.note_answer(1, callback, 5, [(4, other_callback), (5, callback)])
     assert not visits.violations
@@ -249,7 +249,7 @@ def test_a_write_is_answered_for_its_own_entry(visits):
     assert list(visits.violations) == ["wrong-answer"]
 
 
-def test_a_removed_member_must_not_return(monkeypatch):
+def test_recreating_a_removed_member_is_reported(monkeypatch):
     create = Store._create_peer_by_message
 
     def broken(store, *arguments):
@@ -270,7 +270,7 @@ def test_a_removed_member_must_not_return(monkeypatch):
     assert "forgotten-promise" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
-def test_a_safe_timestamp_needs_applied_entries(monkeypatch):
+def test_a_safe_timestamp_beyond_the_applied_entries_is_reported(monkeypatch):
     original = SafeTimestamps.safe_ts
     spec = TestSpec(
         workload="bank", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=5.0, seed=1,
@@ -286,7 +286,7 @@ def test_a_safe_timestamp_needs_applied_entries(monkeypatch):
     assert "unsafe-timestamp" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
-def test_an_id_is_allocated_once(monkeypatch):
+def test_allocating_an_id_twice_is_reported(monkeypatch):
     spec = TestSpec(
         workload="bank", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=6.0, seed=1,
         rate_hz=50, options={"required-faults": "none", "split-keys": 5, "id-block": 10},
@@ -317,7 +317,7 @@ def visits():
     watch(None)
 
 
-def test_the_first_contradiction_of_each_invariant_is_kept(visits):
+def test_only_the_first_violation_of_each_invariant_is_kept(visits):
     leader = Agreement("two-leaders", "region {} has two leaders in term {}")
     lease = Frontier("lease-overrun", "region {} is read on an old lease")
     for visits.node, term in (("n1", 5), ("n2", 6), ("n3", 7)):
@@ -334,22 +334,24 @@ def test_the_first_contradiction_of_each_invariant_is_kept(visits):
     ]
 
 
-def test_a_successor_needs_everything_that_was_reached(visits):
-    complete = Succession("incomplete-leader", "region {}: the leader of term {} lacks entries")
+def test_a_new_leader_must_have_everything_from_earlier_terms(visits):
+    complete = Succession(
+        "incomplete-leader", "region {}: the leader of term {} is missing entries"
+    )
     complete.reach((1,), 5, 100)
-    complete.take_over((1,), 5, 0)  # of the same term
+    complete.take_over((1,), 5, 0)  # the same term
     complete.reach((1,), 7, 200)
-    complete.take_over((1,), 6, 100)  # later than a successor, and harmless
+    complete.take_over((1,), 6, 100)  # an earlier term that takes over late is harmless
     complete.take_over((2,), 9, 0)
     assert not visits.violations
     complete.take_over((1,), 8, 199)
     assert (
         visits.violations["incomplete-leader"].text
-        == "region 1: the leader of term 8 lacks entries"
+        == "region 1: the leader of term 8 is missing entries"
     )
 
 
-def test_only_values_before_the_mark_count(visits):
+def test_rely_since_ignores_values_reached_after_the_mark(visits):
     acknowledged = Frontier("read-below-write", "region {} misses a write")
     mark = acknowledged.reached((1,))
     acknowledged.reach((1,), 10)
@@ -359,7 +361,7 @@ def test_only_values_before_the_mark_count(visits):
     assert list(visits.violations) == ["read-below-write"]
 
 
-def test_a_condition_must_hold(visits):
+def test_a_false_condition_is_a_violation(visits):
     commit = Condition("unsafe-commit", "region {}: an entry may be lost")
     visits.node = "n1"
     commit.unless(True, (1,), "n2")
@@ -368,7 +370,7 @@ def test_a_condition_must_hold(visits):
     assert visits.violations["unsafe-commit"].nodes == ("n2", "n1")
 
 
-def test_reports_know_every_invariant_of_minitikv():
+def test_reports_have_advice_for_every_minitikv_invariant():
     modules = stores, pd, mvcc
     declared = [value for module in modules for value in vars(module).values()]
     for groups in (stores.RAFT, pd.RAFT):
@@ -380,7 +382,7 @@ def test_reports_know_every_invariant_of_minitikv():
     assert all(advice_for(kind, NODE_INVARIANTS) for kind in kinds - {"timestamp-order"})
 
 
-def test_broken_invariants_are_listed_after_what_clients_observed():
+def test_invariant_violations_are_listed_after_client_visible_anomalies():
     def invalid(*kinds):
         anomalies = tuple(Anomaly(kind=kind, explanation=kind) for kind in kinds)
         return Result(verdict="invalid", summary="", anomalies=anomalies)

@@ -1,4 +1,4 @@
-"""Every reader of JSON and TOML rejects deeply nested values with exit code 2."""
+"""Every JSON and TOML reader rejects deeply nested values with exit code 2."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from splitbrain.errors import MalformedFile, Undecodable
 from splitbrain.systems.sessions import decoded
 
 DEPTHS = (300, 100_000)
-"""The parsers accept the first depth, but later steps may not."""
+"""The parsers can handle the first depth, but later processing might not."""
 RUN = "run register --on sim --time-limit 0.3 --seed 1"
 HISTORY = """\
 {"process":0,"type":"invoke","f":"read","key":1}
@@ -58,7 +58,7 @@ TEXTS = st.text('[]{}"\\a', max_size=6)
 
 
 @given(st.recursive(TEXTS, lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner)))
-def test_the_depth_of_a_json_text_is_that_of_its_value(value: Any) -> None:
+def test_json_text_depth_equals_the_depth_of_its_value(value: Any) -> None:
     depth = depth_of(value) + 1
     check_json_depth(json.dumps([value]), depth)
     with pytest.raises(NestedTooDeeply):
@@ -87,7 +87,7 @@ def test_punctuation_in_toml_strings_comments_and_numbers_is_not_nesting() -> No
         "up --spec deep.toml --dry-run",
     ],
 )
-def test_toml_files(command: str) -> None:
+def test_deeply_nested_toml_files_are_rejected(command: str) -> None:
     Path("fine.toml").write_text(DRILL)
     key = ".".join("a" * 150)
     for text in (
@@ -111,7 +111,9 @@ def test_toml_files(command: str) -> None:
         ("up --dir .", "up.json", '{"other":DEEP}'),
     ],
 )
-def test_json_files(command: str, file: str, content: str, depth: int) -> None:
+def test_deeply_nested_json_files_are_rejected(
+    command: str, file: str, content: str, depth: int
+) -> None:
     Path(file).write_text(content.replace("DEEP", nested(depth)) + "\n")
     assert_rejected(command if command.endswith(".") else f"{command} {file}", file)
 
@@ -121,7 +123,7 @@ def test_json_files(command: str, file: str, content: str, depth: int) -> None:
     "command",
     ["check h.jsonl --model register --initial", "export h.jsonl --format edn --key"],
 )
-def test_options(command: str, depth: int) -> None:
+def test_deeply_nested_option_values_are_rejected(command: str, depth: int) -> None:
     Path("h.jsonl").write_text(HISTORY)
     assert_rejected(f"{command} {nested(depth)}", command.split()[-1])
 
@@ -134,7 +136,9 @@ def run_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("file", ["spec.json", "result.json", "events.jsonl", "faults.jsonl"])
-def test_files_of_a_run_directory(run_directory: Path, file: str) -> None:
+def test_deeply_nested_files_in_a_run_directory_are_rejected(
+    run_directory: Path, file: str
+) -> None:
     shutil.copytree(run_directory, "run")
     commands = ["check run", "report run", "compare run run", "replay run", "shrink run"]
     if file == "spec.json":
@@ -170,7 +174,7 @@ for line in sys.stdin:
     "options",
     ["--endpoints unused --client-program ", "--system maelstrom --nodes 1 --option program="],
 )
-def test_replies_of_programs(options: str, depth: int) -> None:
+def test_deeply_nested_program_replies_are_rejected(options: str, depth: int) -> None:
     assert_rejected(run_with_program(options, depth), "")
 
 
@@ -182,7 +186,7 @@ def run_with_program(options: str, depth: int) -> str:
 
 
 @pytest.mark.processes
-def test_a_reply_at_the_limit_is_checked_stored_and_read_again() -> None:
+def test_a_reply_at_the_depth_limit_can_be_checked_stored_and_reread() -> None:
     run = run_with_program("--endpoints unused --client-program ", DEPTH_MAX - 2)
     for command, code in ((run, 1), ("check store/latest", 1), ("report store/latest", 0)):
         result = CliRunner().invoke(main, shlex.split(command))

@@ -1,6 +1,7 @@
-"""Streams depend on seed and name, and their distributions have the right moments.
+"""Streams depend on the seed and the name, and their distributions have the right statistics.
 
-The tolerances are six standard deviations of the estimate.  As the seed is fixed, no test is flaky.
+The tolerances are six standard deviations of the estimate. The seed is fixed, so the tests are not
+flaky.
 """
 
 import collections
@@ -19,19 +20,19 @@ def stream(*names: object) -> Stream:
 
 
 def is_near(values: list[float], mean: float, deviation: float) -> bool:
-    """Is the mean of the values within six standard errors of ``mean``?"""
+    """Return whether the mean of the values is within six standard errors of ``mean``."""
     actual_mean = sum(values) / len(values)
     return abs(actual_mean - mean) <= 6 * deviation / math.sqrt(len(values))
 
 
-def test_only_equal_names_give_equal_streams() -> None:
+def test_equal_names_give_equal_streams_and_different_names_differ() -> None:
     draws = {name: [stream(name).zipf(1000) for _ in range(1)] for name in range(50)}
     assert draws == {name: [stream(name).zipf(1000)] for name in range(50)}
     assert len({draw for (draw,) in draws.values()}) > 10
 
 
-def test_a_stream_equals_pythons_own_generator() -> None:
-    """So seeds that were recorded by older versions still give the same runs."""
+def test_a_stream_matches_pythons_generator() -> None:
+    """This ensures that seeds recorded by older versions still reproduce the same runs."""
     own_stream, python_stream = Stream(5), random.Random(5)
     for _ in range(100):
         assert own_stream.random() == python_stream.random()
@@ -41,7 +42,7 @@ def test_a_stream_equals_pythons_own_generator() -> None:
 
 @pytest.mark.parametrize("skew", [0.0, 0.5, 1.0, 2.0])
 @pytest.mark.parametrize("count", [1, 2, 10, 500])
-def test_zipf(count: int, skew: float) -> None:
+def test_zipf_ranks_have_the_expected_frequencies(count: int, skew: float) -> None:
     draws = stream("zipf", count, skew)
     counts = collections.Counter(draws.zipf(count, skew) for _ in range(DRAWS))
     assert set(counts) <= set(range(count))
@@ -53,7 +54,7 @@ def test_zipf(count: int, skew: float) -> None:
 
 
 @pytest.mark.parametrize("mean", [1e-3, 1.0, 40.0])
-def test_exponential(mean: float) -> None:
+def test_exponential_has_the_expected_mean_and_variance(mean: float) -> None:
     draws = stream("exponential", mean)
     values = [draws.exponential(mean) for _ in range(DRAWS)]
     assert min(values) >= 0
@@ -62,7 +63,7 @@ def test_exponential(mean: float) -> None:
 
 
 @pytest.mark.parametrize("chance", [0.01, 0.3, 0.9, 1.0])
-def test_geometric(chance: float) -> None:
+def test_geometric_has_the_expected_mean(chance: float) -> None:
     draws = stream("geometric", chance)
     values = [draws.geometric(chance) for _ in range(DRAWS)]
     assert min(values) >= 1
@@ -72,7 +73,7 @@ def test_geometric(chance: float) -> None:
     assert is_near([float(value == 1) for value in values], chance, 0.5)
 
 
-def test_weighted() -> None:
+def test_weighted_chooses_in_proportion_to_the_weights() -> None:
     draws = stream("weighted")
     weights = {"a": 5, "never": 0, "b": 0.5, "c": 4.5}
     counts = collections.Counter(draws.weighted(weights) for _ in range(DRAWS))
@@ -82,7 +83,7 @@ def test_weighted() -> None:
         assert abs(counts[name] - DRAWS * share) <= 6 * math.sqrt(DRAWS * share * (1 - share))
 
 
-def test_nonempty_subset() -> None:
+def test_nonempty_subset_is_uniform_in_size_and_order() -> None:
     draws = stream("subset")
     subsets = [draws.nonempty_subset("abcd") for _ in range(DRAWS)]
     sizes = collections.Counter(len(subset) for subset in subsets)
@@ -94,7 +95,7 @@ def test_nonempty_subset() -> None:
     assert all(abs(count - DRAWS / 4) <= 6 * deviation for count in first.values())
 
 
-def test_shuffled() -> None:
+def test_shuffled_produces_all_orders_equally_often() -> None:
     draws = stream("shuffled")
     items = ["x", "y", "z"]
     orders = collections.Counter(tuple(draws.shuffled(items)) for _ in range(DRAWS))
@@ -118,6 +119,6 @@ def test_shuffled() -> None:
         lambda draws: draws.nonempty_subset([]),
     ],
 )
-def test_invalid_parameters_are_refused(draw) -> None:  # type: ignore[no-untyped-def]
-    with pytest.raises(ValueError, match=r"give|weight|no items"):
+def test_invalid_parameters_are_rejected(draw) -> None:  # type: ignore[no-untyped-def]
+    with pytest.raises(ValueError, match=r"^invalid |empty sequence"):
         draw(stream())

@@ -1,4 +1,4 @@
-"""The real environment: clocks with faults, guarded callbacks, events, and control verbs."""
+"""The real environment: clock faults, guarded callbacks, events and control verbs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from splitbrain.env.real import RealEnv
 
 
 class ToyShell:
-    """Records its messages."""
+    """Records the messages that it receives."""
 
     def __init__(self) -> None:
         self.messages: list[tuple[str, Any]] = []
@@ -76,7 +76,7 @@ def run(
     asyncio.run(main())
 
 
-def test_timers_fire_in_time_and_not_before(tmp_path: Path) -> None:
+def test_timers_never_fire_early(tmp_path: Path) -> None:
     async def body(env: RealEnv) -> None:
         start_ns = env.clock.monotonic_ns()
         fired_at_ns: list[int] = []
@@ -96,8 +96,8 @@ def test_timers_fire_in_time_and_not_before(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_drift_moves_pending_timers(tmp_path: Path) -> None:
-    """The timer is due in 10 s, but the clock then runs so fast that this takes 0.1 s."""
+def test_drift_reschedules_pending_timers(tmp_path: Path) -> None:
+    """The timer is due in 10 s, but the clock is sped up so that this takes 0.1 s."""
 
     async def body(env: RealEnv) -> None:
         done = asyncio.Event()
@@ -112,7 +112,7 @@ def test_a_drift_moves_pending_timers(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_a_slow_clock_delays_timers_until_its_reset(tmp_path: Path) -> None:
+def test_a_slow_clock_delays_timers_until_it_is_reset(tmp_path: Path) -> None:
     async def body(env: RealEnv) -> None:
         done = asyncio.Event()
         env.real_clock.drift(-0.9)
@@ -125,7 +125,7 @@ def test_a_slow_clock_delays_timers_until_its_reset(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_disk_completions_come_later_and_on_the_loop(tmp_path: Path) -> None:
+def test_disk_completions_are_delivered_asynchronously_on_the_loop(tmp_path: Path) -> None:
     async def body(env: RealEnv) -> None:
         done: list[Exception | None] = []
         event = asyncio.Event()
@@ -139,21 +139,21 @@ def test_disk_completions_come_later_and_on_the_loop(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_events_have_the_machines_time(tmp_path: Path) -> None:
+def test_event_times_are_not_affected_by_clock_faults(tmp_path: Path) -> None:
     path = tmp_path / "events.jsonl"
 
     async def body(env: RealEnv) -> None:
         env.real_clock.drift(1.0)
         before = time.monotonic_ns()
         env.event("leader", term=3)
-        line = json.loads(path.read_text())  # written at once
+        line = json.loads(path.read_text())  # events are unbuffered
         assert before <= line.pop("base_monotonic_ns") <= time.monotonic_ns()
         assert line == {"node": "n1", "kind": "leader", "term": 3}
 
     run(tmp_path, body, events=str(path))
 
 
-def test_a_restarted_node_has_new_random_numbers(tmp_path: Path) -> None:
+def test_a_restarted_node_gets_different_random_numbers(tmp_path: Path) -> None:
     draws = []
 
     async def body(env: RealEnv) -> None:
@@ -176,7 +176,7 @@ def test_messages_reach_the_attached_shell(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("trigger", ["timer", "message", "disk"])
-def test_an_exception_in_a_callback_ends_the_process(tmp_path: Path, trigger: str) -> None:
+def test_an_exception_in_a_callback_crashes_the_process(tmp_path: Path, trigger: str) -> None:
     script = """
         import asyncio, sys
         from splitbrain.env.real import RealEnv
@@ -219,7 +219,7 @@ def test_an_exception_in_a_callback_ends_the_process(tmp_path: Path, trigger: st
 def run_verbs(
     tmp_path: Path, *calls: tuple[str, dict[str, Any]], power: bool = False
 ) -> list[Any]:
-    """The verbs' replies; for a ValueError its text."""
+    """Run the verbs and return their replies, or the message of any ValueError."""
     replies: list[Any] = []
 
     async def body(env: RealEnv) -> None:
@@ -235,7 +235,7 @@ def run_verbs(
     return replies
 
 
-def test_unknown_verbs_go_to_the_shell(tmp_path: Path) -> None:
+def test_unknown_verbs_are_passed_to_the_shell(tmp_path: Path) -> None:
     assert run_verbs(tmp_path, ("greet", {"name": "a"}), ("fly", {}), ("status", {})) == [
         {"hello": "a"},
         "unknown verb 'fly'; known: greet",
@@ -243,7 +243,7 @@ def test_unknown_verbs_go_to_the_shell(tmp_path: Path) -> None:
     ]
 
 
-def test_clock_verbs(tmp_path: Path) -> None:
+def test_clock_verbs_jump_strobe_drift_and_reset_the_clock(tmp_path: Path) -> None:
     before, jumped, strobed, fast, reset = run_verbs(
         tmp_path,
         ("clock-read", {}),
@@ -265,15 +265,15 @@ def test_clock_verbs(tmp_path: Path) -> None:
     [
         ("clock-set", {"rate": "fast"}, "clock-set: Expected `float"),
         ("clock-set", {"offset_ms": 3}, "offset_ms"),
-        ("clock-set", {"rate": -2.0}, "rate -2.0"),
+        ("clock-set", {"rate": -2.0}, "got -2.0"),
         ("disk-slow", {"extra_ms": -1}, "negative"),
         ("tear", {"seed": 1}, "power: true"),
         ("probe-send", {"to": "n9", "nonce": 1}, "unknown peer 'n9'"),
         ("probe-seen", {}, "nonce"),
-        ("echo", {"to": "n3", "timeout_ms": 20}, "nothing came back from n3 within 0.02 s"),
+        ("echo", {"to": "n3", "timeout_ms": 20}, "no response from n3 within 0.02 s"),
     ],
 )
-def test_wrong_arguments_are_refused_with_a_reason(
+def test_invalid_arguments_are_rejected_with_a_reason(
     tmp_path: Path, verb: str, arguments: dict[str, Any], text: str
 ) -> None:
     (reply,) = run_verbs(tmp_path, (verb, arguments))
@@ -281,7 +281,7 @@ def test_wrong_arguments_are_refused_with_a_reason(
     assert text in reply
 
 
-def test_link_verbs(tmp_path: Path) -> None:
+def test_link_verbs_report_probes_echoes_and_counts(tmp_path: Path) -> None:
     sent, unsent, seen, unseen, echo, counts = run_verbs(
         tmp_path,
         ("probe-send", {"to": "n2", "nonce": 1}),
@@ -304,7 +304,7 @@ def test_link_verbs(tmp_path: Path) -> None:
     }
 
 
-def test_disk_verbs(tmp_path: Path) -> None:
+def test_disk_verbs_report_delay_counts_and_torn_writes(tmp_path: Path) -> None:
     slow, counts, torn = run_verbs(
         tmp_path,
         ("disk-slow", {"extra_ms": 12.5}),

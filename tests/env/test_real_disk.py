@@ -1,4 +1,4 @@
-"""The real disk: what is durable and when, the order of completions, and the losses by a kill."""
+"""The real disk: when data becomes durable, the order of completions, and what a kill loses."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from splitbrain.env.real_disk import RealDisk
 
 
 class Bench:
-    """A disk whose completions wait until the test delivers them, like those on an event loop."""
+    """A disk whose completions are queued until the test delivers them, as on an event loop."""
 
     def __init__(self, directory: Path, *, power: bool = False) -> None:
         self.queue: queue.Queue[Callable[[], None]] = queue.Queue()
@@ -31,7 +31,7 @@ class Bench:
         return lambda error: self.done.append((label, error))
 
     def wait(self, count: int) -> list[str]:
-        """Deliver completions until there were ``count`` in total; returns their labels."""
+        """Deliver completions until there have been ``count`` in total, and return their labels."""
         while len(self.done) < count:
             self.queue.get(timeout=5)()
         return [label for label, _ in self.done]
@@ -50,7 +50,7 @@ def bench(tmp_path: Path) -> Iterator[Callable[..., Bench]]:
         node.disk.close()
 
 
-def test_plain_appends_reach_the_file_at_once(
+def test_plain_mode_appends_reach_the_file_immediately(
     bench: Callable[..., Bench], tmp_path: Path
 ) -> None:
     node = bench()
@@ -60,7 +60,7 @@ def test_plain_appends_reach_the_file_at_once(
     assert node.disk.files() == ("log",)
 
 
-def test_power_appends_reach_the_file_at_fsync(
+def test_power_mode_appends_reach_the_file_on_fsync(
     bench: Callable[..., Bench], tmp_path: Path
 ) -> None:
     node = bench(power=True)
@@ -74,7 +74,7 @@ def test_power_appends_reach_the_file_at_fsync(
     assert node.disk.read("log") == b"abcdef"
 
 
-def test_completions_come_in_the_order_of_requests(bench: Callable[..., Bench]) -> None:
+def test_completions_are_delivered_in_request_order(bench: Callable[..., Bench]) -> None:
     node = bench()
     labels = []
     for number in range(50):
@@ -116,7 +116,7 @@ def test_replace_is_atomic_and_leaves_no_temporary_file(
     assert sorted(os.listdir(tmp_path / "data")) == ["state"]
 
 
-def test_a_temporary_file_of_a_killed_node_is_deleted(
+def test_a_temporary_file_left_by_a_killed_node_is_deleted(
     bench: Callable[..., Bench], tmp_path: Path
 ) -> None:
     (tmp_path / "data").mkdir()
@@ -125,7 +125,7 @@ def test_a_temporary_file_of_a_killed_node_is_deleted(
     assert os.listdir(tmp_path / "data") == []
 
 
-def test_in_power_mode_a_remove_is_durable_with_the_next_sync_only(
+def test_power_mode_removal_becomes_durable_only_with_the_next_sync(
     bench: Callable[..., Bench], tmp_path: Path
 ) -> None:
     node = bench(power=True)
@@ -187,8 +187,8 @@ def test_tear_excludes_bytes_that_were_just_synced(
     node.disk.extra_ms = 100
     node.disk.append("log", b"0123456789")
     node.disk.fsync("log", node.callback("f"))
-    time.sleep(0.03)  # the worker has taken the request, and waits
-    with node.disk._wake:  # the worker can perform it, but not report that
+    time.sleep(0.03)  # the worker has taken the request and is sleeping
+    with node.disk._wake:  # lets the worker perform the request, but not report it
         while not (path.exists() and path.read_bytes()):
             time.sleep(0.001)
         torn = node.disk.tear(Random(5).stream("tear"))
@@ -199,7 +199,7 @@ def test_tear_excludes_bytes_that_were_just_synced(
 def test_the_first_sync_after_a_restart_makes_names_durable(
     bench: Callable[..., Bench], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The rename of a killed process is visible, but not durable if that process did not sync it."""
+    """A killed process's rename is visible, but is not durable if the directory was not synced."""
     data = tmp_path / "data"
     data.mkdir()
     (data / "log").write_bytes(b"renamed here, then killed")
@@ -219,12 +219,12 @@ def _name_of(descriptor: int) -> str:
     return Path(os.readlink(f"/proc/self/fd/{descriptor}")).name
 
 
-def test_tear_needs_power_mode(bench: Callable[..., Bench]) -> None:
+def test_tear_requires_power_mode(bench: Callable[..., Bench]) -> None:
     with pytest.raises(ValueError, match="power: true"):
         bench().disk.tear(random.Random(1))
 
 
-def test_errors_of_append_are_reported_by_the_next_fsync(
+def test_append_errors_are_reported_by_the_next_fsync(
     bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = bench()
@@ -246,7 +246,7 @@ def test_errors_of_append_are_reported_by_the_next_fsync(
     assert node.done[1] == ("g", None)
 
 
-def test_an_error_of_fsync_is_reported_to_all_its_requests(
+def test_a_failed_sync_is_reported_to_every_request_that_shared_it(
     bench: Callable[..., Bench], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = bench(power=True)
@@ -263,10 +263,10 @@ def test_an_error_of_fsync_is_reported_to_all_its_requests(
     assert [getattr(error, "errno", None) for _, error in node.done] == [errno.EIO] * 3
 
 
-def test_data_is_written_again_after_a_failed_sync(
+def test_data_is_rewritten_after_a_failed_sync(
     bench: Callable[..., Bench], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The kernel marks those pages as clean, and would not write them again by itself."""
+    """The kernel marks the pages as clean, and would not write them again by itself."""
     node = bench()
     log = tmp_path / "data" / "log"
 
@@ -278,7 +278,7 @@ def test_data_is_written_again_after_a_failed_sync(
     monkeypatch.setattr(real_disk.os, "fdatasync", broken)
     node.disk.fsync("log", node.callback("f"))
     node.wait(1)
-    assert log.stat().st_mtime_ns > 0, "written again after the sync had failed"
+    assert log.stat().st_mtime_ns > 0, "the file must be rewritten after a failed sync"
     assert log.read_bytes() == b"abc"
 
 
@@ -312,7 +312,7 @@ def test_slow_disk_delays_each_sync(bench: Callable[..., Bench]) -> None:
     node.wait(1)
 
 
-def test_an_unusable_directory_is_an_os_error(tmp_path: Path) -> None:
+def test_an_unusable_directory_raises_os_error(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.write_bytes(b"")
     with pytest.raises(OSError, match="file"):
@@ -333,10 +333,10 @@ steps = st.lists(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(steps=steps, power=st.booleans())
-def test_it_behaves_like_a_dictionary_of_bytes(
+def test_the_disk_behaves_like_a_dictionary_of_bytes(
     steps: list[tuple[str, str, bytes]], power: bool, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """Compared with a dictionary, also after a final kill (unsynced data is lost in power mode)."""
+    """Compare the disk with a dictionary model, both while it is open and after reopening it."""
     directory = tmp_path_factory.mktemp("disk")
     node = Bench(directory, power=power)
     model: dict[str, bytes] = {}

@@ -1,4 +1,4 @@
-"""Clocks with faults: monotonic time never goes back, deadlines are exact, reset corrects all."""
+"""Skewed clocks: monotonic time never decreases, deadlines are exact, and reset heals all faults."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def apply(clock: SkewedClock, now: int, fault: tuple[str, object]) -> None:
         clock.reset(now)
 
 
-def test_without_faults_a_clock_shows_the_base_clocks() -> None:
+def test_without_faults_a_clock_matches_the_base_clocks() -> None:
     clock = SkewedClock()
     assert clock.monotonic_ns(12) == 12
     assert clock.wall_ns(12, WALL + 12) == WALL + 12
@@ -45,7 +45,7 @@ def test_without_faults_a_clock_shows_the_base_clocks() -> None:
     assert SkewedClock(500).wall_ns(12, WALL) == WALL
 
 
-def test_jumps_change_only_the_wall_clock_and_add_up() -> None:
+def test_jumps_accumulate_and_affect_only_the_wall_clock() -> None:
     clock = SkewedClock()
     clock.jump(-30 * MS)
     clock.jump(10 * MS)
@@ -53,7 +53,7 @@ def test_jumps_change_only_the_wall_clock_and_add_up() -> None:
     assert clock.monotonic_ns(5) == 5
 
 
-def test_a_strobe_switches_each_period_and_ends() -> None:
+def test_a_strobe_alternates_each_period_until_it_ends() -> None:
     clock = SkewedClock()
     clock.strobe(100, 7, 10, until_ns=135)
     wall_times = [clock.wall_ns(base, 0) for base in (100, 109, 110, 119, 120, 134, 135, 145)]
@@ -86,16 +86,16 @@ def test_reset_corrects_the_wall_clock_and_keeps_monotonic_time() -> None:
     assert clock.monotonic_ns(200) == 250
 
 
-def test_a_clock_never_stops() -> None:
+def test_a_drift_rate_that_stops_the_clock_is_rejected() -> None:
     with pytest.raises(ValueError, match=str(RATE_MIN)):
         SkewedClock().drift(0, -1.0)
 
 
 @given(steps, st.integers(0, 10**9))
-def test_monotonic_time_never_goes_back(faults, step) -> None:
+def test_monotonic_time_never_decreases(faults, step) -> None:
     clock, now, last = SkewedClock(origin_ns=77), 0, 77
     for wait, fault in faults:
-        for now in (now + wait // 2, now + wait):  # noqa: B020 - time goes on
+        for now in (now + wait // 2, now + wait):  # noqa: B020 - advances the time
             shown = clock.monotonic_ns(now)
             assert shown >= last
             last = shown
@@ -105,7 +105,7 @@ def test_monotonic_time_never_goes_back(faults, step) -> None:
 
 
 @given(steps, st.integers(0, 10**13))
-def test_the_inverse_is_exact(faults, ahead) -> None:
+def test_base_deadline_is_the_exact_inverse_of_monotonic_time(faults, ahead) -> None:
     clock, now = SkewedClock(), 0
     for wait, fault in faults:
         now += wait
@@ -121,7 +121,7 @@ def test_the_inverse_is_exact(faults, ahead) -> None:
 
 
 @given(steps)
-def test_wall_and_monotonic_drift_alike(faults) -> None:
+def test_wall_and_monotonic_clocks_drift_equally(faults) -> None:
     clock, now = SkewedClock(), 0
     for wait, fault in faults:
         now += wait

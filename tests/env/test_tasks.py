@@ -1,11 +1,11 @@
-"""Background tasks end, even if something in them swallows a cancellation."""
+"""Background tasks are stopped even if they swallow a cancellation."""
 
 import asyncio
 
 from splitbrain.env import tasks
 
 
-def test_a_task_that_loses_cancellations_is_ended(monkeypatch):
+def test_a_task_that_swallows_cancellations_is_stopped(monkeypatch):
     monkeypatch.setattr(tasks, "_RETRY_S", 0.001)
     lost_cancellations = []
 

@@ -1,4 +1,4 @@
-"""Shared by tests of substrates: a toy program that runs on each of them, and fixtures for it."""
+"""Fixtures for substrate tests, built around a toy program that runs on every substrate."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TOY = Path(__file__).with_name("toy.py")
 
 
 def load_toy() -> ModuleType:
-    """The toy's module, loaded once, under one name, for ``sim``."""
+    """Load the toy program as a module for ``sim``, only once and under a fixed name."""
     name = "splitbrain_test_toy"
     if name not in sys.modules:
         spec = importlib.util.spec_from_file_location(name, TOY)
@@ -48,9 +48,10 @@ def load_toy() -> ModuleType:
 
 
 class Case:
-    """One substrate with the toy program.
+    """A substrate together with the toy program.
 
-    ``run`` opens a testbed, starts the toy on every node, awaits the test's body and closes it.
+    ``run`` opens a testbed, starts the toy on every node, awaits the test body, and closes the
+    testbed.
     """
 
     def __init__(self, substrate: Substrate, directory: Path) -> None:
@@ -59,7 +60,7 @@ class Case:
         self.nodes: tuple[str, ...] = ("n1", "n2", "n3")
         self.options: dict[str, Any] = {}
         self.topology = ""
-        # Workers of one session have test directories of the same names.
+        # Include the PID, because parallel workers use test directories with the same names.
         self.label = f"test-{os.getpid()}-{directory.parent.name}-{directory.name}"
         self.journal: Journal = NullJournal()
         self.events: list[Mapping[str, Any]] = []
@@ -67,7 +68,7 @@ class Case:
 
     @property
     def real(self) -> bool:
-        """False in simulation."""
+        """Whether the nodes are real processes rather than simulated."""
         return self.substrate.name != "sim"
 
     def run_info(self) -> RunInfo:
@@ -132,7 +133,7 @@ class Case:
 
 @pytest.fixture(autouse=True)
 def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Keep tests away from the user's own state directory."""
+    """Isolate tests from the user's real state directory."""
     home = tmp_path / "state"
     monkeypatch.setenv("XDG_STATE_HOME", str(home))
     monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
@@ -146,7 +147,7 @@ def local_case(tmp_path: Path) -> Case:
 
 @functools.cache
 def no_containers() -> str:
-    """Why no test can run in containers here; empty if it can."""
+    """Return the reason why container tests cannot run on this machine, or "" if they can."""
     from splitbrain.substrates.docker import image
     from splitbrain.substrates.docker.substrate import DockerSubstrate
 
@@ -160,9 +161,9 @@ def no_containers() -> str:
 
 @pytest.fixture
 def whole_machine() -> Iterator[None]:
-    """Let one such test run at a time: nodes that start beside another cluster may answer too late.
+    """Run such tests one at a time, because nodes can time out if two clusters start together.
 
-    Images are built by fixtures of a wider scope, so that happens before the lock is taken.
+    Images are built by fixtures with a wider scope, so they are built before the lock is taken.
     """
     with Path(tempfile.gettempdir(), f"splitbrain-tests-{os.getuid()}.lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -170,7 +171,7 @@ def whole_machine() -> Iterator[None]:
 
 
 def make_case(substrate: str, directory: Path) -> Case:
-    """The toy on a substrate; skips, with the reason, where that is not possible here."""
+    """Return a Case for the substrate, or skip the test if the substrate is unavailable."""
     if substrate == "local":
         return Case(LocalSubstrate(), directory)
     if substrate == "netns":
@@ -201,7 +202,7 @@ def make_case(substrate: str, directory: Path) -> Case:
     ]
 )
 def case(request: pytest.FixtureRequest, tmp_path: Path) -> Case:
-    """Each substrate in turn."""
+    """A Case for each substrate in turn."""
     if request.param == "ssh":
         case: Case = request.getfixturevalue("ssh_case")
         return case
@@ -210,9 +211,9 @@ def case(request: pytest.FixtureRequest, tmp_path: Path) -> Case:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark slow variants as deep: some of the contract on hosts, and resets in containers."""
+    """Mark the slow variants as deep: some contract tests over SSH, and resets in containers."""
     for item in items:
-        deep_endings = ("[docker-reset]", "[ssh-hold]", "[ssh-reset]", "closing_once[ssh]")
+        deep_endings = ("[docker-reset]", "[ssh-hold]", "[ssh-reset]", "close_is_idempotent[ssh]")
         if item.name.endswith(deep_endings):
             item.add_marker(pytest.mark.deep)
 
@@ -221,9 +222,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def ssh_lab(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Any]:
-    """Hosts with SSH servers, for the whole session; skips, with the reason, without an engine.
+    """Session-wide hosts with SSH servers. The test is skipped if Docker is unavailable.
 
-    There are three of them, and five for tests that are marked ``deep``.
+    There are three hosts, or five if any selected test is marked ``deep``.
     """
     deep = any(item.get_closest_marker("deep") for item in request.session.items)
     sys.path.insert(0, str(Path(__file__).with_name("ssh")))
@@ -239,7 +240,7 @@ def ssh_lab(
 
 @pytest.fixture
 def ssh_home(ssh_lab: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """The lab, for a user whose home directory has its key and known hosts."""
+    """The SSH lab, with HOME set to a directory that contains its key and known hosts."""
     cache = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
     monkeypatch.setenv("XDG_CACHE_HOME", cache)
     monkeypatch.setenv("HOME", str(ssh_lab.home))
@@ -249,7 +250,7 @@ def ssh_home(ssh_lab: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 @pytest.fixture
 def ssh_case(ssh_home: Any, tmp_path: Path) -> Case:
-    """The toy on SSH hosts."""
+    """A Case that runs on the SSH lab's hosts."""
     from splitbrain.substrates.ssh.substrate import SshSubstrate
 
     case = Case(SshSubstrate(), tmp_path / "run")

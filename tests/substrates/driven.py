@@ -1,4 +1,4 @@
-"""Runs of ``driver.py`` that are killed before their end, for tests of ``heal``."""
+"""Runs of ``driver.py`` that are killed before they finish, for testing ``heal``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DRIVER = Path(__file__).with_name("driver.py")
 
 
 class Driven:
-    """One run of the driver with a state directory of its own."""
+    """One run of the driver, with its own state directory."""
 
     def __init__(self, directory: Path, *arguments: str, **hooks: str) -> None:
         directory.mkdir()
@@ -48,7 +48,7 @@ class Driven:
         return self.process.returncode
 
     def records(self) -> list[dict[str, Any]]:
-        """The journal's records, of a run that was not killed."""
+        """Wait for the run to finish normally, and return its journal records."""
         assert self.wait() == 0
         self.assert_clean()
         lines = (self.run / "journal.jsonl").read_bytes().splitlines()
@@ -58,7 +58,7 @@ class Driven:
         assert list(Path(self.state).glob("*")) == []
 
     def next_run(self, *arguments: str) -> None:
-        """Run the driver again, for the same user."""
+        """Run the driver again with the same state directory."""
         (self.home / "next").mkdir()
         subprocess.run(
             [
@@ -74,7 +74,7 @@ class Driven:
         )
 
     def clean_up(self) -> None:
-        """Remove whatever a failed test has left."""
+        """Remove anything that a failed test has left behind."""
         if self.process.poll() is None:
             self.process.kill()
             self.process.communicate()

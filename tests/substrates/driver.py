@@ -1,12 +1,12 @@
-"""A small run for tests of journal and heal: ``driver.py DIRECTORY LABEL [SETTING ...] [PROGRAM]``.
+"""A small run for journal and heal tests: ``driver.py DIRECTORY LABEL [SETTING ...] [PROGRAM]``.
 
-It does each kind of act once on one node, and then closes the testbed.  The journal's test hooks kill
-it at any record.  The program is ``sleep``, or ``restless.py``.  The settings:
+It performs each kind of action once on one node, and then closes the testbed. The journal's test
+hooks can kill it at any record. The program is ``sleep`` or ``restless.py``. The settings are:
 
-- ``wait``: wait with the node paused and a link cut, until it is killed.
-- ``signals``: create no cgroups.
-- ``power``: the node may lose power.
-- ``hosts=...``: run on these hosts, by SSH.
+- ``wait``: wait to be killed, with the node paused and a link cut.
+- ``signals``: do not create cgroups.
+- ``power``: enable power loss for the node.
+- ``hosts=...``: run on these hosts over SSH.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from splitbrain.substrates.ssh.substrate import SshSubstrate
 
 
 def has_forked(path: Path) -> bool:
-    """Whether the restless program has forked."""
+    """Return whether ``restless.py`` has forked."""
     return path.exists() and {*path.read_bytes()} == {*b"gm"}
 
 
@@ -38,7 +38,7 @@ async def main(directory: str, label: str, *arguments: str) -> None:
     ]
     hosts = "".join(argument.removeprefix("hosts=") for argument in settings if "=" in argument)
     argv = arguments[len(settings) :] or ("sleep", "600")
-    await asyncio.to_thread(heal)  # as each command does before it makes a journal
+    await asyncio.to_thread(heal)  # as every command does before creating a journal
     journal = FileJournal(f"{directory}/journal.jsonl", label=label)
     run = RunInfo(
         spec=TestSpec(
@@ -56,7 +56,7 @@ async def main(directory: str, label: str, *arguments: str) -> None:
     testbed = await (SshSubstrate() if hosts else LocalSubstrate()).open(run)
     node = testbed.node("n1")
     await node.start(Program(name="program", argv=argv))
-    while argv[0] != "sleep" and not has_forked(Path(argv[-1])):  # noqa: ASYNC110 - a file
+    while argv[0] != "sleep" and not has_forked(Path(argv[-1])):  # noqa: ASYNC110 - polls a file
         await asyncio.sleep(0.01)
     await node.pause()
     await testbed.net.cut("a", (("n1", "n2"),))

@@ -1,9 +1,9 @@
 """A program whose processes are hard to find: ``python restless.py BEATS [fork]``.
 
-It forks twice; the grandchild has a session of its own.  Both erase their initial environment, as
-programs do that set their title.  While they run they append letters to the file BEATS: the main
-process ``m``, the grandchild ``g``.  With ``fork`` the grandchild also starts processes for ever, each
-in a new session.
+It forks twice, and the grandchild has its own session. Both processes erase their initial
+environment, as programs do when they set their process title. While running, each appends a letter
+to the file BEATS: ``m`` for the main process and ``g`` for the grandchild. With ``fork``, the
+grandchild also keeps starting new processes, each in a new session.
 """
 
 import ctypes

@@ -1,6 +1,6 @@
-"""One suite for all substrates: what ``contracts.testbed`` promises, tested with a toy program.
+"""Tests of the ``contracts.testbed`` guarantees, run with a toy program on every substrate.
 
-It uses only the contracts, nothing of a single substrate.
+They use only the contracts, and nothing that is specific to one substrate.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ async def kill_and_restart(testbed: Testbed) -> None:
     assert node.state().incarnation == incarnation + 1
     assert (await node.observe()).started not in ("", first)
     await node.restart()
-    assert node.state().incarnation == incarnation + 1, "a running node is not started again"
+    assert node.state().incarnation == incarnation + 1, "a running node must not be restarted"
     assert await reach(testbed, timeout_s=2) == dict.fromkeys(links_among(testbed.nodes), True)
     paused = testbed.node("n1")
     await paused.pause()
@@ -117,7 +117,7 @@ async def files_and_commands(testbed: Testbed) -> None:
     await node.put(path, content)
     assert await node.get(path) == content
     await node.kill()
-    assert await node.get(path) == content, "also of a dead node"
+    assert await node.get(path) == content, "files must be readable while the node is down"
     await node.put(path, b"less")
     await node.restart()
     assert await node.get(path) == b"less"
@@ -137,7 +137,7 @@ async def crash(testbed: Testbed) -> None:
     with pytest.raises((ConnectionError, TimeoutError, ValueError, AssertionError)):
         await node.control("crash", {})
     crashes = []
-    for _ in range(500):  # an engine may report the end late
+    for _ in range(500):  # Docker may report the exit late
         crashes += testbed.crashes()
         if crashes:
             break
@@ -147,7 +147,7 @@ async def crash(testbed: Testbed) -> None:
     assert crash.incarnation == node.state().incarnation
     assert crash.reason
     assert 0 < crash.time_ns <= testbed.time_ns()
-    assert any("told to crash" in line for line in (crash.reason, *crash.log))
+    assert any("crashed on request" in line for line in (crash.reason, *crash.log))
     assert node.state().status == "exited"
     assert (await node.observe()).process == "absent"
     assert testbed.crashes() == ()
@@ -166,9 +166,11 @@ async def faults_add_up_and_outlast_a_restart(testbed: Testbed) -> None:
     await assert_cut(testbed, (("n1", "n2"), ("n3", "n1")))
     await net.heal("a")
     await assert_cut(testbed, (("n1", "n2"), ("n3", "n1")))
-    assert await net.round_trip_ms("n2", "n1", timeout_s=0.3) is None, "it came back"
+    assert await net.round_trip_ms("n2", "n1", timeout_s=0.3) is None, (
+        "an echo crossed a cut link"
+    )
     await net.heal("a")
-    await net.heal("never heard of")
+    await net.heal("no-such-fault")
     await net.heal("b")
     assert all((await reach(testbed, timeout_s=2)).values())
     await net.cut("a", both_ways(["n1"], ["n2"]))
@@ -236,8 +238,8 @@ STEPS = (
 
 
 @pytest.mark.timeout(900)
-def test_nodes_links_and_clocks(case) -> None:
-    """All steps share one testbed, because opening one takes long; each step restores its state."""
+def test_nodes_links_and_clocks_satisfy_the_contract(case) -> None:
+    """All steps share one testbed, because opening one is slow. Each step restores the state."""
 
     async def body(testbed: Testbed) -> None:
         for step in STEPS:
@@ -246,11 +248,11 @@ def test_nodes_links_and_clocks(case) -> None:
 
     case.run(body)
     started = [event["node"] for event in case.events if event["kind"] == "started"]
-    # Restarted: n1 after a pause and under a cut, n2 twice, n3 after its crash.
+    # n1 was restarted after a pause and during a cut, n2 twice, and n3 after its crash.
     assert sorted(started) == ["n1", "n1", "n1", "n2", "n2", "n2", "n3", "n3"]
 
 
-def test_a_stop_is_no_crash_and_closing_twice_is_closing_once(case) -> None:
+def test_stop_is_not_a_crash_and_close_is_idempotent(case) -> None:
     async def body(testbed: Testbed) -> None:
         for _ in range(2):
             await testbed.node("n3").stop()
@@ -265,7 +267,7 @@ def test_a_stop_is_no_crash_and_closing_twice_is_closing_once(case) -> None:
     case.run(body)
 
 
-def test_power_ends_the_node(case) -> None:
+def test_power_loss_kills_the_node_and_discards_unsynced_data(case) -> None:
     case.power = True
 
     async def body(testbed: Testbed) -> None:
@@ -305,7 +307,7 @@ SHAPES = {
 
 
 @pytest.mark.parametrize("mode", ["hold", "reset"])
-def test_every_shape_of_partition(case, mode: str) -> None:
+def test_each_partition_shape_cuts_exactly_its_links(case, mode: str) -> None:
     case.nodes = ("n1", "n2", "n3", "n4", "n5")
     case.options["cut-mode"] = mode
 
@@ -318,7 +320,7 @@ def test_every_shape_of_partition(case, mode: str) -> None:
             await assert_cut(testbed, cut)
             await testbed.net.heal(name)
             links = await reach(testbed, timeout_s=2)
-            assert all(links.values()), f"{name} is healed"
+            assert all(links.values()), f"{name} was not healed"
 
     case.run(body)
 

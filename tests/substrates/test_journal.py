@@ -1,4 +1,4 @@
-"""The journal on disk."""
+"""The journal file and its link file."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_records_are_read_back(tmp_path) -> None:
 
 
 @pytest.mark.parametrize("cut", range(1, 60))
-def test_a_torn_journal_gives_all_whole_records(tmp_path, cut: int) -> None:
+def test_a_torn_journal_yields_all_complete_records(tmp_path, cut: int) -> None:
     journal = FileJournal(str(tmp_path / "journal.jsonl"))
     journal.intent("one", undo="x")
     size = os.path.getsize(journal.path)
@@ -61,7 +61,7 @@ def test_an_intent_is_durable_before_it_returns(tmp_path, monkeypatch) -> None:
     journal.close()
 
 
-def test_the_link_stands_from_the_first_moment_until_all_is_undone(tmp_path) -> None:
+def test_the_link_file_exists_until_every_action_is_undone(tmp_path) -> None:
     journal = FileJournal(str(tmp_path / "journal.jsonl"), label="run-7")
     path = Path(state_directory()) / "run-7.json"
     link = read_link(str(path))
@@ -71,7 +71,7 @@ def test_the_link_stands_from_the_first_moment_until_all_is_undone(tmp_path) -> 
     assert link.tool_runs
     act = journal.intent("start-process", target="n1", undo="end-process")
     journal.intent("kill", target="n1", undo="")
-    assert not journal.close(), "something is left to undo"
+    assert not journal.close(), "an action is still open"
     assert path.exists()
     second_journal = FileJournal(str(tmp_path / "journal.jsonl"), label="run-7")
     act = second_journal.intent("start-process", target="n1", undo="end-process")
@@ -81,7 +81,7 @@ def test_the_link_stands_from_the_first_moment_until_all_is_undone(tmp_path) -> 
     assert list(path.parent.iterdir()) == []
 
 
-def test_the_state_directory_can_be_given(tmp_path) -> None:
+def test_the_state_directory_can_be_overridden(tmp_path) -> None:
     journal = FileJournal(str(tmp_path / "j"), label="x", state=str(tmp_path / "elsewhere"))
     assert (tmp_path / "elsewhere" / "x.json").exists()
     assert journal.close()
@@ -89,7 +89,9 @@ def test_the_state_directory_can_be_given(tmp_path) -> None:
 
 @pytest.mark.parametrize("hook", ["AT", "BEFORE"])
 @pytest.mark.parametrize("record", [1, 2, 3])
-def test_the_fail_points_end_the_tool(tmp_path, hook: str, record: int) -> None:
+def test_the_test_hooks_kill_the_process_at_the_given_record(
+    tmp_path, hook: str, record: int
+) -> None:
     code = (
         "import sys; from splitbrain.substrates.journal import FileJournal\n"
         "j = FileJournal(sys.argv[1]); n = j.intent('a', undo='b'); j.done(n); j.undone(n)\n"
@@ -101,7 +103,7 @@ def test_the_fail_points_end_the_tool(tmp_path, hook: str, record: int) -> None:
     assert len(path.read_text().splitlines()) == record - (hook == "BEFORE")
 
 
-def test_what_cannot_be_written_is_one_line(tmp_path) -> None:
+def test_write_failures_produce_a_one_line_error(tmp_path) -> None:
     with pytest.raises(HostError, match="No such file") as missing:
         FileJournal(str(tmp_path / "nowhere" / "journal.jsonl"))
     assert "\n" not in str(missing.value)

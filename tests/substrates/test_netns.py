@@ -1,4 +1,4 @@
-"""Nodes in network namespaces: nothing of them outlives a run, however it ends."""
+"""Network namespaces and their processes never outlive a run, even one that is killed."""
 
 import signal
 import socket
@@ -19,12 +19,12 @@ pytestmark = pytest.mark.processes
 
 
 def client_interfaces():
-    """This machine's own interfaces by which clients reach nodes."""
+    """Return the local interfaces through which clients reach nodes."""
     return {name for _, name in socket.if_nameindex() if name.startswith("sb")}
 
 
 def test_a_killed_run_leaves_no_namespace(tmp_path, state_home) -> None:
-    make_case("netns", tmp_path)  # skips where there can be none
+    make_case("netns", tmp_path)  # skips the test if namespaces are unavailable
     before = client_interfaces()
     arguments = (
         "run register --on netns --nodes 3 --time-limit 60 --nemesis none --seed 1 --store"
@@ -47,9 +47,7 @@ def test_a_killed_run_leaves_no_namespace(tmp_path, state_home) -> None:
         run.send_signal(signal.SIGKILL)
         run.wait()
     assert not heal().left
-    deadline = (
-        time.monotonic() + 10
-    )  # the kernel removes a namespace a moment after its last process
+    deadline = time.monotonic() + 10  # the kernel removes namespaces asynchronously
     while client_interfaces() - before and time.monotonic() < deadline:
         time.sleep(0.05)
     assert client_interfaces() <= before

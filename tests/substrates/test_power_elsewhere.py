@@ -1,4 +1,4 @@
-"""Programs in containers and on SSH hosts lose power, like those on this machine (local/test_power)."""
+"""Power loss for programs in containers and on SSH hosts. See also local/test_power.py."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ exec sleep 600
 
 
 async def start(node: Node) -> None:
-    """Start a program that syncs one of its files."""
+    """Start a program that syncs only one of its files."""
     number = str(node.state().incarnation + 1)
     argv = ("sh", "-c", WRITER, "sh", node.data_dir, number)
     await node.start(Program(name="writer", argv=argv))
@@ -49,7 +49,7 @@ def container_or_host(request: pytest.FixtureRequest) -> Case:
     return case
 
 
-def test_what_was_not_synced_is_lost_and_named(container_or_host: Case) -> None:
+def test_unsynced_data_is_lost_and_listed_in_the_proof(container_or_host: Case) -> None:
     container_or_host.power = True
     container_or_host.options["keep-data"] = True
 
@@ -57,7 +57,9 @@ def test_what_was_not_synced_is_lost_and_named(container_or_host: Case) -> None:
         node = testbed.node("n2")
         await start(node)
         await node.kill()
-        assert await node.get(f"{node.data_dir}/tail1") == b"unsynced\n", "a kill loses nothing"
+        assert await node.get(f"{node.data_dir}/tail1") == b"unsynced\n", (
+            "a kill must not lose data"
+        )
         await start(node)
         proof = await lose_power(testbed, container_or_host.run_info().spec, "n2")
         assert proof["effective"] is True

@@ -1,4 +1,4 @@
-"""All processes that a node's program has started are frozen, resumed and killed with it."""
+"""All descendants of a node's program are frozen, resumed and killed together with it."""
 
 from __future__ import annotations
 
@@ -28,32 +28,30 @@ RESTLESS = Path(__file__).with_name("restless.py")
 
 @pytest.fixture(params=["cgroup2", "freezer", "signals"])
 def parent_cgroup(request) -> str:
-    """The cgroup in which nodes get theirs; empty: without cgroups."""
+    """The cgroup in which the nodes' cgroups are created, or "" to test without cgroups."""
     if request.param == "signals":
         return ""
     for cgroup in writable_cgroups():
         v1 = Path(cgroup, "freezer.state").exists() or "freezer" in Path(cgroup).parts
         if v1 == (request.param == "freezer"):
             return cgroup
-    pytest.skip(
-        f"no {request.param} here in which we may make a cgroup: be root, or delegate one"
-    )
+    pytest.skip(f"no writable {request.param} hierarchy. Run as root, or delegate a cgroup")
 
 
 class Beats:
-    """The file to which the processes of ``restless.py`` append their letters while they run."""
+    """The file to which the processes of ``restless.py`` append their letters while running."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     def letters_now(self, seconds: float = 0.05) -> set[str]:
-        """The letters of the processes that run now."""
+        """Return the letters of the processes that are currently running."""
         size = self.path.stat().st_size
         time.sleep(seconds)
         return set(self.path.read_text()[size:])
 
     def wait_for_letters(self, running: set[str]) -> bool:
-        """Wait until exactly these run; False if that takes too long even for a busy machine."""
+        """Wait until exactly these processes are running. Return False after a generous timeout."""
         deadline = time.monotonic() + 20
         while self.letters_now(0.1) != running:
             if time.monotonic() > deadline:
@@ -71,7 +69,7 @@ class Beats:
 def kept_program(
     parent_cgroup: str, *argv: str
 ) -> Iterator[tuple[ProcessTree, subprocess.Popen[bytes]]]:
-    """A Python program under a keeper."""
+    """Run a Python program under a keeper."""
     cgroup = parent_cgroup and f"{parent_cgroup}/splitbrain-test-{os.getpid()}"
     keeper = subprocess.Popen(
         command([sys.executable, "-S", *argv]),
@@ -92,14 +90,14 @@ def kept_program(
 def restless_tree(
     parent_cgroup, tmp_path
 ) -> Iterator[tuple[ProcessTree, Beats, subprocess.Popen[bytes]]]:
-    """The restless program under a keeper."""
+    """``restless.py`` running under a keeper."""
     beats = Beats(tmp_path / "beats")
     with kept_program(parent_cgroup, str(RESTLESS), str(beats.path), "fork") as (tree, keeper):
         beats.wait_for_start()
         yield tree, beats, keeper
 
 
-def test_all_stand_still_go_on_and_end_together(restless_tree) -> None:
+def test_all_processes_are_frozen_resumed_and_killed_together(restless_tree) -> None:
     tree, beats, keeper = restless_tree
     assert beats.wait_for_letters({"g", "m"})
     assert not tree.state().still
@@ -119,7 +117,7 @@ def test_all_stand_still_go_on_and_end_together(restless_tree) -> None:
     assert keeper.wait() == 0
 
 
-def test_what_outlives_the_program_is_still_held(restless_tree) -> None:
+def test_descendants_that_outlive_the_program_can_be_frozen(restless_tree) -> None:
     tree, beats, keeper = restless_tree
     program = json.loads(keeper.stdout.readline())["pid"]
     os.kill(program, 11)
@@ -137,13 +135,13 @@ while os.fork() == 0:
 """
 
 
-def test_one_whose_place_another_always_takes_is_caught(parent_cgroup) -> None:
+def test_a_chain_of_short_lived_forks_is_caught(parent_cgroup) -> None:
     with kept_program(parent_cgroup, "-c", FORK_CHAIN) as (tree, keeper):
         assert json.loads(keeper.stdout.readline())["pid"]
         assert json.loads(keeper.stdout.readline()) == {"code": 0}
         assert not tree.state().still
         assert tree.freeze(timeout_s=60), (
-            "each look has 10 ms, which a busy machine may not give"
+            "a scan must finish within 10 ms, which can fail on a busy machine"
         )
         pids = [process.pid for process in tree.members()]
         assert pids
@@ -152,9 +150,11 @@ def test_one_whose_place_another_always_takes_is_caught(parent_cgroup) -> None:
         assert tree.kill() == ()
 
 
-def test_a_cgroup_holds_them_without_their_keeper(restless_tree, parent_cgroup) -> None:
+def test_a_cgroup_tracks_processes_after_the_keeper_is_killed(
+    restless_tree, parent_cgroup
+) -> None:
     if not parent_cgroup:
-        pytest.skip("nothing else holds them there")
+        pytest.skip("without a cgroup, only the keeper tracks the processes")
     tree, beats, keeper = restless_tree
     keeper.kill()
     keeper.wait()
@@ -165,7 +165,7 @@ def test_a_cgroup_holds_them_without_their_keeper(restless_tree, parent_cgroup) 
     assert beats.letters_now() == set()
 
 
-def test_a_node_is_all_that_its_program_has_started(
+def test_node_faults_affect_all_descendants_of_the_program(
     parent_cgroup, local_case, monkeypatch, tmp_path
 ) -> None:
     monkeypatch.setattr(
@@ -187,24 +187,24 @@ def test_a_node_is_all_that_its_program_has_started(
         assert beats.wait_for_letters({"g", "m"})
         old_pids = set(node.host.pids())
         os.kill(node._instance.pid, 9)
-        while not (crashes := testbed.crashes()):  # noqa: ASYNC110 - nobody is told
+        while not (crashes := testbed.crashes()):  # noqa: ASYNC110 - no event to await
             await asyncio.sleep(0.01)
         assert crashes[0].reason == "signal SIGKILL"
         assert beats.wait_for_letters({"g"})
         assert (await node.observe()).process == "running"
         await node.restart()
         assert not old_pids & set(node.host.pids()), (
-            "a restart begins once nothing of the node lives"
+            "a restart must first kill all of the old processes"
         )
         await node.kill()
         assert beats.letters_now() == set()
         assert node.host.pids() == ()
         assert (await node.observe()).process == "absent"
-        if parent_cgroup:  # a cgroup works without the keeper, too
+        if parent_cgroup:  # a cgroup works even without the keeper
             await node.restart()
             beats.wait_for_start()
             os.kill(node._instance._keeper.pid, 9)
-            while node._instance.returncode is None:  # noqa: ASYNC110 - nobody is told
+            while node._instance.returncode is None:  # noqa: ASYNC110 - no event to await
                 await asyncio.sleep(0.01)
             assert beats.wait_for_letters({"g", "m"})
             await node.kill()

@@ -1,7 +1,8 @@
-"""A toy node: a shell over Env for ``sim``, which also runs as a process.
+"""A toy node that runs either as a shell in ``sim`` or as a process.
 
-As a process: ``python toy.py CONFIG.json`` with {node, peers, listen, links, data, control}.  It has a
-TCP connection to each peer, which carries one JSON object per line, and it answers HTTP/2 pings.
+To run it as a process, use ``python toy.py CONFIG.json``, where the file contains {node, peers,
+listen, links, data, control}. The process keeps a TCP connection to each peer, which carries one
+JSON object per line. It also responds to HTTP/2 pings.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class ToyShell:
-    """Sends a tick to every peer each 100 ms, and counts those that it receives."""
+    """Sends a tick to each peer every 100 ms, and counts the ticks that it receives."""
 
     def __init__(self, env: Env) -> None:
         self.env = env
@@ -57,7 +58,7 @@ class ToyShell:
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         if verb == "crash":
-            raise AssertionError("the toy was told to crash")
+            raise AssertionError("the toy crashed on request")
         if verb == "write":
             self.env.disk.append("file", arguments["text"].encode())
             if arguments.get("sync"):
@@ -73,7 +74,7 @@ class ToyShell:
 
 
 class ToyLinks:
-    """One outgoing connection to each peer, which is opened again after it closes."""
+    """One outgoing connection to each peer, which is reopened whenever it closes."""
 
     def __init__(self, env: RealEnv, addresses: Mapping[str, str]) -> None:
         self.env = env
@@ -171,7 +172,7 @@ class ToyLinks:
     async def answer_pings(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """The part of HTTP/2 that pings need: our settings first, then an answer to each ping."""
+        """Implement just enough HTTP/2 for pings: send the settings, then acknowledge each ping."""
         writer.write(b"\0\0\0\x04\0\0\0\0\0")
         await reader.readexactly(20)
         while True:
@@ -187,8 +188,8 @@ async def main(config: dict[str, Any]) -> None:
         await asyncio.create_subprocess_exec("sleep", "600")
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, os._exit, 0)
     if config.get("exit") is not None:
-        sys.stdout.write("the toy has no wish to live\n")
-        sys.exit(config["exit"])  # noqa: TID251 - a program of its own
+        sys.stdout.write("the toy is exiting at startup\n")
+        sys.exit(config["exit"])  # noqa: TID251 - a standalone program
     env = RealEnv(
         node=config["node"],
         peers=tuple(config["peers"]),

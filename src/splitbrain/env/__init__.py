@@ -1,17 +1,18 @@
-"""The interfaces between a node of the bundled cluster and its environment.
+"""The interfaces between a minitikv node and its environment.
 
-A node consists of pure cores and a thin :class:`Shell`, a state machine driven by callbacks from one
-:class:`Env`.  Messages, timers and disk completions arrive as callbacks; nothing in a node awaits.
-So a node can be stopped at any event, a killed node runs none of its own code, and the simulator
-needs no task per message.  The same shell runs in a simulated and in a real Env.
+A node consists of pure cores and a thin :class:`Shell`, which is a state machine driven by
+callbacks from one :class:`Env`. Messages, timers and disk completions all arrive as callbacks, and
+a node never awaits. As a result, a node can be stopped at any event, a killed node runs no more of
+its code, and the simulator does not need a task per message. The same shell runs in both simulated
+and real environments.
 
-Every Env guarantees:
+Every Env guarantees the following:
 
-- Callbacks of one node never overlap, and never run inside a call that the node makes: ``send``,
-  ``append``, ``fsync`` and ``call_at`` return first, the callback comes later.
-- After a node is killed none of its callbacks runs again.
-- An exception that leaves a callback ends the node: it is a crash, logged with its traceback.
-- Times are integers in nanoseconds.  ``monotonic_ns`` never goes back; ``wall_ns`` may.
+- A node's callbacks never overlap and are never reentrant. ``send``, ``append``, ``fsync`` and
+  ``call_at`` always return before their callback runs.
+- No callback runs after the node has been killed.
+- An uncaught exception in a callback crashes the node, and its traceback is logged.
+- Times are integer nanoseconds. ``monotonic_ns`` never decreases, but ``wall_ns`` can.
 """
 
 from __future__ import annotations
@@ -22,60 +23,64 @@ from typing import Any, Protocol
 from splitbrain.env.random import Random, Stream
 
 DiskDone = Callable[[Exception | None], None]
-"""Called once, later, with None on success or the error that the disk reported."""
+"""A completion callback, called exactly once with None on success or with the disk error."""
 
 
 class Timer(Protocol):
     """A pending ``call_at``."""
 
     def cancel(self) -> None:
-        """Cancel the callback; has no effect if it has run or was cancelled before."""
+        """Cancel the callback. This does nothing if it has already run or been canceled."""
 
 
 class Clock(Protocol):
-    """One node's clocks, including the offset and drift that faults have set."""
+    """A node's clocks, including any offset and drift injected by faults."""
 
     def monotonic_ns(self) -> int:
-        """Time since some fixed point, at the node's own rate; never goes back."""
+        """Return the time since an arbitrary origin. It can drift but never decreases."""
 
     def wall_ns(self) -> int:
-        """The time since the epoch according to the node; may jump."""
+        """Return the node's wall-clock time since the epoch, which can jump."""
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Timer:
         """Run ``callback`` once ``monotonic_ns() >= when_ns``."""
 
 
 class Disk(Protocol):
-    """One node's files, which are not in directories.
+    """A node's files, in a flat namespace without directories.
 
-    Written bytes survive a kill; only bytes fsynced (or replaced) survive a loss of power, where
-    the last un-fsynced write may be torn.  The next ``fsync`` reports errors of ``append``.
+    Written data survives a kill. Only data that was fsynced or written with ``replace`` survives a
+    power loss, which can also tear the last unsynced write. If an ``append`` fails, the next
+    ``fsync`` reports the error.
     """
 
     def files(self) -> tuple[str, ...]:
-        """Names of all files, sorted."""
+        """Return the sorted names of all files."""
 
     def read(self, name: str) -> bytes:
-        """A file's content, empty if there is no such file; synchronous, for recovery at start."""
+        """Read a file synchronously, for recovery at startup. A missing file reads as empty."""
 
     def append(self, name: str, data: bytes) -> None:
-        """Write at the end of the file, and create it if necessary; durable after an ``fsync``."""
+        """Append to a file, creating it if needed. The data is durable after an ``fsync``."""
 
     def fsync(self, name: str, done: DiskDone) -> None:
-        """Make everything durable that was appended before this call, then call ``done``."""
+        """Make all earlier appends to the file durable, then call ``done``."""
 
     def replace(self, name: str, data: bytes, done: DiskDone) -> None:
-        """Atomically and durably make ``data`` the file's content, then call ``done``."""
+        """Replace the file's contents atomically and durably, then call ``done``."""
 
     def remove(self, name: str) -> None:
-        """Remove the file if it exists; durable with the next fsync or replace."""
+        """Remove the file if it exists. The next fsync or replace makes the removal durable."""
 
 
 class Transport(Protocol):
-    """Best-effort messages: they may be lost, delayed, duplicated or reordered, but never changed."""
+    """Best-effort messaging.
+
+    Messages can be lost, delayed, duplicated or reordered, but are never corrupted.
+    """
 
     def send(self, to: str, message: Any) -> None:
-        """Send one frozen struct to a peer's name, or to the ``sender`` of a request."""
+        """Send a frozen struct to a named peer, or to the ``sender`` of a request."""
 
 
 class Env(Protocol):
@@ -83,45 +88,48 @@ class Env(Protocol):
 
     node: str
     peers: tuple[str, ...]
-    """Names of all nodes of the testbed, including this one, in one fixed order."""
+    """The names of all nodes in the testbed, including this one, in a fixed order."""
     clock: Clock
     random: Random
     disk: Disk
     transport: Transport
 
     def event(self, kind: str, /, **fields: Any) -> None:
-        """Record a state of the node (leader, term, snapshot ...) in ``events.jsonl``."""
+        """Record a state change, such as a new leader or a snapshot, in ``events.jsonl``."""
 
     def log(self, line: str) -> None:
-        """Write one line to the node's own log."""
+        """Write one line to the node's log."""
 
 
 class Shell(Protocol):
-    """The interface of a node to its Env."""
+    """The interface through which an Env drives a node."""
 
     def start(self) -> None:
-        """Recover from disk and arm the timers; called once, before all other methods."""
+        """Recover from disk and start the timers. This is called once, before any other method."""
 
     def on_message(self, sender: str, message: Any) -> None:
-        """Handle a message; replies go to ``sender`` by ``env.transport.send``."""
+        """Handle a message. Reply to ``sender`` with ``env.transport.send``."""
 
     def status(self) -> Mapping[str, Any]:
-        """The node's state as JSON (role, term, leader, commit, applied, probe counts ...); cheap."""
+        """Return the node's state (role, term, leader and so on) as JSON. This must be cheap."""
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Run an administrative verb (transfer leader, fail point ...); ValueError if it is invalid."""
+        """Run an administrative command, such as a leader transfer.
+
+        Raise ValueError if the command is invalid.
+        """
 
 
 class Caller(Protocol):
-    """Sends a client's requests to nodes; each gets one reply."""
+    """Sends a client's requests to nodes and returns one reply per request."""
 
     async def call(self, node: str, request: Any, *, timeout_s: float) -> Any:
         """Send ``request`` and wait for the reply.
 
         Raises:
-            ConnectionError: the request certainly did not reach the node.
-            TimeoutError: there was no reply in time; the node may still execute the request.
-            EOFError: the connection ended after the request may have been sent.
+            ConnectionError: the request definitely did not reach the node.
+            TimeoutError: no reply arrived in time. The node may still execute the request.
+            EOFError: the connection was closed, and the request may already have been sent.
         """
 
     async def close(self) -> None:
@@ -129,10 +137,10 @@ class Caller(Protocol):
 
 
 class Pacer(Protocol):
-    """A client's time, which is virtual in simulation."""
+    """A client's clock, which is virtual in a simulation."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since a fixed point."""
+        """Return the nanoseconds since an arbitrary origin."""
 
     async def sleep(self, seconds: float) -> None:
-        """Wait."""
+        """Sleep for the given number of seconds on this clock."""

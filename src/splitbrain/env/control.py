@@ -1,21 +1,22 @@
-r"""The control socket: lets tools speak to a node even while they have cut its network.
+r"""The control socket, through which splitbrain can reach a node even during a partition.
 
-A node process listens on a Unix socket in a directory of its own (mode 0700).  Requests and responses
-are JSON objects, one per line:
+Each node process listens on a Unix socket in a private directory (mode 0700). Requests and
+responses are JSON objects, one per line:
 
     -> {"id": 1, "verb": "status", "arguments": {}}
     <- {"id": 1, "ok": {"role": "leader", "term": 3}}
     -> {"id": 2, "verb": "transfer-leader", "arguments": {"to": "n9"}}
     <- {"id": 2, "error": "unknown peer 'n9'"}
 
-The requests of one connection are handled concurrently, so a slow one (``echo``) does not delay others.
-The socket also works while the links between nodes are cut.
+Requests on one connection are handled concurrently, so a slow request such as ``echo`` does not
+delay the others.
 
-:func:`control_call` raises ``ConnectionError`` if no process listens, or if it ended before it
-responded; ``TimeoutError`` if there was no response in time (a stopped process accepts connections, and
-does not respond); and ``ValueError`` with the node's own message if the node refuses the verb or its
-arguments.  ``handle`` of :class:`ControlServer` is called for each request, on the event loop.  A
-``ValueError`` from it becomes a refusal; any other exception ends the node through ``crash``.
+:func:`control_call` is the client. Calls to a paused node time out, because a stopped process still
+accepts connections but does not respond.
+
+:class:`ControlServer` calls its ``handle`` function on the event loop for each request. If
+``handle`` raises ``ValueError``, the request is rejected. Any other exception crashes the node
+through ``crash``.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from splitbrain.env.random import Random
 from splitbrain.env.real import RealEnv
 
 MAX_PATH_BYTES = 100
-"""The path of a Unix socket can have about 107 bytes on Linux, and fewer on other systems."""
+"""Linux limits Unix socket paths to about 107 bytes, and other systems allow fewer."""
 
 _MAX_LINE_BYTES = 1 << 22
 
@@ -61,21 +62,22 @@ _response_decoder = msgspec.json.Decoder(_Response)
 
 
 def check_path(path: str) -> None:
-    """Reject (ValueError) a path that is too long for a Unix socket, and suggest a solution."""
+    """Raise ValueError if the path is too long for a Unix socket."""
     length = len(path.encode())
     if length > MAX_PATH_BYTES:
         raise ValueError(
-            f"control socket path of {length} bytes is too long (at most {MAX_PATH_BYTES}): {path}; "
-            "put it in a directory with a short name, such as one made by tempfile.mkdtemp"
+            f"control socket path {path} is too long ({length} bytes, at most "
+            f"{MAX_PATH_BYTES} allowed). Use a directory with a shorter path, such as one "
+            "from tempfile.mkdtemp"
         )
 
 
 class ControlServer:
-    """The node's side of the control socket.
+    """The server side of the control socket, which runs in the node.
 
     Args:
-        path: where to listen; its directory is created with mode 0700 if it is missing.
-        crash: called with any exception of ``handle`` but ValueError.
+        path: the socket path. Its directory is created with mode 0700 if needed.
+        crash: called with any exception from ``handle`` other than ValueError.
     """
 
     def __init__(self, path: str, handle: Handle, crash: Crash) -> None:
@@ -87,7 +89,7 @@ class ControlServer:
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Listen; replaces the socket file of a node that was killed."""
+        """Start listening, replacing any stale socket file left by a killed node."""
         directory = self._path.parent
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         with contextlib.suppress(FileNotFoundError):
@@ -124,7 +126,7 @@ class ControlServer:
         try:
             request = _request_decoder.decode(line)
         except msgspec.DecodeError as error:
-            return _Response(id=0, error=f"not a control request: {error}")
+            return _Response(id=0, error=f"invalid control request: {error}")
         try:
             reply = await self._handle(request.verb, request.arguments)
             return _Response(id=request.id, ok=dict(reply))
@@ -136,7 +138,7 @@ class ControlServer:
 
 
 async def _read_line(reader: asyncio.StreamReader) -> bytes:
-    """One line; empty at the end of the stream, and for a line that is incomplete or too long."""
+    """Read one line. Return b"" at end of stream, or if the line is incomplete or too long."""
     try:
         return await reader.readuntil(b"\n")
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
@@ -153,9 +155,10 @@ async def control_call(
         status = await control_call("/tmp/run/n1.sock", "status", {})
 
     Raises:
-        ConnectionError: no node listens there, or the node ended before it responded.
-        TimeoutError: no response within ``timeout_s``; the node may have executed the request.
-        ValueError: the node refuses the verb or its arguments; the message is the node's.
+        ConnectionError: no node is listening, or the node exited before it responded.
+        TimeoutError: no response arrived within ``timeout_s``. The node may have executed the
+            request.
+        ValueError: the node rejected the verb or its arguments. The message comes from the node.
     """
     check_path(path)
     async with asyncio.timeout(timeout_s):
@@ -170,7 +173,7 @@ async def control_call(
         finally:
             writer.close()
     if not line:
-        raise ConnectionResetError(f"the node at {path} ended before it answered {verb!r}")
+        raise ConnectionResetError(f"the node at {path} exited before it responded to {verb!r}")
     response = _response_decoder.decode(line)
     if response.error is not None:
         raise ValueError(response.error)
@@ -181,16 +184,18 @@ async def control_call(
 
 
 class LinkCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """Counts one node's messages to and from one peer since its process started.
+    """A node's message counts for one peer since the node's process started.
 
     Attributes:
-        sent: messages to the peer, including those dropped.
-        dropped: messages that were not written, because the link was down or the queue was full.
-        connected: there is a connection to the peer, as far as this node knows.
-        received: messages that arrived from the peer.
-        duplicates: messages that arrived more than once (never over one TCP connection).
-        reordered: messages that arrived after one that was sent later.
-        lateness_ns: sum of the received messages' transit times, if both nodes are on one machine.
+        sent: messages sent to the peer, including dropped ones.
+        dropped: messages that were not written because the link was down or the queue was full.
+        connected: whether this node believes that it is connected to the peer.
+        received: messages received from the peer.
+        duplicates: messages that arrived more than once, which cannot happen within one TCP
+            connection.
+        reordered: messages that arrived after a message that was sent later.
+        lateness_ns: the total transit time of the received messages. It is only meaningful if both
+            nodes run on the same machine.
     """
 
     sent: int = 0
@@ -203,19 +208,22 @@ class LinkCounts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Links(Protocol):
-    """A node's links to its peers; an unknown peer is a ValueError."""
+    """A node's links to its peers. Methods raise ValueError for an unknown peer."""
 
     def probe_send(self, to: str, nonce: int, wait_s: float) -> bool:
-        """Send a one-way probe now (True), or later if the link comes up within ``wait_s`` (False)."""
+        """Send a one-way probe, and return whether it was sent immediately.
+
+        If the link is down, the probe is still sent if the link comes up within ``wait_s``.
+        """
 
     def probe_seen(self, nonce: int) -> int | None:
-        """When a probe arrived here, on the machine's monotonic clock; None if it has not."""
+        """Return a probe's arrival time on the machine's monotonic clock, or None."""
 
     async def echo(self, to: str, timeout_s: float) -> float | None:
-        """The round trip time to a peer in milliseconds; None if it timed out."""
+        """Return the round-trip time to a peer in milliseconds, or None on a timeout."""
 
     def counts(self) -> Mapping[str, LinkCounts]:
-        """The counts for each peer."""
+        """Return the message counts for each peer."""
 
 
 T = TypeVar("T")
@@ -262,30 +270,31 @@ class _Echo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Verbs:
-    """Handles the requests to one node's control socket.
+    """Handles the requests to a node's control socket.
 
         verb          arguments                       reply
         ping                                          {pid, node}
         status                                        Shell.status()
         clock-read                                    {monotonic_ns, wall_ns, base_monotonic_ns}
-        clock-set     offset_ns | rate | reset |      like clock-read, after the change
+        clock-set     offset_ns | rate | reset |      as for clock-read, after the change
                       strobe {delta_ns, period_ns}
-        disk-slow     extra_ms                        {extra_ms}: each sync takes that much longer
-        disk-fail     error: EIO, ENOSPC or null      {error}: each write and sync fails with it
-        disk-seen                                     {syncs, sync_ns, errors, error}: see MeteredDisk
+        disk-slow     extra_ms                        {extra_ms}: the delay added to each sync
+        disk-fail     error: EIO, ENOSPC or null      {error}: the error for all writes and syncs
+        disk-seen                                     {syncs, sync_ns, errors, error} (MeteredDisk)
         disk-counts                                   {appends, bytes, fsyncs, syncs, errors}
         tear          seed                            {file, kept, lost}: see RealDisk.tear
         probe-send    to, nonce, wait_s = 0.5         {sent, at_ns}: a one-way probe to a peer
         probe-seen    nonce                           {seen, at_ns}
-        echo          to, timeout_s | timeout_ms      {round_trip_ms, ms}; an error if it timed out
+        echo          to, timeout_s | timeout_ms      {round_trip_ms, ms}, or an error on timeout
         link-counts                                   {sent: {peer: n}, received: {peer: {...}},
                                                        dropped: {peer: n}, connected: {peer: bool}}
-        all others    are handled by Shell.control
 
-    ``offset_ns`` is added to the wall clock (jumps add up); with ``rate`` 0.1 both clocks run ten
-    percent fast.  Times of probes are those of the machine's CLOCK_MONOTONIC.  A probe to a peer
-    whose link is down waits up to ``wait_s`` for a connection (``sent`` is false then).  Probes and
-    echoes use the same connections as the node's ordinary messages.
+    All other verbs are passed to ``Shell.control``.
+
+    ``offset_ns`` is added to the wall clock, and repeated offsets accumulate. A ``rate`` of 0.1
+    makes both clocks run 10% fast. Probe times use the machine's CLOCK_MONOTONIC. If the link to
+    the peer is down, a probe waits up to ``wait_s`` for a connection, and ``sent`` is false. Probes
+    and echoes use the same connections as the node's ordinary messages.
 
     Args:
         env: the node's environment, with its shell attached.
@@ -311,12 +320,14 @@ class Verbs:
         }
 
     async def handle(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Run ``verb``; raises ValueError if the request is invalid."""
+        """Run ``verb``. Raise ValueError if the request is invalid."""
         handler = self._verbs.get(verb)
         if handler is not None:
             return await handler(arguments)
         if self._env.shell is None:
-            raise ValueError(f"{verb!r}: the node has not started yet; try again")
+            raise ValueError(
+                f"cannot run {verb!r}: the node has not started yet. Try again later"
+            )
         return self._env.shell.control(verb, arguments)
 
     async def _ping(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -349,7 +360,7 @@ class Verbs:
     async def _disk_slow(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         extra_ms = _convert("disk-slow", arguments, _DiskSlow).extra_ms
         if extra_ms < 0:
-            raise ValueError(f"disk-slow: extra_ms {extra_ms} must not be negative")
+            raise ValueError(f"disk-slow: extra_ms must not be negative, got {extra_ms}")
         self._env.real_disk.extra_ms = extra_ms
         return {"extra_ms": extra_ms}
 
@@ -386,7 +397,7 @@ class Verbs:
             timeout_s = 1.0 if echo.timeout_ms is None else echo.timeout_ms / 1000
         round_trip_ms = await self._links.echo(echo.to, timeout_s)
         if round_trip_ms is None:
-            raise ValueError(f"echo: nothing came back from {echo.to} within {timeout_s} s")
+            raise ValueError(f"echo: no response from {echo.to} within {timeout_s} s")
         return {"round_trip_ms": round_trip_ms, "ms": round_trip_ms}
 
     async def _link_counts(self, _: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -1,30 +1,32 @@
-"""What a simulation observes inside its nodes: rare states, called *places*, and invariants.
+"""Coverage points and invariants, which let a simulation observe the inside of its nodes.
 
-Simulations count places, and can time faults by them.
+A *coverage point* marks a rare state. A core declares the point once, and reports it from the
+branch where the state occurs:
 
-A core declares each place, and reports it in the branch where the state occurs:
-
-    TIE = Place("election-tie", "the votes of an election are split, and nobody wins")
+    TIE = CoveragePoint("election-tie", "an election ends in a split vote")
     ...
     TIE.reached()
 
-Outside simulation the call returns at once.  In simulation a :class:`Visits` counts the calls of one
-run.  All simulated nodes share one process, so the simulator sets ``Visits.node`` before it runs a
-node's callback.
+In a simulation, a :class:`Visits` object counts these calls for one run. All simulated nodes share
+one process, so the simulator sets ``Visits.node`` before it runs a node's callback. This module
+calls that node the *current node*.
 
-A place that is marked as a *moment* can trigger a fault.  The function that waits for it is called at
-once, in the middle of the node's callback, and so must not touch the node until that has returned.
+A coverage point declared with ``trigger=True`` is a *trigger point*: a fault can wait for a node to
+reach it. The waiting function is called synchronously, in the middle of the node's callback, so it
+must not touch the node until that callback has returned.
 
-Invariants concern the whole cluster.  A core states what it does, and this module checks at once
-whether that contradicts the statements of other nodes, or of the same node before a restart:
+An *invariant* is a property of the whole cluster. A core reports what it is doing, and this module
+immediately checks the report against those from other nodes, and from the same node before a
+restart:
 
     ONE_LEADER = Agreement("two-leaders", "group {} has two leaders in term {}")
     ...
     ONE_LEADER.state((group, term), node)
 
-Outside simulation these calls return at once.  A violation becomes an event of the history, which the
-checker ``node-invariants`` reports.  It shows a mistake in the protocol at once, even if no client
-has noticed anything.
+A violation is recorded as an event in the history and reported by the ``node-invariants`` checker.
+This exposes a protocol bug as soon as it occurs, even if no client observes it.
+
+Outside a simulation, all of these calls do nothing.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ T = TypeVar("T")
 
 
 class Violation(NamedTuple):
-    """An invariant does not hold."""
+    """A violation of an invariant, and the nodes involved."""
 
     invariant: str
     text: str
@@ -46,16 +48,18 @@ class Violation(NamedTuple):
 
 
 class Visits:
-    """The places that the cores reach in one run, and what they state about invariants.
+    """The coverage counts and the invariant state of one simulated run.
 
     Attributes:
-        node: the node whose callback runs, or ran last.
-        counts: how often each place was reached, by name, in the order of the first visits.
-        waiting: name of a moment -> functions to call with that name and the node that reached it.
-        struck_ns: when such a function last caused a fault.
-        statements: the first statement for each invariant and key, and the node that made it.
-        violations: the first violation of each invariant, by the invariant's name.
-        damaged: nodes whose files were changed by a fault, so that they may have lost any data.
+        node: the node whose callback is running, or ran most recently.
+        counts: how often each coverage point was reached, by name, in order of first visit.
+        waiting: the functions waiting for each trigger point, by name. Each is called with that
+            name and the node that reached the point.
+        struck_ns: the last time that a waiting function injected a fault.
+        statements: the first value reported for each invariant and key, and the node that reported
+            it.
+        violations: the first violation of each invariant, by name.
+        damaged: the nodes whose files a fault has modified. They may have lost any of their data.
     """
 
     __slots__ = (
@@ -80,14 +84,14 @@ class Visits:
         self._shared: dict[Hashable, Any] = {}
 
     def shared(self, key: Hashable, make: Callable[[], T]) -> T:
-        """An object that all nodes of the run share for an invariant; the first call makes it."""
+        """Return the invariant state that all nodes share for ``key``, creating it on first use."""
         shared: T | None = self._shared.get(key)
         if shared is None:
             shared = self._shared[key] = make()
         return shared
 
     def violate(self, violation: Violation) -> None:
-        """Keep the first violation of each invariant, as later ones are mostly its consequences."""
+        """Record the first violation of each invariant. Later ones are usually its consequences."""
         self.violations.setdefault(violation.invariant, violation)
 
 
@@ -99,15 +103,21 @@ _watched = _ThreadState()
 
 
 class CoveragePoint:
-    """A rare state that a core may reach.
+    """A rare state in a system's code that simulations count, and can use to time faults.
 
-    Attributes:
-        name: in lower case with hyphens, starting with the part of the system.
-        description: the state, in a clause.
-        moment: a fault may wait for it.
-        halfway: a moment at which a change of the cluster, such as of its members, is half done.
-        prevented: why the system's own nodes and clients never reach it: the code is a second guard, or
-            for other clients.  Hunts do not expect to reach it.
+    Declare each coverage point at module level, and call :meth:`reached` where the state occurs.
+
+    Args:
+        name: a lowercase, hyphenated name that starts with the component, such as ``raft-elected``.
+        description: a clause that describes the state, such as "a candidate becomes leader".
+        trigger: whether this is a trigger point. Faults can be timed to occur when a node reaches a
+            trigger point.
+        halfway: whether the point lies in the middle of a cluster change, such as a membership
+            change. This implies ``trigger``.
+        prevented: the reason why the system's own nodes and clients never reach the point, for
+            example because the code is a redundant check or serves only other clients. ``hunt``
+            does not expect to reach such a point.
+        moment: an older name for ``trigger``.
     """
 
     __slots__ = ("description", "halfway", "name", "prevented", "trigger")
@@ -136,7 +146,10 @@ class CoveragePoint:
         self.trigger = value
 
     def reached(self) -> None:
-        """Report that the state has occurred on the node whose callback runs."""
+        """Record that the current node has reached this point.
+
+        This does nothing outside a simulation.
+        """
         visits = _watched.visits
         if visits is None:
             return
@@ -148,7 +161,7 @@ class CoveragePoint:
 
 
 def gathered(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
-    """The places that these modules declare, by name."""
+    """Return the coverage points that the modules declare, by name."""
     places = [
         place
         for module in modules
@@ -156,17 +169,17 @@ def gathered(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
         if isinstance(place, CoveragePoint)
     ]
     by_name = {place.name: place for place in places}
-    assert len(by_name) == len(places), "two places have the same name"
+    assert len(by_name) == len(places), "two coverage points have the same name"
     return by_name
 
 
 def watched() -> Visits | None:
-    """The current simulation's visits, if this thread runs one; None outside simulation."""
+    """Return the ``Visits`` of the simulation running in this thread, or None."""
     return _watched.visits
 
 
 def watch(visits: Visits | None) -> None:
-    """Count the places that this thread reaches from now on; None stops it."""
+    """Record this thread's coverage in ``visits`` from now on. Pass None to stop recording."""
     _watched.visits = visits
 
 
@@ -178,11 +191,11 @@ Mark: TypeAlias = tuple[Any, str]
 
 
 class _Invariant:
-    """The common part of all invariants.
+    """The base class of invariants.
 
     Attributes:
-        name: the anomaly's name, in lower case with hyphens.
-        violation: a sentence with a ``{}`` for each part of the key.
+        name: the name of the anomaly, lowercase and hyphenated.
+        violation: a sentence that describes a violation, with one ``{}`` per part of the key.
     """
 
     __slots__ = ("name", "violation")
@@ -196,10 +209,22 @@ class _Invariant:
 
 
 class Agreement(_Invariant):
-    """For each key, all nodes always state the same value."""
+    """An invariant that requires all nodes to report the same value for each key.
+
+    For example, all nodes must agree on the leader of each term::
+
+        ONE_LEADER = Agreement("two-leaders", "group {} has two leaders in term {}")
+        ONE_LEADER.state((group, term), leader)
+
+    The first argument names the anomaly. The second describes a violation, with one ``{}`` per part
+    of the key. The invariant is checked only in simulations.
+    """
 
     def state(self, key: tuple[Hashable, ...], value: Any) -> bool:
-        """The node whose callback runs states the value; returns whether it is the first to do so."""
+        """Report the current node's value for ``key``, and return whether this is the first report.
+
+        A value that differs from the first one reported is a violation.
+        """
         visits = watched()
         if visits is None:
             return False
@@ -210,12 +235,15 @@ class Agreement(_Invariant):
         return first_statement is statement
 
     def stated(self, key: tuple[Hashable, ...]) -> Any:
-        """The stated value; None if there is none, and outside simulation."""
+        """Return the first value reported for ``key``, or None if there is none.
+
+        The result is always None outside a simulation.
+        """
         visits = watched()
         return None if visits is None else visits.statements.get((self.name, *key), (None,))[0]
 
     def remember(self, key: tuple[Hashable, ...], value: Any) -> None:
-        """After a restart, check that the node remembers the stated value, if there is one."""
+        """Check that a value recovered after a restart matches the reported value, if any."""
         visits = watched()
         if visits is None:
             return
@@ -225,15 +253,15 @@ class Agreement(_Invariant):
 
 
 class Condition(_Invariant):
-    """A node must have ensured a condition before it acts.
+    """An invariant that requires a condition to hold before a node acts.
 
-    It is named after its violation: ``UNSAFE_COMMIT.unless(majority_has_it, (group, term))``.
+    Name the instance after the violation: ``UNSAFE_COMMIT.unless(majority_has_it, (group, term))``.
     """
 
     def unless(self, holds: bool, key: tuple[Hashable, ...], other: str = "") -> None:
-        """The node whose callback runs violates this invariant unless the condition holds.
+        """Record a violation by the current node unless ``holds`` is true.
 
-        ``other`` is the node that could contradict it.
+        ``other`` names a second node that is involved in the violation.
         """
         if holds:
             return
@@ -243,13 +271,13 @@ class Condition(_Invariant):
 
 
 class Frontier(_Invariant):
-    """For each key, once a node has reached a value, no node relies on a lower one.
+    """An invariant that forbids relying on a value below the highest one reached for its key.
 
-    Values are numbers, or tuples of them.
+    Values are numbers or tuples of numbers.
     """
 
     def reach(self, key: tuple[Hashable, ...], value: Any) -> None:
-        """From now on no node may rely on a lower value."""
+        """Record that the value was reached. From now on, relying on a lower one is a violation."""
         visits = watched()
         if visits is None:
             return
@@ -259,16 +287,16 @@ class Frontier(_Invariant):
             visits.statements[statement_key] = (value, visits.node)
 
     def rely(self, key: tuple[Hashable, ...], value: Any) -> None:
-        """The node whose callback runs assumes that this is the highest value."""
+        """Check the current node's assumption that no higher value has been reached."""
         self.rely_since(self.reached(key), key, value)
 
     def reached(self, key: tuple[Hashable, ...]) -> Mark | None:
-        """The highest value so far; None if there is none, and outside simulation."""
+        """Return the highest value so far, or None if there is none or outside a simulation."""
         visits = watched()
         return None if visits is None else visits.statements.get((self.name, *key))
 
     def rely_since(self, mark: Mark | None, key: tuple[Hashable, ...], value: Any) -> None:
-        """Like ``rely``, but compares with ``mark``, the result of an earlier ``reached``."""
+        """Check ``value`` as ``rely`` does, but against ``mark``, an earlier result of ``reached``."""
         if mark is not None and value < mark[0]:
             visits = watched()
             if visits is not None:
@@ -276,13 +304,14 @@ class Frontier(_Invariant):
 
 
 class Privilege(_Invariant):
-    """For each key, when a node takes over in a term, no node of an earlier term has the privilege.
+    """An invariant that allows only one node at a time to hold a privilege, such as a lease.
 
-    The last ``{}`` of ``violation`` is the term.
+    For each key, when a node takes over in a term, no node may still hold the privilege from an
+    earlier term. The last ``{}`` in ``violation`` stands for the term.
     """
 
     def take_over(self, key: tuple[Hashable, ...], term: int, held: Callable[[], bool]) -> None:
-        """The node whose callback runs has the privilege from now on, whenever ``held()`` is true."""
+        """Record that from now on the current node holds the privilege while ``held()`` is true."""
         visits = watched()
         if visits is None:
             return
@@ -294,13 +323,13 @@ class Privilege(_Invariant):
 
 
 class Succession(_Invariant):
-    """For each key, a node that takes over in a term has everything that earlier terms have reached.
+    """An invariant that requires a new leader to have all data guaranteed in earlier terms.
 
-    The last ``{}`` of ``violation`` is the term.
+    It is checked separately for each key. The last ``{}`` in ``violation`` stands for the term.
     """
 
     def reach(self, key: tuple[Hashable, ...], term: int, value: int) -> None:
-        """In this term, everything up to the value is guaranteed."""
+        """Record that everything up to ``value`` was guaranteed in ``term``."""
         visits = watched()
         if visits is None:
             return
@@ -309,7 +338,7 @@ class Succession(_Invariant):
             highest_by_term[term] = value, visits.node
 
     def take_over(self, key: tuple[Hashable, ...], term: int, value: int) -> None:
-        """The node whose callback runs leads in this term, and has everything up to the value."""
+        """Check the current node, which becomes leader in ``term`` with data up to ``value``."""
         visits = watched()
         if visits is None:
             return

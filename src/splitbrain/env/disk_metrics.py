@@ -1,7 +1,7 @@
-"""Metrics of a node's disk: duration of its syncs, and errors.
+"""Sync durations and error counts for a node's disk.
 
-They are measured between the program and its disk, by code that knows nothing about faults.  So
-they prove that a disk fault had an effect.
+They are measured between the node and its disk, independently of fault injection, so they serve as
+proof that a disk fault had an effect.
 
     >>> class Full:
     ...     def __getattr__(self, name): return lambda *_: None
@@ -22,7 +22,7 @@ from splitbrain.env import Disk, DiskDone
 
 
 class MeteredDisk:
-    """Wraps a :class:`splitbrain.env.Disk`, and times its syncs by the node's monotonic clock."""
+    """Wraps a :class:`splitbrain.env.Disk` and times its syncs on the node's monotonic clock."""
 
     def __init__(self, disk: Disk, now_ns: Callable[[], int]) -> None:
         self._disk = disk
@@ -30,17 +30,17 @@ class MeteredDisk:
         self._syncs = self._sync_ns = self._errors = 0
         self._error = ""
         self.durable: Callable[[str], bytes] | None = getattr(disk, "durable", None)
-        """(file) -> the bytes that would survive a loss of power now; only a simulated disk has it."""
-        # These are called often, and not measured.
+        """Returns the bytes of a file that would survive a power loss now. None for a real disk."""
+        # These methods are called frequently and are not measured.
         self.files, self.read = disk.files, disk.read
         self.append, self.remove = disk.append, disk.remove
 
     def fsync(self, name: str, done: DiskDone) -> None:
-        """Make everything durable that was appended before, then call ``done``."""
+        """Make all earlier appends to the file durable, then call ``done``."""
         self._disk.fsync(name, self._timed(done))
 
     def replace(self, name: str, data: bytes, done: DiskDone) -> None:
-        """Make ``data`` the content, atomically and durably, then call ``done``."""
+        """Replace the file's contents atomically and durably, then call ``done``."""
         self._disk.replace(name, data, self._timed(done))
 
     def _timed(self, done: DiskDone) -> DiskDone:
@@ -57,7 +57,7 @@ class MeteredDisk:
         return observe
 
     def sync_counts(self) -> Mapping[str, Any]:
-        """Completed syncs, their total duration, the failed ones, and the last error."""
+        """Return the number and total duration of syncs, the error count and the last error."""
         return {
             "syncs": self._syncs,
             "sync_ns": self._sync_ns,

@@ -1,8 +1,9 @@
-"""gRPC channels for every system that uses gRPC: their options, connection attempts and TLS.
+"""Channel options, connection handling and TLS for all systems that use gRPC.
 
-The options make a channel reconnect within a second after its link returns.  With gRPC's defaults that
-takes up to six seconds after a reset, because the pause between attempts grows (to 120 s after a long
-cut).  Here it never exceeds half a second, and a connection is closed after 1.5 s without a response.
+With these options, a channel reconnects within a second after its link is restored. With gRPC's
+defaults this takes up to six seconds after a reset, because the backoff between attempts grows (up
+to 120 s after a long partition). These options cap the backoff at half a second, and close a
+connection after 1.5 s without a response.
 """
 
 from __future__ import annotations
@@ -26,41 +27,41 @@ CHANNEL: tuple[tuple[str, int], ...] = (
     ("grpc.max_reconnect_backoff_ms", 500),
     ("grpc.keepalive_time_ms", 1000),
     ("grpc.keepalive_timeout_ms", 500),
-    # The default is a minute, so that keepalive would not notice an unanswered ping.
+    # With the default of one minute, keepalive would not notice an unanswered ping in time.
     ("grpc.http2.ping_timeout_ms", 500),
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.use_local_subchannel_pool", 1),
-    # Only our client decides whether an operation may be sent twice.
+    # Only the splitbrain client may decide whether an operation is safe to retry.
     ("grpc.enable_retries", 0),
-    # Ignore proxies that are set in the environment.
+    # Ignore proxy settings in the environment.
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_send_message_length", -1),
     ("grpc.max_receive_message_length", -1),
 )
-"""Options of each channel that a node or our client opens."""
+"""The options for channels opened by minitikv nodes and clients."""
 
 FOREIGN_CHANNEL: tuple[tuple[str, int], ...] = tuple(
     {
         **dict(CHANNEL),
-        # Other servers close connections that ping more often than their own clients do.
+        # Third-party servers close connections that ping more often than their own clients do.
         "grpc.keepalive_time_ms": 10_000,
         "grpc.keepalive_timeout_ms": 3_000,
         "grpc.http2.ping_timeout_ms": 3_000,
         "grpc.keepalive_permit_without_calls": 0,
     }.items()
 )
-"""Options of each channel to a server that does not use ``SERVER``."""
+"""The options for channels to servers that are not configured with ``SERVER``."""
 
 SERVER: tuple[tuple[str, int], ...] = (
     ("grpc.http2.min_ping_interval_without_data_ms", 100),
     ("grpc.http2.max_ping_strikes", 0),
-    # Two nodes on one port would share its connections; the second must fail to start.
+    # A second node on the same port must fail to start, or the two would share connections.
     ("grpc.so_reuseport", 0),
     ("grpc.max_send_message_length", -1),
     ("grpc.max_receive_message_length", -1),
 )
-"""Options of each node's server."""
+"""The options for a minitikv node's server."""
 
 
 _READY = grpc.ChannelConnectivity.READY
@@ -68,13 +69,15 @@ _FAILED = (grpc.ChannelConnectivity.TRANSIENT_FAILURE, grpc.ChannelConnectivity.
 
 
 async def wait_connected(channel: Any, problem: str, timeout_s: float) -> None:
-    """Wait for a connection, but at most until one attempt has failed.
+    """Wait until the channel is connected, giving up after the first failed attempt.
 
-    The status of a failed call does not show whether gRPC sent the request.  A request that waits here
-    has not been passed to gRPC, so it was certainly not sent.
+    The status of a failed gRPC call does not reveal whether the request was sent. Waiting for the
+    connection first means that a failure at this stage is definite, because the request has not
+    been passed to gRPC yet.
 
     Raises:
-        ConnectionError: there is none; ``problem`` is its text.  Nothing was sent.
+        ConnectionError: the channel could not connect, and nothing was sent. ``problem`` is the
+            message.
     """
     state = channel.get_state(try_to_connect=True)
     if state is _READY:
@@ -91,12 +94,12 @@ async def wait_connected(channel: Any, problem: str, timeout_s: float) -> None:
 
 
 class Tls(msgspec.Struct, frozen=True, kw_only=True):
-    """Files in PEM format, like ``ca-path``, ``cert-path`` and ``key-path`` in TiKV's configuration.
+    """Paths of PEM files, equivalent to TiKV's ``ca-path``, ``cert-path`` and ``key-path``.
 
     Attributes:
-        ca: certificates of the authority that signed the servers' certificates.
-        cert: the client's own certificate, which clusters with ``ca-path`` require.
-        key: its private key.
+        ca: the certificates of the authority that signed the server certificates.
+        cert: the client certificate, which is required by clusters that set ``ca-path``.
+        key: the private key for the client certificate.
     """
 
     ca: str
@@ -104,26 +107,35 @@ class Tls(msgspec.Struct, frozen=True, kw_only=True):
     key: str = ""
 
     def credentials(self) -> grpc.ChannelCredentials:
-        """Credentials for gRPC channels.
+        """Load the files as gRPC channel credentials.
 
         Raises:
-            RequestError: a file is missing or not in PEM format, or only one of cert and key is set.
+            RequestError: a file is missing or not in PEM format, or only one of ``cert`` and
+                ``key`` is set.
         """
         if bool(self.cert) != bool(self.key):
             given, missing = ("cert", "key") if self.cert else ("key", "cert")
-            raise RequestError(f"TLS: {given} is given without {missing}; give both or none")
+            raise RequestError(
+                f"the TLS {given} file is set, but the {missing} file is not. Set both or "
+                "neither"
+            )
         pems = [_pem(name, getattr(self, name)) for name in ("ca", "key", "cert")]
         return grpc.ssl_channel_credentials(*pems)
 
 
 def _pem(name: str, path: str) -> bytes | None:
-    """A file's content.  It is checked here, as gRPC does not report unusable files."""
+    """Read a PEM file and validate it, because gRPC does not report unusable files."""
     if name != "ca" and not path:
         return None
     try:
         content = Path(path).read_bytes()
     except OSError as error:
-        raise RequestError(f"TLS: {name} {path!r} cannot be read: {error.strerror}") from error
+        raise RequestError(
+            f"cannot read the TLS {name} file {path!r}: {error.strerror}"
+        ) from error
     if b"-----BEGIN " not in content:
-        raise RequestError(f"TLS: {name} {path!r} holds no PEM (-----BEGIN ...); convert it")
+        raise RequestError(
+            f"the TLS {name} file {path!r} is not in PEM format (no -----BEGIN line). "
+            "Convert it to PEM"
+        )
     return content

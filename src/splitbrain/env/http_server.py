@@ -1,4 +1,4 @@
-"""The settings of every HTTP server that splitbrain runs; needs uvicorn."""
+"""Settings shared by all of splitbrain's HTTP servers. This module requires uvicorn."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ import uvicorn
 
 
 def listen(address: tuple[str, int], family: int = socket.AF_INET) -> socket.socket:
-    """A listening socket whose connections inherit TCP_NODELAY.
+    """Create a listening socket whose connections inherit TCP_NODELAY.
 
-    uvicorn writes headers and body separately.  Without the option, the body waits about 40 ms for the
-    client's delayed acknowledgement.  asyncio does not set it on sockets from ``socket.create_server``.
+    uvicorn writes the headers and the body separately. Without TCP_NODELAY, the body waits about 40
+    ms for the client's delayed ACK. asyncio does not set the option on sockets from
+    ``socket.create_server``.
     """
     listener = socket.create_server(address, family=family)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -20,10 +21,10 @@ def listen(address: tuple[str, int], family: int = socket.AF_INET) -> socket.soc
 
 
 def uvicorn_config(application: Any, *, grace_s: int) -> uvicorn.Config:
-    """The configuration of a server that logs nothing, and sends no header with its name.
+    """Return a uvicorn configuration with logging and the ``Server`` header disabled.
 
     Args:
-        grace_s: how long open requests may take when the server stops.
+        grace_s: how long to wait for in-flight requests at shutdown.
     """
     return uvicorn.Config(
         application,

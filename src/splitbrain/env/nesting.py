@@ -1,8 +1,8 @@
-"""Parses JSON and TOML from outside, with a limit on how deeply values are nested.
+"""Parsing of external JSON and TOML with a limit on nesting depth.
 
-Parsers are recursive, and so is the code that later compares, copies or prints a value.  Catching the
-parser's RecursionError is therefore not enough: a value that just fits would fail in a later step.  The
-depth of a text is measured before it is parsed, in linear time.
+Parsers are recursive, and so is the code that later compares, copies or prints a value. Catching
+the parser's RecursionError is not enough, because a value that only just parses would fail in a
+later step. The depth is therefore measured before parsing, in linear time.
 
     >>> decode_json('{"a": ["[[["]}')
     {'a': ['[[[']}
@@ -28,9 +28,9 @@ from splitbrain.errors import MalformedFile
 _T = TypeVar("_T")
 
 DEPTH_MAX: Final = 200
-"""The limit for files, options and replies that users and their programs write."""
+"""The limit for files, options and replies written by users or their programs."""
 _RECORD_DEPTH_MAX: Final = DEPTH_MAX + 20
-"""The limit for files that splitbrain writes, which contain users' values a few levels down."""
+"""The limit for splitbrain's own files, which nest user values a few levels deep."""
 
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'"[]{}'))
 _STEPS: Final = {**dict.fromkeys(b"[{", 1), **dict.fromkeys(b"]}", -1)}
@@ -43,18 +43,18 @@ _TOML_TOKEN: Final = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-"""Comments, strings and punctuation.  An unclosed string also matches, so nothing is scanned twice."""
+"""Matches comments, strings and punctuation. Unclosed strings match too, to keep the scan linear."""
 
 
 class NestedTooDeeply(msgspec.DecodeError, ValueError):
-    """A value exceeds the limit.  Handlers for malformed JSON also catch this error."""
+    """A value exceeds the nesting limit. Handlers for malformed JSON also catch this error."""
 
     def __init__(self, limit: int = DEPTH_MAX) -> None:
         super().__init__(f"a value is nested too deeply (more than {limit} levels)")
 
 
 def check_json_depth(text: bytes | str, limit: int = DEPTH_MAX) -> None:
-    """Raise NestedTooDeeply if a JSON text exceeds the limit; the text may be malformed."""
+    """Raise NestedTooDeeply if the JSON text exceeds the limit. The text may be malformed."""
     if len(text) <= limit:
         return
     data = text.encode(errors="replace") if isinstance(text, str) else bytes(text)
@@ -71,7 +71,7 @@ def decode_json(text: bytes | str, kind: type[_T], *, limit: int = DEPTH_MAX) ->
 @overload
 def decode_json(text: bytes | str, *, limit: int = DEPTH_MAX) -> Any: ...
 def decode_json(text: bytes | str, kind: Any = Any, *, limit: int = DEPTH_MAX) -> Any:
-    """The value of a JSON text, converted to the type ``kind``.
+    """Decode JSON text into a value of type ``kind``.
 
     Raises:
         msgspec.DecodeError: the text is malformed, is not UTF-8, or is nested too deeply.
@@ -80,24 +80,24 @@ def decode_json(text: bytes | str, kind: Any = Any, *, limit: int = DEPTH_MAX) -
     try:
         return msgspec.json.decode(text, type=kind)
     except UnicodeError as error:
-        raise msgspec.DecodeError(f"a string is not UTF-8: {error}") from error
+        raise msgspec.DecodeError(f"a string is not valid UTF-8: {error}") from error
 
 
 def decode_record(data: bytes, kind: type[_T]) -> _T:
-    """Like ``decode_json``, for a file that splitbrain wrote, such as spec.json."""
+    """Decode a JSON file that splitbrain wrote, such as spec.json, with a higher depth limit."""
     return decode_json(data, kind, limit=_RECORD_DEPTH_MAX)
 
 
 def parse_toml(text: str, path: object) -> dict[str, Any]:
-    """The values of a TOML text; ``path`` is for messages.
+    """Parse TOML text. ``path`` is used only in error messages.
 
     Raises:
-        tomllib.TOMLDecodeError: the text is not TOML.
+        tomllib.TOMLDecodeError: the text is not valid TOML.
         MalformedFile: a value is nested too deeply, or a number has too many digits.
     """
-    import tomllib  # every check loads this module, and few read TOML
+    import tomllib  # imported lazily, because most checks never read TOML
 
-    # Each part of a dotted key is a level, and tomllib needs quadratic memory for such a key.
+    # Each part of a dotted key adds a level, and tomllib uses quadratic memory for such keys.
     brackets = dots = 0
     for token in _TOML_TOKEN.finditer(text):
         if mark := token["mark"]:
@@ -112,14 +112,14 @@ def parse_toml(text: str, path: object) -> dict[str, Any]:
         raise
     except ValueError as error:  # from int()
         raise MalformedFile(path, None, "a number has too many digits") from error
-    _check_value(values, path, None)  # headers, dotted keys and brackets add up
+    _check_value(values, path, None)  # table headers, dotted keys and brackets all add depth
     return values
 
 
 def limit_depth(
     entries: Iterable[tuple[int | None, Any]], path: str | os.PathLike[str]
 ) -> Iterator[tuple[int | None, Any]]:
-    """Pass on the parsed values of a file, each with its line.
+    """Yield the (line, value) entries of a parsed file, checking the depth of each value.
 
     Raises:
         MalformedFile: a value is nested too deeply.
@@ -145,11 +145,9 @@ def _check_value(value: Any, path: object, line: int | None) -> None:
 
 @contextlib.contextmanager
 def reject_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
-    """Report a RecursionError as an error in the file, for readers that cannot measure it first."""
+    """Convert RecursionError to MalformedFile, for readers that cannot measure depth first."""
     try:
         yield
     except RecursionError:
-        problem = (
-            "has a value that is nested too deeply; at most a few hundred levels are possible"
-        )
+        problem = "a value is nested too deeply (the limit is a few hundred levels)"
         raise MalformedFile(path, None, problem) from None

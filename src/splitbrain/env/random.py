@@ -1,16 +1,12 @@
-"""All of splitbrain's random numbers: named streams, derived from one seed.
+"""The source of all randomness in splitbrain: named streams derived from one seed.
 
-A stream depends only on the seed and its own name.  So a new consumer, or one fault less, does not
-change the numbers of others.
+A stream depends only on the seed and its own name, so adding a consumer or removing a fault does
+not change the numbers that other streams produce.
 
     >>> Random(7).stream("disk", "n1").random() == Random(7).stream("disk", "n1").random()
     True
     >>> Random(7).fraction("link", "n1", "n2", 12) == Random(7).fraction("link", "n1", "n2", 13)
     False
-
-A stream has the methods of Python's ``random.Random`` (``choice``, ``sample``, ``uniform`` ...), and
-distributions that are useful in tests of systems: ``zipf``, ``exponential``, ``geometric``,
-``weighted``, ``nonempty_subset``, ``shuffled``.
 """
 
 from __future__ import annotations
@@ -31,18 +27,25 @@ _TWO_64 = float(1 << 64)
 
 @lru_cache(maxsize=64)
 def _zipf_shares(count: int, skew: float) -> tuple[float, ...]:
-    """Cumulative probabilities of the ranks; the last one is 1."""
+    """Return the cumulative probabilities of the ranks. The last one is 1."""
     sums = tuple(accumulate((rank + 1) ** -skew for rank in range(count)))
     return tuple(sum_to_rank / sums[-1] for sum_to_rank in sums)
 
 
 class Stream(random.Random):
-    """A stream of random numbers.  Use :meth:`Random.stream` to make one."""
+    """A reproducible stream of random numbers, derived from the seed of a run.
+
+    A stream has all the methods of Python's ``random.Random``, such as ``choice``, ``sample`` and
+    ``uniform``. It adds ``zipf``, ``exponential``, ``geometric``, ``weighted``, ``nonempty_subset``
+    and ``shuffled``, which are useful for generating workloads. Create one with
+    :meth:`Random.stream`.
+    """
 
     def zipf(self, count: int, skew: float = 1.0) -> int:
-        """A rank from 0 to count - 1, where rank r is (r + 1) ** skew times less likely than rank 0.
+        """Return a Zipf-distributed rank from 0 to ``count - 1``.
 
-        This resembles the use of real keys: a few are hot, most are not.
+        Rank ``r`` has weight ``1 / (r + 1) ** skew``. This models real key access, in which a few
+        keys are hot and most are rarely used.
 
         >>> stream = Random(1).stream("doc")
         >>> draws = [stream.zipf(4) for _ in range(2500)]
@@ -50,17 +53,18 @@ class Stream(random.Random):
         [1.0, 0.5, 0.3, 0.2]
 
         Raises:
-            ValueError: ``count`` is below 1, or ``skew`` negative.
+            ValueError: ``count`` is less than 1, or ``skew`` is negative.
         """
         if count < 1 or not 0 <= skew < math.inf:
             raise ValueError(
-                f"zipf of {count} ranks with skew {skew}: give 1 or more, and 0 or more"
+                f"invalid arguments for zipf (count={count}, skew={skew}): count must be at "
+                "least 1, and skew must be finite and not negative"
             )
-        # The last probability is 1.0 and a draw is below it, so the rank is always valid.
+        # The last cumulative probability is 1.0 and draws are below 1.0, so the rank is in range.
         return bisect_right(_zipf_shares(count, skew), self.random())
 
     def exponential(self, mean: float) -> float:
-        """The time until the next event of a Poisson process with this mean time between events.
+        """Return an exponentially distributed value, such as the delay between Poisson events.
 
         >>> stream = Random(1).stream("doc")
         >>> 0.95 < sum(stream.exponential(1.0) for _ in range(10_000)) / 10_000 < 1.05
@@ -70,11 +74,13 @@ class Stream(random.Random):
             ValueError: ``mean`` is not positive.
         """
         if not 0 < mean < math.inf:
-            raise ValueError(f"exponential of mean {mean}: give a positive number")
+            raise ValueError(f"invalid mean {mean} for exponential: expected a positive number")
         return -mean * math.log(1.0 - self.random())
 
     def geometric(self, chance: float) -> int:
-        """The number of attempts until the first success, each with this chance; at least 1.
+        """Return the number of attempts up to and including the first success.
+
+        Each attempt succeeds with probability ``chance``.
 
         >>> stream = Random(1).stream("doc")
         >>> 3.8 < sum(stream.geometric(0.25) for _ in range(10_000)) / 10_000 < 4.2
@@ -84,13 +90,16 @@ class Stream(random.Random):
             ValueError: ``chance`` is not in (0, 1].
         """
         if not 0 < chance <= 1:
-            raise ValueError(f"geometric of chance {chance}: give a number over 0, at most 1")
+            raise ValueError(
+                f"invalid chance {chance} for geometric: expected a number greater than 0 "
+                "and at most 1"
+            )
         if chance == 1:
             return 1
         return 1 + int(math.log(1.0 - self.random()) / math.log1p(-chance))
 
     def weighted(self, weights: Mapping[T, float]) -> T:
-        """One of the keys, with a probability in proportion to its weight.
+        """Choose one of the keys, with probability proportional to its weight.
 
         >>> stream = Random(1).stream("doc")
         >>> draws = [stream.weighted({"read": 3, "write": 1, "never": 0}) for _ in range(4000)]
@@ -103,12 +112,13 @@ class Stream(random.Random):
         sums = list(accumulate(weights.values()))
         if not sums or not 0 < sums[-1] < math.inf or min(weights.values()) < 0:
             raise ValueError(
-                f"weights {dict(weights)!r}: none may be negative, one must be positive"
+                f"invalid weights {dict(weights)!r}: at least one must be positive, and none "
+                "can be negative"
             )
         return list(weights)[bisect_right(sums, self.random() * sums[-1])]
 
     def nonempty_subset(self, items: Sequence[T]) -> list[T]:
-        """Some of the items, at least one, in random order; all sizes are equally likely.
+        """Return a nonempty subset of the items in random order. All sizes are equally likely.
 
         >>> len(Random(1).stream("doc").nonempty_subset(["n1", "n2", "n3"])) in (1, 2, 3)
         True
@@ -117,11 +127,11 @@ class Stream(random.Random):
             ValueError: there are no items.
         """
         if not items:
-            raise ValueError("no items, so no subset of them that is not empty")
+            raise ValueError("cannot choose a nonempty subset of an empty sequence")
         return self.sample(items, self.randint(1, len(items)))
 
     def shuffled(self, items: Sequence[T]) -> list[T]:
-        """A copy in random order; all orders are equally likely.
+        """Return a shuffled copy of the items. All orders are equally likely.
 
         >>> sorted(Random(1).stream("doc").shuffled("abc"))
         ['a', 'b', 'c']
@@ -130,7 +140,7 @@ class Stream(random.Random):
 
 
 class Random:
-    """Derives named streams and single numbers from a seed (by SHA-256 of seed and name)."""
+    """Derives named streams and individual numbers from a seed by hashing with SHA-256."""
 
     __slots__ = ("_prefix", "seed")
 
@@ -139,32 +149,32 @@ class Random:
         self._prefix = "\x1f".join([str(seed), *(str(name) for name in names)])
 
     def child(self, *names: object) -> Random:
-        """A Random with the same seed, which puts ``names`` before all names that it is given."""
+        """Return a Random with the same seed that prefixes every name with ``names``."""
         child = Random(self.seed)
         child._prefix = "\x1f".join([self._prefix, *(str(name) for name in names)])
         return child
 
     def stream(self, *names: object) -> Stream:
-        """A new stream for ``names``; equal names give equal streams."""
+        """Return a new stream. The same ``names`` always produce the same stream."""
         return Stream(self.draw(*names))
 
     def draw(self, *names: object) -> int:
-        """One integer in [0, 2**64), a pure function of the seed and ``names``."""
+        """Return an integer in [0, 2**64) that depends only on the seed and ``names``."""
         text = "\x1f".join([self._prefix, *(str(name) for name in names)])
         return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big")
 
     def fraction(self, *names: object) -> float:
-        """One float in [0, 1), a pure function of the seed and ``names``."""
+        """Return a float in [0, 1) that depends only on the seed and ``names``."""
         return self.draw(*names) / _TWO_64
 
 
 class Draws:
-    """Numbered fractions in [0, 1): the n-th depends only on the seed, the names and n.
+    """An indexed sequence of floats in [0, 1), determined by the seed and the names.
 
-    So the fraction for one message does not change if another message is left out.  To hash each number
-    would cost more than to send the message, so fractions are computed in blocks of 256.  Code that
-    needs them very often can read ``values[number & 255]`` itself, after ``load_block(number >> 8)`` if
-    ``block`` differs from that.
+    Because the values are indexed, skipping one message does not change the value drawn for
+    another. Hashing each index would cost more than sending the message, so values are computed in
+    blocks of 256. Hot paths can read ``values[number & 255]`` directly, after calling
+    ``load_block(number >> 8)`` if that block is not the current ``block``.
     """
 
     __slots__ = ("_names", "_random", "block", "values")

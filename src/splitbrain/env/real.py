@@ -1,20 +1,20 @@
-"""The environment of a real node process: asyncio, real files, and real clocks with faults.
+"""The environment of a real node process: asyncio, real files, and clocks that faults can skew.
 
     env = RealEnv(node="n1", peers=("n1", "n2"), data_dir="/run/n1", seed=7)
-    env.transport = transport            # carries messages; it was made with env.receive
-    env.attach(shell)                    # the shell was built with env
+    env.transport = transport            # created with env.receive as its callback
+    env.attach(shell)                    # created with env
     shell.start()
 
-Every callback of the node runs through :meth:`RealEnv.guard`, on one event loop.  So callbacks never
-overlap, and an exception that leaves one ends the process at once: its traceback goes to stderr and
-the exit code is 70.  Nothing is cleaned up then, as after any other crash.
+All of the node's callbacks run through :meth:`RealEnv.guard` on one event loop, so they never
+overlap. An uncaught exception in a callback prints its traceback to stderr and immediately exits
+the process with code 70. As in any other crash, nothing is cleaned up.
 
-Each event of the node (:meth:`RealEnv.event`) is one JSON line in a file, written at once:
+:meth:`RealEnv.event` writes each event as one unbuffered JSON line:
 
     {"base_monotonic_ns": 81234, "node": "n1", "kind": "leader", "term": 3}
 
-``base_monotonic_ns`` is the machine's CLOCK_MONOTONIC, without clock faults, so that the events of all
-nodes on a machine have comparable times.
+``base_monotonic_ns`` is the machine's CLOCK_MONOTONIC, unaffected by clock faults, so event times
+are comparable across all nodes on a machine.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from splitbrain.env.skewed_clock import SkewedClock
 from splitbrain.errors import NodeHalted
 
 _Guard = Callable[[Callable[[], None]], None]
-"""Runs a callback of the node; any exception ends the node."""
+"""Runs a node's callback, and crashes the node if the callback raises."""
 
 
 class RealClock:
-    """The machine's clocks, with the faults that were set through the control socket.
+    """The machine's clocks, skewed by the faults injected through the control socket.
 
-    Callbacks run on ``loop``, through ``guard``.  Each timer is armed for the true time at which the
-    node's own clock, which may drift, will reach its deadline; when the rate changes, it is armed
-    again.
+    Callbacks run on ``loop`` through ``guard``. The node's clock can drift, so each timer is
+    scheduled for the real time at which that clock will reach the deadline. Timers are rescheduled
+    when the rate changes.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, guard: _Guard) -> None:
@@ -58,15 +58,15 @@ class RealClock:
         self._timers: set[_Timer] = set()
 
     def monotonic_ns(self) -> int:
-        """The machine's monotonic clock, with this node's drift."""
+        """Return the machine's monotonic time, with this node's drift applied."""
         return self._skew.monotonic_ns(time.monotonic_ns())
 
     def wall_ns(self) -> int:
-        """The machine's wall clock, with this node's offset, strobe and drift."""
+        """Return the machine's wall-clock time, with this node's clock faults applied."""
         return self._skew.wall_ns(time.monotonic_ns(), time.time_ns())
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> _Timer:
-        """Run ``callback`` on the loop once this node's monotonic clock shows ``when_ns``."""
+        """Run ``callback`` on the loop once this node's monotonic clock reaches ``when_ns``."""
         timer = _Timer(self, when_ns, callback)
         self._timers.add(timer)
         self._arm(timer)
@@ -79,16 +79,16 @@ class RealClock:
         self._skew.jump(delta_ns)
 
     def strobe(self, delta_ns: int, period_ns: int) -> None:
-        """Let the wall clock flip by ``delta_ns`` and back each period."""
+        """Shift the wall clock by ``delta_ns`` and back again, switching once per period."""
         self._skew.strobe(time.monotonic_ns(), delta_ns, period_ns)
 
     def drift(self, rate: float) -> None:
-        """Let both clocks run at (1 + rate) times the true speed; ValueError if ``rate`` is too low."""
+        """Run both clocks at (1 + rate) times real speed. Raise ValueError if the rate is too low."""
         self._skew.drift(time.monotonic_ns(), rate)
         self._rearm()
 
     def reset(self) -> None:
-        """End all faults: correct the wall clock and the speed."""
+        """Heal all clock faults, restoring the correct wall-clock time and speed."""
         self._skew.reset(time.monotonic_ns())
         self._rearm()
 
@@ -108,7 +108,7 @@ class RealClock:
             timer.handle = self._loop.call_later(delay_ns / 1e9, self._fire, timer)
 
     def _fire(self, timer: _Timer) -> None:
-        # The loop's clock is a float, and a little early.
+        # The loop's clock is a float, so a timer can fire slightly early.
         if self.monotonic_ns() < timer.when_ns:
             self._arm(timer)
             return
@@ -122,10 +122,10 @@ class RealClock:
 
 
 class RealPacer:
-    """The time of a client in its own process; implements :class:`splitbrain.env.Pacer`."""
+    """A :class:`splitbrain.env.Pacer` for clients that run in real time."""
 
     def monotonic_ns(self) -> int:
-        """The machine's monotonic clock."""
+        """Return the machine's monotonic time."""
         return time.monotonic_ns()
 
     async def sleep(self, seconds: float) -> None:
@@ -144,23 +144,23 @@ class _Timer:
         self.handle: asyncio.Handle | None = None
 
     def cancel(self) -> None:
-        """Cancel the callback; has no effect if it has run or was cancelled before."""
+        """Cancel the callback. This does nothing if it has already run or been canceled."""
         self.clock.forget(self)
 
 
 EXIT_CRASH = 70
-"""Exit code of a node whose callback raised."""
+"""The exit code of a node whose callback raised an exception."""
 
 
 class RealEnv:
-    """Implements :class:`splitbrain.env.Env`.  It must be made inside a running event loop.
+    """The :class:`splitbrain.env.Env` of a real process. Create it inside a running event loop.
 
     Args:
-        peers: names of all nodes, in one fixed order.
-        data_dir: directory of the node's files; created if it is missing.
-        seed: for the node's random streams, which differ after each restart.
-        power: keep un-fsynced bytes in the process (:mod:`splitbrain.env.real_disk`).
-        events: path of the events file; empty: events are dropped.
+        peers: the names of all nodes, in a fixed order.
+        data_dir: the directory for the node's files. It is created if needed.
+        seed: the seed for the node's random streams, which differ after each restart.
+        power: whether to keep unsynced data in memory (see :mod:`splitbrain.env.real_disk`).
+        events: the path of the events file. If empty, events are discarded.
 
     Raises:
         OSError: a file or directory cannot be created or written.
@@ -195,24 +195,25 @@ class RealEnv:
         self.shell = shell
 
     def receive(self, sender: str, message: Any) -> None:
-        """Deliver a message to the node; messages before ``attach`` are lost."""
+        """Deliver a message to the node. Messages that arrive before ``attach`` are dropped."""
         if self.shell is not None:
             shell = self.shell
             self.guard(lambda: shell.on_message(sender, message))
 
     def guard(self, callback: Callable[[], None]) -> None:
-        """Run a callback of the node; an exception ends the process."""
+        """Run one of the node's callbacks, and crash the process if it raises."""
         try:
             callback()
-        except BaseException as error:  # noqa: BLE001 - whatever it is, the node is dead
+        except BaseException as error:  # noqa: BLE001 - any exception crashes the node
             crash(error)
 
     def event(self, kind: str, /, **fields: Any) -> None:
-        """Write one JSON line to the events file, at once."""
+        """Write one unbuffered JSON line to the events file."""
         if self._events is None:
             return
         header = {"base_monotonic_ns": time.monotonic_ns(), "node": self.node, "kind": kind}
-        with contextlib.suppress(OSError):  # a full disk must not end the node here
+        # A full disk must not crash the node through this write
+        with contextlib.suppress(OSError):
             os.write(self._events, msgspec.json.encode(header | fields) + b"\n")
 
     def log(self, line: str) -> None:
@@ -220,46 +221,46 @@ class RealEnv:
             print(f"{_time_of_day()} {self.node} {line}", file=sys.stderr, flush=True)  # noqa: T201
 
     def close(self) -> None:
-        """Finish the disk's work and close the files."""
+        """Complete pending disk requests and close the files."""
         self.real_disk.close()
         if self._events is not None:
             os.close(self._events)
             self._events = None
 
     def _deliver(self, callback: Callable[[], None]) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop has ended, and the node with it
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so the node has stopped
             self._loop.call_soon_threadsafe(self.guard, callback)
 
 
 def _time_of_day() -> str:
-    """The machine's time, in UTC; reports align it with the test's by the event ``test-start``."""
+    """Return the UTC time of day. Reports use the ``test-start`` event to convert it to test time."""
     return f"{datetime.fromtimestamp(time.time_ns() / 1e9, tz=UTC):%H:%M:%S.%f}"
 
 
 class _NullTransport:
-    """Drops all messages, until the transport is set."""
+    """A placeholder that drops all messages until the real transport is set."""
 
     def send(self, to: str, message: Any) -> None:
         """Drop the message."""
 
 
 def reuse_large_blocks() -> None:
-    """Save kernel work in a process that reads many sockets; call it once.
+    """Reduce system calls in a process that reads from many sockets. Call this once.
 
-    asyncio allocates 256 KB for each read.  At first glibc gets such blocks from the kernel and returns
-    them each time.  Once a larger block was freed, it keeps them for the next read.
+    asyncio allocates 256 KB for each read. By default, glibc maps and unmaps a block of that size
+    every time. After a larger block has been freed once, glibc keeps such blocks for reuse.
     """
     bytearray(1 << 20)
 
 
 def crash(error: BaseException) -> NoReturn:
-    """End the process as a crash: traceback on stderr, exit code 70, no cleanup.
+    """Print the traceback to stderr and exit with code 70, without any cleanup.
 
-    At a fail point the process stops instead, until it is killed.
+    If the error comes from a fail point, the process instead pauses until it is killed.
     """
     while isinstance(error, NodeHalted):
         os.kill(os.getpid(), signal.SIGSTOP)
-        time.sleep(1.0)  # the first process of a container cannot stop itself
+        time.sleep(1.0)  # PID 1 in a container cannot stop itself
     with contextlib.suppress(OSError, ValueError):
         print(f"{_time_of_day()} crash: {type(error).__name__}", file=sys.stderr)  # noqa: T201
     traceback.print_exception(error)

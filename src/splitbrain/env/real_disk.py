@@ -1,21 +1,21 @@
-"""A node's files on a real disk: group commit in a worker thread, and simulated losses of power.
+"""A node's files on a real disk, with group commit and simulated power loss.
 
-The node appends on its event loop, and requests an fsync with a callback.  A worker thread takes *all*
-waiting requests, syncs each file once, and delivers the completions to the loop in the order of the
-requests.  So on a slower disk, more entries share a sync.
+The node appends on its event loop and requests an fsync with a callback. A worker thread takes all
+pending requests, syncs each file once, and delivers the completions to the loop in request order.
+The slower the disk, the more entries share each sync.
 
-There are two modes, which differ in where un-fsynced bytes are kept:
+The two modes differ in where unsynced data is kept:
 
-- **plain** (``power=False``): ``append`` writes to the page cache at once.  A SIGKILL loses no appended
-  bytes; only a real loss of power would.
-- **power** (``power=True``): appended bytes stay in this process until the fsync.  So a SIGKILL loses
-  exactly what a loss of power would lose.  Runs inject the fault ``power`` this way, without affecting
-  the machine.  To get a torn last write, :meth:`RealDisk.tear` writes a random prefix of one file's
-  un-fsynced bytes before the kill.
+- **plain** (``power=False``): ``append`` writes straight to the page cache. SIGKILL loses no
+  appended data, although a real power loss would.
+- **power** (``power=True``): appended data stays in this process until the fsync, so SIGKILL loses
+  exactly what a power loss would. This is how the ``power`` fault is injected without affecting the
+  machine. To simulate a torn write, :meth:`RealDisk.tear` writes a random prefix of one file's
+  unsynced data before the kill.
 
-See :class:`splitbrain.env.Disk` for the interface.  ``append`` never fails; its error (no space, an I/O
-error) is reported by the next ``fsync`` of that file.  An append waits for an unfinished ``replace`` of
-its file.  The completions of one disk come in the order of the requests.
+The interface is :class:`splitbrain.env.Disk`. ``append`` never raises. If it fails, for example
+because the disk is full, the next ``fsync`` of that file reports the error. An append waits for any
+pending ``replace`` of the same file.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from splitbrain.env import DiskDone
 from splitbrain.env.random import Stream
 
 Deliver = Callable[[Callable[[], None]], None]
-"""Runs a callable on the node's event loop, from any thread, in order."""
+"""Schedules a callable on the node's event loop. It is thread-safe and preserves order."""
 
 _TEMPORARY = ".new"
 
@@ -44,11 +44,11 @@ class DiskCounts(msgspec.Struct, frozen=True, kw_only=True):
     """Counters since the disk was opened.
 
     Attributes:
-        appends: calls of ``append``.
-        bytes: bytes appended or replaced.
-        fsyncs: calls of ``fsync``.
-        syncs: syncs by the worker; fewer than ``fsyncs`` if requests shared one.
-        errors: requests that failed.
+        appends: calls to ``append``.
+        bytes: bytes written by ``append`` and ``replace``.
+        fsyncs: calls to ``fsync``.
+        syncs: syncs performed by the worker. Several ``fsync`` calls can share one.
+        errors: failed requests.
     """
 
     appends: int
@@ -70,12 +70,12 @@ class _Request(msgspec.Struct, eq=False):
 
 
 class RealDisk:
-    """Files in one directory.
+    """A :class:`splitbrain.env.Disk` backed by one directory.
 
     Args:
-        directory: created if it is missing; contains only the node's files.
-        deliver: passes completions to the loop, such as ``loop.call_soon_threadsafe``.
-        power: keep un-fsynced bytes in the process (see the module).
+        directory: a directory that holds only the node's files. It is created if needed.
+        deliver: schedules completions on the loop, for example ``loop.call_soon_threadsafe``.
+        power: whether to keep unsynced data in memory (see the module docstring).
 
     Raises:
         OSError: the directory cannot be created, read or written.
@@ -85,18 +85,18 @@ class RealDisk:
         self._directory = Path(directory)
         self._directory.mkdir(parents=True, exist_ok=True)
         if not os.access(self._directory, os.W_OK | os.X_OK):
-            raise PermissionError(f"no permission to write in {self._directory}")
+            raise PermissionError(f"no permission to write to {self._directory}")
         for leftover in self._directory.glob(f"*{_TEMPORARY}"):
             leftover.unlink()
         self.power = power
         self.extra_ms = 0.0
         self.error: int | None = None
-        """The errno with which every write and sync fails, such as ENOSPC or EIO; None for no fault."""
+        """An injected errno, such as ENOSPC or EIO, that fails every write and sync."""
         self._deliver = deliver
         self._names = {path.name for path in self._directory.iterdir() if path.is_file()}
-        self._unwritten: dict[str, bytearray] = {}  # appended, but not in the file yet
-        self._errors: dict[str, OSError] = {}  # of appends, reported by the next fsync
-        # In plain mode: the number of writing requests that appends to the file must wait for.
+        self._unwritten: dict[str, bytearray] = {}  # appended, but not yet written to the file
+        self._errors: dict[str, OSError] = {}  # append errors for the next fsync to report
+        # In plain mode, the number of pending writes that appends to each file must wait for.
         self._pending_actions: dict[str, int] = {}
         self._queue: deque[_Request] = deque()
         self._current_batch: list[_Request] = []
@@ -105,14 +105,14 @@ class RealDisk:
         # Held by the worker while it performs a batch, and by ``tear``.
         self._batch_lock = threading.Lock()
         self._frozen = False
-        # The attributes below are protected by _io_lock, which the worker holds, or an append in plain
-        # mode.  It is never held during a sync, as that would block the node's loop.
+        # _io_lock protects the attributes below. It is taken by the worker and, in plain mode, by
+        # appends. It is never held during a sync, because that would block the node's loop.
         self._io_lock = threading.Lock()
         self._descriptors: dict[str, int] = {}
         self._removed: set[str] = set()  # power mode: files whose removal is not durable yet
-        # The directory has unsynced changes.  At the start these may be those of a process that was
-        # killed between a rename and its sync; without a sync, later writes to that file could be lost
-        # with it.
+        # Whether the directory has unsynced changes. This starts as True because the previous
+        # process may have been killed between a rename and its sync. Without a directory sync,
+        # later writes to the renamed file could be lost along with the rename.
         self._directory_changed = True
         self._appends = self._bytes = self._fsyncs = self._syncs = self._failures = 0
         self._worker = threading.Thread(target=self._run_worker, name="disk", daemon=True)
@@ -124,7 +124,7 @@ class RealDisk:
         return tuple(sorted(self._names))
 
     def read(self, name: str) -> bytes:
-        """The whole file, including un-fsynced bytes; waits for unfinished requests."""
+        """Wait for pending requests, then return the whole file, including unsynced data."""
         _check(name)
         with self._wake:
             self._wake.wait_for(
@@ -138,7 +138,7 @@ class RealDisk:
             return path.read_bytes() + unwritten
 
     def append(self, name: str, data: bytes) -> None:
-        """Write at the end of the file; the next ``fsync`` reports errors."""
+        """Append to the file. Any error is reported by the next ``fsync``."""
         _check(name)
         self._appends += 1
         self._bytes += len(data)
@@ -149,7 +149,7 @@ class RealDisk:
             self._write_through(name, data)
 
     def fsync(self, name: str, done: DiskDone) -> None:
-        """Make everything durable that was appended before, then call ``done``."""
+        """Make all earlier appends to the file durable, then call ``done``."""
         _check(name)
         self._fsyncs += 1
         self._names.add(name)
@@ -158,7 +158,7 @@ class RealDisk:
         self._submit(request)
 
     def replace(self, name: str, data: bytes, done: DiskDone) -> None:
-        """Atomically and durably make ``data`` the content: a new file, synced, then renamed."""
+        """Replace the file atomically and durably, by syncing and renaming a temporary file."""
         _check(name)
         self._bytes += len(data)
         self._names.add(name)
@@ -167,7 +167,7 @@ class RealDisk:
         self._submit(_Request("replace", name, bytes(data), done))
 
     def remove(self, name: str) -> None:
-        """Remove the file; in power mode it returns if power fails before the next sync."""
+        """Remove the file. In power mode, a power loss before the next sync restores it."""
         _check(name)
         self._names.discard(name)
         self._unwritten.pop(name, None)
@@ -186,18 +186,19 @@ class RealDisk:
     # -- faults and counters -----------------------------------------------------------------
 
     def tear(self, stream: Stream) -> dict[str, int | str]:
-        """Write a random prefix of one file's un-fsynced bytes, then stop using the disk.
+        """Write a random prefix of one file's unsynced data, then stop all disk activity.
 
-        Returns the file, and how many of its un-fsynced bytes were written (``kept``) and ``lost``;
-        ``file`` is empty if everything was durable.  No request completes afterwards, as the node is
-        about to be killed.
+        The result names the ``file`` and counts the unsynced bytes that were ``kept`` and ``lost``.
+        ``file`` is empty if all data was already durable. No request completes afterward, because
+        the node is about to be killed.
 
         Raises:
-            ValueError: not in power mode.
+            ValueError: the disk is not in power mode.
         """
         if not self.power:
             raise ValueError(
-                "tear needs a node that was started with power: true in its config"
+                "cannot tear a write: the node was not started with power: true in its "
+                "configuration"
             )
         with self._batch_lock:
             self._frozen = True
@@ -228,7 +229,7 @@ class RealDisk:
         )
 
     def close(self) -> None:
-        """Finish all requests, then stop the worker.  In power mode un-fsynced bytes are lost."""
+        """Complete all requests and stop the worker. In power mode, unsynced data is lost."""
         with self._wake:
             self._closed = True
             self._wake.notify()
@@ -267,7 +268,7 @@ class RealDisk:
             self._deliver(functools.partial(self._complete, requests))
 
     def _perform(self, group: list[_Request]) -> None:
-        """Perform requests that can share one action on one file."""
+        """Perform a group of requests as a single action on one file."""
         first = group[0]
         try:
             if first.action != "remove":
@@ -302,10 +303,11 @@ class RealDisk:
             raise OSError(self.error, f"{os.strerror(self.error)} (injected)", name)
 
     def _rewrite(self, name: str) -> None:
-        """Write a file's content again: the kernel marks pages as clean even if their sync fails.
+        """Rewrite a file after a failed sync, so that its pages become dirty again.
 
-        Otherwise the next sync would succeed without those bytes.  A process that reads them from the
-        page cache, perhaps after a restart, would take them for durable.
+        The kernel marks pages as clean even if their sync fails, so the next sync would succeed
+        without writing them. A process that then read them from the page cache, perhaps after a
+        restart, would wrongly assume that they were durable.
         """
         with (
             contextlib.suppress(OSError),
@@ -365,13 +367,13 @@ class RealDisk:
             os.close(descriptor)
 
     def _sync_directory(self) -> None:
-        """Make the names of files durable that were created, renamed or removed since the last call."""
+        """Make the file creations, renames and removals since the last call durable."""
         with self._io_lock:
             for name in tuple(self._removed):
                 self._unlink(name)
             if not self._directory_changed:
                 return
-            # Reset before the sync, as changes during it need another one.
+            # Clear the flag first, because changes made during the sync require another sync.
             self._directory_changed = False
         directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -383,7 +385,10 @@ class RealDisk:
             os.close(directory)
 
     def _complete(self, requests: list[_Request]) -> None:
-        """On the loop: write the appends that waited for these requests, then call their ``done``."""
+        """Write the appends that were waiting for these requests, then call each ``done``.
+
+        This runs on the event loop.
+        """
         for request in requests:
             if self.power or (request.action == "sync" and not request.data):
                 continue
@@ -399,10 +404,10 @@ class RealDisk:
 
 
 def _groups(requests: list[_Request]) -> list[list[_Request]]:
-    """Group requests that can share an action: syncs of one file with no replace or remove between.
+    """Group the syncs of each file so that they can be performed together.
 
-    A replace or remove of another file separates them, too, so that later requests never become durable
-    before it.
+    A replace or remove of any file closes all open groups, so that a later request never becomes
+    durable before it.
     """
     groups: list[list[_Request]] = []
     open_groups: dict[str, list[_Request]] = {}
@@ -426,4 +431,4 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 def _check(name: str) -> None:
     is_flat = bool(name) and "/" not in name and not name.endswith(_TEMPORARY)
-    assert is_flat, f"not a flat name: {name!r}"
+    assert is_flat, f"invalid file name {name!r}"

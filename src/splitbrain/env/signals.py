@@ -1,15 +1,17 @@
-"""What SIGINT and SIGTERM do while a test runs.
+"""Handling of SIGINT and SIGTERM while a test runs.
 
-    first    the main phase ends: faults are healed, the history is checked and reported
-    second   faults are healed, and the run is given up; so it is after a first one outside the test
-    further  ignored, so that healing can finish
+- The first signal ends the main phase. Faults are healed, and the history is checked and reported.
+- The second signal aborts the run after healing its faults. Outside the test itself, the first
+  signal already aborts the run.
+- Further signals are ignored so that healing can finish.
 
-Between the tests of a drill or a hunt, a signal only requests that no further test starts.
+Between the tests of a drill or hunt, a signal only prevents further tests from starting.
 
-While an event loop is created or closed, signals are deferred: an exception would leave it half made.
+Signals are deferred while an event loop is being created or closed, because an exception would
+leave the loop partially initialized.
 
-One plain handler stays installed throughout, on a real and on a virtual event loop, so that no signal
-arrives between two handlers and ends the process.
+One plain signal handler stays installed throughout, for both real and virtual event loops.
+Otherwise a signal that arrived while handlers were being swapped would kill the process.
 """
 
 from __future__ import annotations
@@ -27,9 +29,9 @@ _KINDS = (signal.SIGINT, signal.SIGTERM)
 
 
 def take_signals(handler: Callable[[int, FrameType | None], None]) -> dict[signal.Signals, Any]:
-    """Install ``handler`` for SIGINT and SIGTERM; returns the previous handlers.
+    """Install ``handler`` for SIGINT and SIGTERM, and return the previous handlers.
 
-    Does nothing outside the main thread: there the host handles signals.
+    This does nothing outside the main thread, where signals are left to the host application.
     """
     try:
         return {kind: signal.signal(kind, handler) for kind in _KINDS}
@@ -38,14 +40,14 @@ def take_signals(handler: Callable[[int, FrameType | None], None]) -> dict[signa
 
 
 class Signals:
-    """The handler of SIGINT and SIGTERM.  As a context manager, it covers one test.
+    """The handler for SIGINT and SIGTERM. Use it as a context manager around one test.
 
     Args:
-        own_process: the process exits once the user has given up, so later signals are always ignored,
-            and the previous handlers are not restored.
+        own_process: whether the process exits when the run is aborted. If so, later signals stay
+            ignored, and the previous handlers are not restored.
 
     Attributes:
-        count: the number of signals that have arrived.
+        count: the number of signals received.
     """
 
     def __init__(self, *, own_process: bool = False) -> None:
@@ -76,9 +78,10 @@ class Signals:
 
     @contextlib.contextmanager
     def campaign(self) -> Iterator[Signals]:
-        """A context for many tests, each of which enters this object again.
+        """Handle signals for a series of tests, each of which also enters this object.
 
-        Between tests, signals are only counted.  If a test starts nevertheless, it is ended at once.
+        Between tests, signals are only counted. A test that starts after a signal is stopped
+        immediately.
         """
         self._is_campaign = True
         old_handlers = take_signals(self._on_signal)
@@ -95,10 +98,10 @@ class Signals:
 
     @contextlib.contextmanager
     def hold(self) -> Iterator[None]:
-        """A context for an event loop from its creation to its end; outside ``run`` signals wait.
+        """Defer signals during the lifetime of an event loop, except while ``run`` is active.
 
         Raises:
-            KeyboardInterrupt: at the end, if a signal arrived after ``run``.
+            KeyboardInterrupt: on exit, if a signal arrived after ``run`` returned.
         """
         self._holds_signals = True
         try:
@@ -110,7 +113,7 @@ class Signals:
             raise KeyboardInterrupt
 
     async def run(self, work: Callable[[asyncio.Event], Coroutine[Any, Any, T]]) -> T:
-        """Carry out ``work``: a first signal sets its event, a second one cancels it."""
+        """Run ``work``. The first signal sets its event, and the second cancels it."""
         self._stop = asyncio.Event()
         task = asyncio.ensure_future(work(self._stop))
         self._task = task
@@ -121,10 +124,10 @@ class Signals:
         try:
             return await task
         finally:
-            self._loop = None  # the loop is about to end: from now on a signal gives up the run
+            self._loop = None  # the loop is closing, so any further signal aborts the run
 
     def ignore(self) -> None:
-        """Ignore signals from now on: what remains is short and must be finished."""
+        """Ignore all further signals, so that short but essential cleanup can finish."""
         self._has_given_up = True
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
@@ -146,6 +149,6 @@ class Signals:
         assert self._task is not None
         if not self._has_given_up:
             self._stop.set()
-        elif not self._has_cancelled:  # a second cancellation would interrupt the healing
+        elif not self._has_cancelled:  # a second cancellation would interrupt healing
             self._has_cancelled = True
             self._task.cancel()

@@ -1,4 +1,4 @@
-"""Starts and ends background tasks."""
+"""Starting and stopping background tasks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _RETRY_S = 1.0
 
 
 def start_task(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-    """Start a task that runs until it is cancelled; the event loop reports its exception at once."""
+    """Start a long-running task. If it raises, the event loop reports the exception immediately."""
     task = asyncio.create_task(work)
     task.add_done_callback(_raise_exception)
     return task
@@ -22,10 +22,10 @@ def _raise_exception(task: asyncio.Task[Any]) -> None:
 
 
 async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
-    """Cancel tasks and wait until they have ended, ignoring their exceptions.
+    """Cancel tasks and wait for them to finish, ignoring their exceptions.
 
-    Client libraries sometimes lose a cancellation, such as one that coincides with one of their
-    timeouts.  So it is repeated; otherwise an endless task would never end.
+    Client libraries sometimes swallow a cancellation, for example when it coincides with one of
+    their own timeouts. The cancellation is repeated so that such a task does not run forever.
     """
     pending = {task for task in tasks if not task.done()}
     while pending:
@@ -34,4 +34,4 @@ async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
         _, pending = await asyncio.wait(pending, timeout=_RETRY_S)
     for task in tasks:
         if not task.cancelled():
-            task.exception()  # marks it as retrieved
+            task.exception()  # mark the exception as retrieved

@@ -1,5 +1,5 @@
-"""Where nodes live: ``sim`` (one process, virtual time), ``local`` (processes), and what they share.
+"""Substrates, the environments in which nodes run: sim, local, netns, docker and ssh.
 
-Substrates are imported by their modules, so that a node or a proxy process loads nothing it does
-not need: ``splitbrain.substrates.local``, ``splitbrain.substrates.sim``.
+Import each substrate from its own module, such as ``splitbrain.substrates.local``. This package
+imports nothing, so that node and proxy processes load only the code they need.
 """

@@ -1,4 +1,4 @@
-"""The addresses of nodes, and the IP addresses of those that share a bridge."""
+"""Node addresses, and IP address allocation for nodes that share a bridge."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 PORT = 20160
-"""The port of every node, each at its own address."""
+"""The port that every node listens on when each node has its own IP address."""
 
 _FIRST_HOST = 10
 _POOL = ipaddress.IPv4Network("10.128.0.0/9")
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """The host and the port of ``host:port``.
+    """Split ``host:port`` into host and port.
 
     >>> split_address("10.0.0.2:20160")
     ('10.0.0.2', 20160)
@@ -25,9 +25,10 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def free_subnets(label: str, used_subnets: Iterable[str]) -> Iterator[str]:
-    """Subnets of 256 addresses that overlap none of ``used_subnets``.
+    """Yield /24 subnets that do not overlap any of ``used_subnets``.
 
-    Their order depends on the run, so that several runs that start at once choose different ones.
+    The order depends on the run's label, so runs that start at the same time choose different
+    subnets.
 
     >>> next(free_subnets("r7", ["0.0.0.0/0"])) == next(free_subnets("r7", []))
     True
@@ -45,7 +46,7 @@ def free_subnets(label: str, used_subnets: Iterable[str]) -> Iterator[str]:
 
 
 def gateway_of(subnet: str) -> str:
-    """The bridge's address, which is the source address of our clients.
+    """Return the bridge's address, which is also the source address of splitbrain's clients.
 
     >>> gateway_of("10.130.7.0/24")
     '10.130.7.1'
@@ -54,7 +55,7 @@ def gateway_of(subnet: str) -> str:
 
 
 def address_of(subnet: str, nodes: Sequence[str], node: str) -> str:
-    """The fixed address of a node.
+    """Return a node's fixed IP address in the subnet.
 
     >>> address_of("10.130.7.0/24", ("n1", "n2"), "n2")
     '10.130.7.11'
@@ -63,7 +64,7 @@ def address_of(subnet: str, nodes: Sequence[str], node: str) -> str:
 
 
 def further_ports(address: str, names: Sequence[str]) -> Mapping[str, str]:
-    """The further ports of a node, which follow its first one.
+    """Return the addresses of a node's additional ports, numbered after its main port.
 
     >>> further_ports("10.0.0.2:20160", ("peer",))
     {'peer': '10.0.0.2:20161'}
@@ -73,7 +74,7 @@ def further_ports(address: str, names: Sequence[str]) -> Mapping[str, str]:
 
 
 def routes() -> list[str]:
-    """The subnets to which this machine has routes."""
+    """Return the subnets in this machine's routing table."""
     try:
         lines = Path("/proc/net/route").read_text(encoding="ascii").splitlines()[1:]
     except OSError:

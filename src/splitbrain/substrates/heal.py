@@ -1,21 +1,23 @@
-"""Undo what dead runs left behind: processes, containers, changes on hosts, and directories.
+"""Cleanup after dead runs: processes, containers, changes on remote hosts, and directories.
 
-A run is dead if its link is in the state directory and the tool that wrote it no longer runs (by
-pid and start time, in this boot).  What it left is never identified by the name of a process, but by
+A run is dead if its link file is still in the state directory, but the splitbrain process that
+wrote it has exited. That process is identified by its PID, start time and boot ID. Leftovers are
+never identified by process name. They are found as follows:
 
-- the keepers of its nodes, whose label no program can erase: all their descendants;
-- the journal: processes whose pid and start time are in a ``done`` record, and the cgroup of a node
-  whose keeper is gone;
-- the journal: the mount points of nodes that can lose power, and the processes that serve them;
-- the run's label in Docker: containers, networks and volumes, if the journal says that the run made
-  any;
-- the journal: borrowed containers, which get their former state back;
-- the run's label on the hosts that the journal names, through SSH;
-- the run's label in the environment of a process.  Its session must not be the healer's own, and the
-  session's leader must have the label, too, or be gone.  This covers an intent without ``done``.
+- Node processes are the descendants of the run's keepers. A node cannot erase its keeper's label.
+- The journal identifies processes by the PID and start time in a ``done`` record. It also records
+  each node's cgroup, which is used if the keeper has exited.
+- The journal lists the mount points of lossy disks and the processes that serve them.
+- Docker containers, networks and volumes carry the run's label. Docker is queried only if the
+  journal shows that the run created any.
+- The journal lists attached containers, which are restored to their original state.
+- Remote hosts named in the journal are searched over SSH for the run's label.
+- Any other process must have the run's label in its environment and must be outside the healing
+  process's session. Its session leader must either have the label or have exited. This rule covers
+  an intent that has no ``done`` record.
 
-Everything else is left alone, above all runs whose tool is alive.  Healing is idempotent, and two
-heals may run at once.
+Nothing else is touched, and in particular no run that is still in progress. Healing is idempotent,
+and it is safe to run two heals concurrently.
 
 Example::
 
@@ -49,11 +51,12 @@ _FRESH_NS = 10_000_000_000
 
 
 class Ended(msgspec.Struct, frozen=True, kw_only=True):
-    """An orphaned process that was ended.
+    """An orphaned process that was killed.
 
     Attributes:
-        label: the run that left it.
-        what: the node or the part of the run that it belonged to; empty if only the label is known.
+        label: the label of the run that left the process behind.
+        what: the node or component that the process belonged to, or empty if only the label is
+            known.
     """
 
     label: str
@@ -62,15 +65,15 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HealReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What was undone, and what could not be.
+    """What a heal cleaned up, and what it could not clean up.
 
     Attributes:
-        ended: orphaned processes that were ended.
-        removed: directories, containers, networks and volumes that were removed.
-        returned: borrowed containers that have their former state again, and how.
-        healed: labels of runs of which nothing is left.
-        alive: labels of runs that were left alone because their tool runs.
-        left: one line for each thing that could not be undone.
+        ended: the orphaned processes that were killed.
+        removed: the directories, containers, networks and volumes that were removed.
+        returned: the attached containers that were restored, with the steps taken.
+        healed: the labels of runs that were cleaned up completely.
+        alive: the labels of runs that were skipped because they are still in progress.
+        left: one line for each item that could not be cleaned up.
     """
 
     ended: tuple[Ended, ...] = ()
@@ -81,15 +84,16 @@ class HealReport(msgspec.Struct, frozen=True, kw_only=True):
     left: tuple[str, ...] = ()
 
     def lines(self) -> tuple[str, ...]:
-        """The report as text; a single line if there was nothing to do."""
+        """Format the report as lines of text. There is always at least one line."""
         lines = [
-            f"run {it.label}: ended {it.what or 'a child'} (pid {it.pid})" for it in self.ended
+            f"run {it.label}: killed {it.what or 'a child process'} (pid {it.pid})"
+            for it in self.ended
         ]
         lines += [f"removed {path}" for path in self.removed]
-        lines += [f"gave back {what}" for what in self.returned]
+        lines += [f"restored {what}" for what in self.returned]
         lines += [f"run {label}: healed" for label in self.healed]
-        lines += [f"run {label}: still running, left alone" for label in self.alive]
-        lines += [f"left: {problem}" for problem in self.left]
+        lines += [f"run {label}: still running, skipped" for label in self.alive]
+        lines += [f"not cleaned up: {problem}" for problem in self.left]
         return tuple(lines) or ("nothing to heal",)
 
 
@@ -114,13 +118,13 @@ class _ReportBuilder:
 
 
 def heal(state: str | None = None, *, only: str | None = None, own: bool = False) -> HealReport:
-    """Heal every dead run of the state directory, or the one labelled ``only``.
+    """Heal every dead run in the state directory, or just the run labeled ``only``.
 
-    With ``own`` a run is healed although its tool is alive: the tool itself does that when it is
-    interrupted.
+    If ``own`` is true, a run is healed even though its process is still alive. An interrupted run
+    uses this to heal itself.
 
-    What cannot be undone raises no exception, but is in the report's ``left``.  The link of such a
-    run stays, so that the next ``heal`` tries again.
+    Failures are listed in the report's ``left`` instead of being raised. The affected run keeps its
+    link file, so the next ``heal`` retries it.
     """
     directory = Path(state or state_directory())
     report = _ReportBuilder()
@@ -130,9 +134,9 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
         try:
             link = read_link(str(path))
         except FileNotFoundError:
-            continue  # another heal, or the run itself, was faster
+            continue  # another heal, or the run itself, removed it first
         except (OSError, msgspec.MsgspecError, NewerStore) as error:
-            report.left.append(f"{path}: {error}; remove the file once you have looked at it")
+            report.left.append(f"cannot read {path}: {error}. Inspect the file, then remove it")
             continue
         if link.tool_runs and not own:
             report.alive.append(link.label)
@@ -143,18 +147,18 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
 
 
 def end_labelled(label: str) -> HealReport:
-    """End every process of one run by its label alone, when the run itself ends."""
+    """Kill all processes that carry a run's label. A run calls this when it finishes."""
     report = _ReportBuilder()
     _end_processes(label, {}, report)
     return report.build()
 
 
 def _heal_run(link: RunLink, report: _ReportBuilder) -> bool:
-    """Undo all acts of a run; False if something is left."""
+    """Undo all of a run's actions, and return whether everything was cleaned up."""
     acts = read_acts(link.journal)
     problem_count = len(report.left)
     if link.boot == procfs.boot_id():
-        # Before the nodes, because a process that waits for a hanging file system cannot be killed.
+        # Unmount first, because a process that is blocked on a hung file system cannot be killed.
         _unmount_disks(link.label, acts, report)
         _end_processes(link.label, acts, report)
     for undo_names, undo in _UNDO_STEPS:
@@ -169,7 +173,7 @@ def _heal_run(link: RunLink, report: _ReportBuilder) -> bool:
 
 
 def _unmount_disks(label: str, acts: Mapping[int, Act], report: _ReportBuilder) -> None:
-    """End the processes that serve the run's file systems, and unmount these."""
+    """Kill the processes that serve the run's file systems, and unmount the file systems."""
     mounts = [a for a in acts.values() if a.fields.get("undo") == "unmount" and not a.undone]
     for act in mounts:
         from splitbrain.substrates.lossy_disk.client import unmount_lazily
@@ -178,22 +182,24 @@ def _unmount_disks(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
         pid, start = int(result.get("pid", 0)), int(result.get("start", 0))
         try:
             if pid and procfs.send_signal(pid, start, signal.SIGKILL):
-                report.ended.append(Ended(label=label, pid=pid, what=f"file system of {path}"))
+                report.ended.append(
+                    Ended(label=label, pid=pid, what=f"the file system process for {path}")
+                )
             unmount_lazily(path)
         except (OSError, HostError) as error:
-            report.left.append(f"mount {path} of run {label}: {error}")
+            report.left.append(f"cannot unmount {path} of run {label}: {error}")
 
 
 def _clean_engine(
     label: str, pending: Sequence[Act], acts: Mapping[int, Act], report: _ReportBuilder
 ) -> None:
-    """Remove what the run made in Docker, and give back the containers that it borrowed."""
+    """Remove the run's Docker objects, and restore the containers that it attached to."""
     try:
         from splitbrain.substrates.docker.heal import remove_labelled, return_borrowed
     except ImportError:
         report.left.append(
-            f"Docker objects of run {label}: the package docker is missing: "
-            "pip install 'splitbrain[docker]'"
+            f"cannot remove the Docker objects of run {label}: the Python package docker is "
+            "not installed. Run: pip install 'splitbrain[docker]'"
         )
         return
     urls = {str(act.fields["engine"]) for act in acts.values() if "engine" in act.fields}
@@ -209,14 +215,14 @@ def _clean_engine(
 def _clean_hosts(
     label: str, pending: Sequence[Act], acts: Mapping[int, Act], report: _ReportBuilder
 ) -> None:
-    """End and remove what the run left on its hosts."""
+    """Kill the processes and remove the files that the run left on its remote hosts."""
     try:
         from splitbrain.substrates.ssh.access import clean_hosts
     except ImportError:
         hosts = ", ".join(sorted({str(act.fields.get("host")) for act in pending}))
         report.left.append(
-            f"{hosts}, hosts of run {label}: the package paramiko is missing: "
-            "pip install 'splitbrain[ssh]'"
+            f"cannot connect to the hosts of run {label} ({hosts}): the Python package "
+            "paramiko is not installed. Run: pip install 'splitbrain[ssh]'"
         )
         return
     cleared, left = clean_hosts(label, [act.fields for act in pending])
@@ -230,15 +236,13 @@ def _clean_hosts(
 def _remove_directories(
     label: str, pending: Sequence[Act], acts: Mapping[int, Act], report: _ReportBuilder
 ) -> None:
-    """Remove the run's directories outside the store."""
+    """Remove the directories that the run created outside the results directory."""
     for path in (act.fields.get("target") for act in pending):
         if not isinstance(path, str):
-            continue  # not a record of ours
+            continue  # splitbrain did not write this record
         existed = os.path.lexists(path)
         if not remove_private(path, label):
-            report.left.append(
-                f"{path}: run {label} did not create this directory; not removed"
-            )
+            report.left.append(f"{path} was not removed because run {label} did not create it")
         elif existed:
             report.removed.append(path)
 
@@ -251,14 +255,14 @@ _UNDO_STEPS = (
     (("clear-host", "end-remote"), _clean_hosts),
     (("remove-directory",), _remove_directories),
 )
-"""The function that undoes an act, by the field ``undo`` of its intent, in this order.
+"""The cleanup functions in execution order, each with the ``undo`` values that it handles.
 
-All other faults, such as pauses and cut links, end with the run's processes.
+Other faults, such as pauses and partitions, disappear when the run's processes are killed.
 """
 
 
 def _end_processes(label: str, acts: Mapping[int, Act], report: _ReportBuilder) -> None:
-    """End the run's processes until none is left: a dying one may have started another."""
+    """Kill the run's processes repeatedly, because one may fork just before it dies."""
     start = time.monotonic()
     unrecorded_count = _unrecorded_count(acts)
     targets = _journaled_targets(acts)
@@ -274,7 +278,9 @@ def _end_processes(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
             try:
                 procfs.send_signal(process.pid, process.start, signal.SIGKILL)
             except OSError as error:
-                report.left.append(f"pid {process.pid} of run {label}: {error.strerror}")
+                report.left.append(
+                    f"cannot kill pid {process.pid} of run {label}: {error.strerror}"
+                )
                 return
             if (process.pid, process.start) not in ended:
                 ended.add((process.pid, process.start))
@@ -284,7 +290,9 @@ def _end_processes(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
         if not processes and (unrecorded_count <= 0 or elapsed_s > _GRACE_S):
             return
         if elapsed_s > _WAIT_S:
-            report.left += [f"pid {it.pid} of run {label} does not end" for it, _ in processes]
+            report.left += [
+                f"pid {it.pid} of run {label} did not exit after SIGKILL" for it, _ in processes
+            ]
             return
         time.sleep(0.01)
 
@@ -292,7 +300,7 @@ def _end_processes(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
 def _process_trees(
     label: str, acts: Mapping[int, Act]
 ) -> list[tuple[tuple[int, int], ProcessTree]]:
-    """The process trees of nodes: by their keepers, or by their cgroups if the keeper is gone."""
+    """Find each node's process tree through its keeper, or its cgroup if the keeper has exited."""
     trees = [((keeper.pid, keeper.start), tree) for keeper, tree in keepers(label)]
     living_keepers = {keeper for keeper, _ in trees}
     for act in acts.values():
@@ -304,22 +312,24 @@ def _process_trees(
 
 
 def _end_tree(label: str, target: str, tree: ProcessTree, report: _ReportBuilder) -> bool:
-    """End all processes of a node; False if one is left."""
+    """Kill all of a node's processes, and return whether they all exited."""
     members = [process.pid for process in tree.members()]
     try:
-        left = [f"pid {pid} of run {label} does not end" for pid in tree.kill(_WAIT_S)]
+        left = [
+            f"pid {pid} of run {label} did not exit after SIGKILL" for pid in tree.kill(_WAIT_S)
+        ]
     except OSError as error:
-        left = [f"{target or 'a node'} of run {label}: {error.strerror}"]
+        left = [f"cannot kill {target or 'a node'} of run {label}: {error.strerror}"]
     report.left += left
     report.ended += [Ended(label=label, pid=pid, what=target) for pid in members if not left]
     return not left
 
 
 def _unrecorded_count(acts: Mapping[int, Act]) -> int:
-    """How many processes may have been started just now, without a ``done`` record.
+    """Count the recent process starts that have no ``done`` record.
 
-    The environment of a new process becomes visible with a delay, which is long on a busy machine.
-    So after a recent intent without ``done``, the search has to be repeated.
+    The environment of a new process takes a moment to appear in /proc, and longer on a busy
+    machine. The search for such a process must therefore be repeated.
     """
     now_ns = time.monotonic_ns()
     return sum(
@@ -342,22 +352,22 @@ def _journaled_targets(acts: Mapping[int, Act]) -> dict[tuple[int, int], str]:
 
 
 def _find_processes(label: str, acts: Mapping[int, Act]) -> list[tuple[procfs.Process, str]]:
-    """The run's other processes, each with the part of the run that it belongs to."""
+    """Find the run's remaining processes, each with the component that it belongs to."""
     targets = _journaled_targets(acts)
     all_processes = list(procfs.processes())
-    own_session = os.getsid(0)  # nodes have sessions of their own
+    own_session = os.getsid(0)  # nodes always run in separate sessions
     by_pid = {process.pid: process for process in all_processes}
     environments = {it.pid: procfs.environment_of(it.pid) for it in all_processes}
     labelled_pids = {pid for pid, it in environments.items() if it.get(procfs.LABEL) == label}
     processes = []
     for process in all_processes:
         if KEEPER_CGROUP in environments[process.pid]:
-            continue  # a keeper ends with its node, and is needed until then
+            continue  # a keeper is needed until its node exits, and then exits by itself
         target = targets.get((process.pid, process.start))
         if target is None and process.pid in labelled_pids and process.session != own_session:
             leader = by_pid.get(process.session)
             if leader is not None and leader.pid not in labelled_pids:
-                continue  # a user's shell that has the variable set
+                continue  # started from a user's shell in which the variable is set
             target = str(targets.get((process.session, leader.start if leader else 0), ""))
         if target is not None and process.pid != os.getpid():
             processes.append((process, target))

@@ -1,23 +1,25 @@
-"""The journal on disk: a write-ahead log of everything that a run changes outside its own process.
+"""The journal, a write-ahead log of every change that a run makes outside its own process.
 
-A killed run leaves processes behind.  Two files make it possible to undo that:
+A run that is killed leaves processes behind. Two files allow ``heal`` to clean up after it:
 
-- ``journal.jsonl`` in the run directory, one JSON object in each line.  An ``intent`` is fsynced
-  before the act; ``done`` follows the act and identifies its result; ``undone`` says that nothing
-  of it is left.  An intent with an empty ``undo`` (such as a kill) needs no undoing.
-- a *link*, a small file in the user's state directory, which names the journal and the tool's own
-  process.  It is written before the first act, and removed when the run is over and everything is
-  undone.  So if the tool of a link no longer runs, that run needs healing.
+- ``journal.jsonl`` in the run directory has one JSON record per line. An ``intent`` record is
+  fsynced before each action. A ``done`` record follows the action and identifies its result. An
+  ``undone`` record shows that the action has been fully reverted. An intent with an empty ``undo``
+  field, such as a kill, does not need to be reverted.
+- The *link file* in the user's state directory identifies the journal and the splitbrain process.
+  It is written before the first action, and removed once the run has finished and everything has
+  been reverted. A link file whose process has exited therefore marks a run that needs healing.
 
 ::
 
-    {"record":"intent","n":1,"at_ns":81234,"act":"start-process","target":"n1","label":"r7","undo":"end-process"}
+    {"record":"intent","n":1,"at_ns":81234,"act":"start-process","target":"n1","label":"r7",
+     "undo":"end-process"}
     {"record":"done","n":1,"pid":4242,"start":991234,"group":4242}
     {"record":"undone","n":1}
 
-Two environment variables are test hooks: with ``SPLITBRAIN_FAIL_AT_JOURNAL=K`` the tool kills
-itself right after it has written its K-th record (0: the link), and with
-``SPLITBRAIN_FAIL_BEFORE_JOURNAL=K`` right before that.
+Two environment variables serve as test hooks. With ``SPLITBRAIN_FAIL_AT_JOURNAL=K``, splitbrain
+kills itself immediately after writing record K, where record 0 is the link file. With
+``SPLITBRAIN_FAIL_BEFORE_JOURNAL=K``, it does so immediately before.
 """
 
 from __future__ import annotations
@@ -43,15 +45,15 @@ LINK_FORMAT = 1
 
 
 class RunLink(msgspec.Struct, frozen=True, kw_only=True):
-    """The entry of an unfinished run in the state directory.
+    """The contents of a link file, which registers an unfinished run in the state directory.
 
     Attributes:
         label: the run's unique label.
-        journal: absolute path of its journal.
-        pid: the tool's process.
-        start: the tool's start time, see ``procfs``.
-        boot: the id of the boot in which the pid is valid.
-        namespace: the pid namespace (container) in which it is valid.
+        journal: the absolute path of the run's journal.
+        pid: the PID of the splitbrain process.
+        start: the start time of that process (see ``procfs``).
+        boot: the ID of the boot in which the PID is valid.
+        namespace: the PID namespace (container) in which the PID is valid.
     """
 
     label: str
@@ -64,10 +66,10 @@ class RunLink(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def tool_runs(self) -> bool:
-        """Whether the tool that started the run is still alive.
+        """Whether the splitbrain process that started the run is still alive.
 
-        Also True if it ran in another container, whose processes are not visible here: containers
-        that share a home directory must not heal each other's runs.
+        This is also true if the process ran in another container, whose processes are not visible
+        from this one. Containers that share a home directory must not heal each other's runs.
         """
         if self.boot != procfs.boot_id():
             return False
@@ -75,15 +77,15 @@ class RunLink(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Act(msgspec.Struct, kw_only=True):
-    """One act, put together from its records.
+    """One journaled action, assembled from its records.
 
     Attributes:
-        number: the intent's number.
-        name: its kind, such as ``start-process``.
-        at_ns: its time on the machine's monotonic clock.
-        fields: the intent's fields (target, label, undo ...).
-        result: the fields of ``done``; None if that was never written.
-        undone: True once nothing of it is left.
+        number: the number of the intent record.
+        name: the kind of action, such as ``start-process``.
+        at_ns: the time of the intent on the machine's monotonic clock.
+        fields: the fields of the intent, such as target, label and undo.
+        result: the fields of the ``done`` record, or None if it was never written.
+        undone: whether the action has been fully reverted.
     """
 
     number: int
@@ -95,29 +97,33 @@ class Act(msgspec.Struct, kw_only=True):
 
 
 def state_directory() -> str:
-    """``$XDG_STATE_HOME/splitbrain/runs``, by default below ``~/.local/state``."""
+    """Return ``$XDG_STATE_HOME/splitbrain/runs``. The variable defaults to ``~/.local/state``."""
     home = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
     return str(Path(home) / "splitbrain" / "runs")
 
 
 def read_link(path: str) -> RunLink:
-    """Read one link.
+    """Read a link file.
 
     Raises:
-        OSError: it cannot be read.
-        msgspec.MsgspecError: it is not a link.
-        NewerStore: a newer version wrote it.
+        OSError: the file cannot be read.
+        msgspec.MsgspecError: the file is malformed.
+        NewerStore: a newer version of splitbrain wrote the file.
     """
     link = decode_record(Path(path).read_bytes(), RunLink)
     if link.format > LINK_FORMAT:
         raise NewerStore(
-            f"{path}: format {link.format}, newer than this splitbrain; upgrade it"
+            f"{path} has format {link.format}, which requires a newer version of splitbrain. "
+            "Upgrade splitbrain"
         )
     return link
 
 
 def read_acts(path: str) -> dict[int, Act]:
-    """All acts of a journal by number; none if it is missing; a torn last line is ignored."""
+    """Return a journal's actions by number, ignoring a torn last line.
+
+    A missing journal has no actions.
+    """
     try:
         data = Path(path).read_bytes()
     except OSError:
@@ -142,15 +148,16 @@ def _add_record(acts: dict[int, Act], record: dict[str, Any]) -> None:
 
 
 class FileJournal:
-    """A journal in a file; with a ``label``, linked from the state directory until it is closed.
+    """A journal file. If it has a ``label``, a link file points to it until it is closed.
 
     Args:
-        path: the journal; its directory must exist.
-        label: the run's unique label, usable as a file name; empty for no link.
-        state: the state directory; None for the user's own.
+        path: the path of the journal. Its directory must exist.
+        label: the run's unique label, which must be a valid file name. If it is empty, no link file
+            is written.
+        state: the state directory, or None for the user's default.
 
     Raises:
-        HostError: it cannot be written (all methods).
+        HostError: the journal cannot be written. Any method can raise this.
     """
 
     def __init__(self, path: str, *, label: str = "", state: str | None = None) -> None:
@@ -173,7 +180,7 @@ class FileJournal:
 
     @property
     def unfinished(self) -> int:
-        """How many acts still need to be undone."""
+        """The number of actions that still need to be undone."""
         return len(self._open_acts)
 
     def intent(self, act: str, /, **fields: Any) -> int:
@@ -193,7 +200,7 @@ class FileJournal:
         return self._last_number
 
     def done(self, number: int, /, **fields: Any) -> None:
-        """Record that the act has happened, and what identifies its result."""
+        """Record that the action has completed, with the fields that identify its result."""
         self._write({"record": "done", "n": number, **fields})
 
     def undone(self, number: int, /, **fields: Any) -> None:
@@ -201,7 +208,7 @@ class FileJournal:
         self._open_acts.discard(number)
 
     def close(self) -> bool:
-        """Close the journal; if everything is undone, remove the link and return True."""
+        """Close the journal. If every action is undone, remove the link file and return True."""
         if self._file >= 0:
             os.close(self._file)
             self._file = -1
@@ -231,7 +238,9 @@ class FileJournal:
     def _write_link(self) -> None:
         tool = procfs.read_process(os.getpid())
         if tool is None:
-            raise HostError("cannot read /proc/self/stat: this substrate needs Linux's /proc")
+            raise HostError(
+                "cannot read /proc/self/stat: this substrate requires Linux with /proc mounted"
+            )
         link = RunLink(
             label=self.label,
             journal=self.path,
@@ -242,7 +251,7 @@ class FileJournal:
         )
         directory = str(Path(self._link).parent)
         os.makedirs(directory, mode=0o700, exist_ok=True)
-        # Written to another file and renamed, so that readers see a complete link or none.
+        # Write a temporary file and rename it, so that readers never see a partial link file.
         temporary_path = f"{self._link}.{tool.pid}.new"
         with open(temporary_path, "wb") as file:
             file.write(msgspec.json.encode(link) + b"\n")
@@ -262,5 +271,6 @@ def _sync_directory(path: str) -> None:
 
 def _host_error(path: str, error: OSError) -> HostError:
     return HostError(
-        f"cannot write the journal {path}: {error.strerror}; free some space, or choose another --store"
+        f"cannot write the journal {path}: {error.strerror}. Free some disk space, or choose "
+        "another directory with --results-dir"
     )

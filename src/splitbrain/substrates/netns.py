@@ -1,16 +1,19 @@
-"""The substrate ``netns``: processes in their own network namespaces, connected by a bridge.
+"""The ``netns`` substrate: processes in separate network namespaces, connected by a bridge.
 
 ::
 
     this machine  sb1f2e3d --- clients |                  |
-                  10.130.7.1           | bridge, in a     | n1 --- eth0  10.130.7.10, in n1's namespace
-                                       | namespace, too   | n2 --- eth0  10.130.7.11
+                  10.130.7.1           | bridge, in its   | n1 --- eth0  10.130.7.10 (n1's
+                      namespace)
+                                       | own namespace    | n2 --- eth0  10.130.7.11 (n2's
+                                           namespace)
 
-The bridge has a namespace of its own, because Docker's packet rules drop whatever crosses a bridge
-among this machine's own interfaces.
+The bridge has its own namespace because Docker's firewall rules drop bridged traffic in the
+machine's default namespace.
 
-The namespaces have no names.  Each exists as long as its agent and the node's processes.  Once they
-have ended, by themselves or by ``heal``, the kernel removes it with all its interfaces.
+The namespaces are anonymous, so each exists only as long as its agent or one of the node's
+processes is running. After they exit or ``heal`` kills them, the kernel removes the namespace and
+its interfaces.
 """
 
 from __future__ import annotations
@@ -53,30 +56,30 @@ _REQUIRED_PROGRAMS: Mapping[str, str] = {
     "nsenter": "util-linux",
     "unshare": "util-linux",
 }
-"""The programs that the substrate needs, each with its Debian package."""
+"""The programs that the substrate requires, each with the Debian package that provides it."""
 
 
 class NamespaceHost(PacketHost, ProcessHost):
-    """The host of one node: this machine, with a network namespace of the node's own."""
+    """A node's host: a dedicated network namespace on this machine."""
 
     @property
     def is_up(self) -> bool:
         return self.instance is not None and self.instance.program_state() == "running"
 
     async def start_agent(self, log: str) -> int:
-        """Create the node's namespace by starting its agent; returns the agent's pid."""
+        """Create the node's namespace by starting its agent, and return the agent's PID."""
         self._agent = await _start_agent(self._run, f"agent of {self.name}", log)
         self.command_prefix = netns_prefix(self._agent.pid)
         return self._agent.pid
 
 
 class NetnsTestbed(PacketTestbed[NamespaceHost]):
-    """See ``contracts.testbed.Testbed``."""
+    """The testbed of the ``netns`` substrate. See ``contracts.testbed.Testbed``."""
 
     _bridge: Agent | None = None
 
     async def _open(self) -> None:
-        """Make the bridge, and a namespace for each node."""
+        """Create the bridge and a namespace for each node."""
         run, log = self.run, self.files.log("agents")
         subnet = next(free_subnets(run.label, await asyncio.to_thread(routes)))
         for name in run.spec.nodes:
@@ -98,13 +101,13 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
             )
             if result.returncode:
                 problem = " ".join(result.stderr.split())
-                raise HostError(f"cannot connect the nodes' networks: {problem}")
+                raise HostError(f"cannot connect the nodes' network namespaces: {problem}")
         self.make_net(dict.fromkeys(self.nodes, gateway_of(subnet)))
         await gather_all(self.net.set_up_agent(name) for name in self.nodes)
         self.start_event_reader()
 
     async def _clean_hosts(self) -> None:
-        """End processes that the nodes have left behind, unmount disks, and end the namespaces."""
+        """Kill leftover node processes, unmount the disks, and destroy the namespaces."""
         await asyncio.to_thread(end_labelled, self.run.label)
         await gather_all(
             node.host.unmount_disk(keep=self._keep_data) for node in self.nodes.values()
@@ -121,13 +124,16 @@ async def _start_agent(run: RunInfo, target: str, log: str) -> Agent:
 def ip_commands(
     name: str, subnet: str, bridge: int, nodes: Mapping[int, str]
 ) -> Mapping[int, Sequence[str]]:
-    """The ``ip`` commands that connect the nodes, by a process in whose namespace they run (0: ours).
+    """Return the ``ip`` commands that connect the nodes.
+
+    The result maps a PID to the commands to run in that process's namespace. PID 0 stands for the
+    current namespace.
 
     Args:
-        name: the name of our clients' interface, in this machine's own namespace.
-        subnet: the subnet of all addresses.
-        bridge: a process in the bridge's namespace.
-        nodes: the nodes' addresses, by a process in each one's namespace.
+        name: the name of the clients' interface in the current namespace.
+        subnet: the subnet that contains all addresses.
+        bridge: the PID of a process in the bridge's namespace.
+        nodes: each node's address, keyed by the PID of a process in its namespace.
     """
     gateway, length = gateway_of(subnet), subnet.partition("/")[2]
     bridge_commands = ["link add bridge type bridge", "link set bridge up"]
@@ -154,35 +160,43 @@ def ip_commands(
 
 @functools.cache
 def _missing() -> Mapping[Fault, str]:
-    """Cached, because it starts a process."""
+    """Return the unavailable faults. The result is cached because probing starts a process."""
     if os.geteuid() != 0:
-        return dict.fromkeys(Fault, "network namespaces need root: run it with sudo")
+        return dict.fromkeys(
+            Fault, "network namespaces require root privileges. Run splitbrain with sudo"
+        )
     limit_faults = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
     return {**missing_link_faults(), **limit_faults}
 
 
 class NetnsSubstrate(RealSubstrate):
-    """Processes of this machine, each node with its own IP address; needs root, but no Docker."""
+    """Runs nodes as local processes with separate IP addresses. It requires root, but not Docker."""
 
     name = "netns"
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
-        """The faults for which the kernel or the user's rights do not suffice."""
+        """The faults that are unavailable because of the kernel or the user's privileges."""
         return _missing()
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Nothing: no option makes a fault impossible.
+        """Check the prerequisites and return an empty mapping, since no option rules out a fault.
 
         Raises:
-            NotInstalled: a program by which namespaces are made is missing.
+            NotInstalled: a program needed to create namespaces is missing.
             Unsupported: the user is not root.
         """
         for program, package in _REQUIRED_PROGRAMS.items():
             if find_program(program) is None:
-                raise NotInstalled(f"--on netns needs {program}: apt install {package}")
+                raise NotInstalled(
+                    f"--on netns requires the program {program}, which was not found. "
+                    f"Install it with: apt install {package}"
+                )
         if os.geteuid() != 0:
-            raise Unsupported("--on netns makes network namespaces, which needs root: use sudo")
+            raise Unsupported(
+                "--on netns requires root privileges to create network namespaces. Run "
+                "splitbrain with sudo"
+            )
         return {}
 
     async def _testbed(self, run: RunInfo) -> NetnsTestbed:

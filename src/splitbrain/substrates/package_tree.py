@@ -1,9 +1,9 @@
-"""The files of splitbrain that run where it is not installed, and the archives that carry them.
+"""Archives of splitbrain's own source files, for machines where it is not installed.
 
-Containers get them as a wheel, hosts as a wheel and as zip applications.  All are packed from the
-installed package, so that nodes run exactly the code of this process, whether splitbrain was installed
-from a wheel or is a checkout with changes.  The same files always give the same bytes, so the digest
-shows whether a host or an image already has them.
+Containers receive the files as a wheel. SSH hosts receive a wheel and zip applications. All
+archives are built from the installed package, so nodes run exactly the same code as this process,
+even in a checkout with local changes. The archives are reproducible, so a digest shows whether a
+host or an image is already up to date.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from splitbrain.errors import HostError
 
 _PACKAGE = Path(splitbrain.__file__).parent
 _EPOCH = (1980, 1, 1, 0, 0, 0)
-"""The earliest time that a zip file can hold."""
+"""The earliest timestamp that a zip file can store."""
 
 AGENT = ("substrates/agent/*.py",)
-"""The agent for link faults; it needs only the standard library."""
+"""The agent that injects link faults. It requires only the standard library."""
 
 SUPERVISOR = (
     "substrates/ssh/remote/supervisor.py",
@@ -32,14 +32,14 @@ SUPERVISOR = (
         for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs")
     ),
 )
-"""The supervisor of a host; it needs only the standard library."""
+"""The supervisor that runs on each SSH host. It requires only the standard library."""
 
 LOSSY_DISK = (
     "substrates/lossy_disk/*.py",
     "substrates/tools/__init__.py",
     "substrates/tools/mounts.py",
 )
-"""The file system of nodes that can lose power; it needs ``NODE`` and the package mfusepy."""
+"""The file system that simulates power loss. It also requires ``NODE`` and the mfusepy package."""
 
 NODE = (
     "__init__.py",
@@ -55,7 +55,7 @@ NODE = (
     "substrates/__init__.py",
     *AGENT,
 )
-"""What a node of minitikv runs, and the agent beside it.  Seeded bugs import the client."""
+"""The code for a minitikv node and its agent. It includes the client, which seeded bugs import."""
 
 OPERATOR = (
     *NODE,
@@ -67,11 +67,11 @@ OPERATOR = (
     "systems/minitikv/kubernetes/*.py",
     "systems/minitikv/reconcile/*.py",
 )
-"""What the operator for Kubernetes runs, and the nodes of its clusters."""
+"""The code for the Kubernetes operator and the nodes that it manages."""
 
 
 def package_files(patterns: tuple[str, ...]) -> dict[str, bytes]:
-    """The files that match, by their paths below ``site-packages``.  ``!PATTERN`` excludes files."""
+    """Read the matching files, keyed by path within ``site-packages``. ``!PATTERN`` excludes files."""
     paths: set[Path] = set()
     for pattern in patterns:
         matches = set(_PACKAGE.glob(pattern.removeprefix("!")))
@@ -83,10 +83,10 @@ def package_files(patterns: tuple[str, ...]) -> dict[str, bytes]:
 
 
 def zip_application(module: str, patterns: tuple[str, ...]) -> bytes:
-    """One file for ``python3 -I FILE``, which calls ``main`` of that module.
+    """Build a zip application for ``python3 -I FILE`` that calls the module's ``main``.
 
-    The packages that contain these files are included, but without their own code, which may need a
-    newer Python.
+    The parent packages get empty ``__init__.py`` files, because their real code may require a newer
+    Python.
     """
     files = package_files(patterns)
     packages = {str(parent) for name in files for parent in PurePosixPath(name).parents}
@@ -96,19 +96,19 @@ def zip_application(module: str, patterns: tuple[str, ...]) -> bytes:
 
 
 def zip_archive(files: Mapping[str, bytes]) -> bytes:
-    """An uncompressed zip file: compressed, its bytes would depend on the version of zlib."""
+    """Build a zip file. It is uncompressed so that its bytes do not depend on the zlib version."""
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         for name, content in sorted(files.items()):
             entry = zipfile.ZipInfo(name, _EPOCH)
-            entry.create_system = 3  # Unix, whatever this machine runs
+            entry.create_system = 3  # always Unix, regardless of the current platform
             entry.external_attr = 0o644 << 16
             archive.writestr(entry, content)
     return buffer.getvalue()
 
 
 def tar_archive(files: Mapping[str, bytes], *, owner: tuple[int, int] = (0, 0)) -> bytes:
-    """A tar file without times; ``owner`` is the user and the group of all files."""
+    """Build a tar file without timestamps. ``owner`` is the (user, group) of all files."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, content in sorted(files.items()):
@@ -120,15 +120,16 @@ def tar_archive(files: Mapping[str, bytes], *, owner: tuple[int, int] = (0, 0)) 
 
 
 def unpack_tar(content: bytes, directory: str) -> None:
-    """Unpack below a directory.
+    """Extract a tar file into a directory.
 
-    This uses ``tar``, which refuses paths outside of it; Python does so only since 3.11.4.
+    This runs ``tar``, which rejects paths outside the directory. Python's ``tarfile`` can do that
+    only from version 3.11.4.
 
     Raises:
-        HostError: it cannot be written.
+        HostError: the files cannot be extracted.
     """
     argv = ["tar", "-x", "--no-same-owner", "-C", directory]
     result = subprocess.run(argv, input=content, capture_output=True, check=False)
     if result.returncode:
         last_line = result.stderr.decode(errors="replace").strip().splitlines()[-1:]
-        raise HostError(f"cannot unpack to {directory}: {' '.join(last_line)}")
+        raise HostError(f"cannot extract files to {directory}: {' '.join(last_line)}")

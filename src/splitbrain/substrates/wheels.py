@@ -1,16 +1,16 @@
-"""Wheels of the code that nodes run where splitbrain is not installed: in containers and on hosts.
+"""Wheels of the node code, for containers and hosts where splitbrain is not installed.
 
-A wheel has only the files that ``package_tree`` lists for it, and requires only the dependencies of
-those files, so it is small.  Images and archives are identified by the digest of its content, so they
-become *stale* only when that code changes.
+To keep it small, a wheel contains only the files that ``package_tree`` lists for it, and requires
+only their dependencies. Images and archives are identified by the digest of the wheel's contents,
+so they become *stale* only when that code changes.
 
-The wheel of splitbrain is packed from its own files (``package_tree``), without a build tool and
-without a network.
+The splitbrain wheel is built directly from the installed files, without a build tool or network
+access.
 
-Pip downloads the wheels of the dependencies on this machine, where it is configured (proxies,
-certificates, an index of your own), for the Python of the target.  They are kept in the user's
-cache, so that the next image needs no network.  If the target has the same minor version of Python
-as this process, they have the versions that are installed here; otherwise the newest ones that fit.
+Dependency wheels for the target's Python are downloaded by pip on this machine, so its proxy,
+certificate and index settings apply. They are kept in the user's cache, and later images need no
+network access. If the target has the same minor Python version as this process, the dependencies
+are pinned to the locally installed versions. Otherwise the newest compatible versions are used.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ _NODE_PACKAGES = frozenset({"grpcio", "msgspec", "protobuf", "sortedcontainers"}
 
 
 class Variant(msgspec.Struct, frozen=True):
-    """A selection of splitbrain's code.
+    """A subset of splitbrain's code to package.
 
     Attributes:
-        name: part of the name of its image.
+        name: the variant's name, which becomes part of the image name.
         files: patterns for ``package_files``.
-        extra: the extra of splitbrain whose dependencies it needs, in addition to those of nodes.
+        extra: a splitbrain extra whose dependencies are required in addition to the node's.
     """
 
     name: str
@@ -58,8 +58,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """The code that nodes run.
 
     Attributes:
-        requires: the dependencies of nodes, with the version limits of splitbrain's metadata.
-        files: content by path below site-packages.
+        requires: the node's dependencies, with the version constraints from splitbrain's metadata.
+        files: file contents, keyed by path within site-packages.
     """
 
     version: str
@@ -68,7 +68,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def digest(self) -> str:
-        """SHA-256 in hex of all of it."""
+        """The hexadecimal SHA-256 of the version, requirements and files."""
         parts = [self.version.encode()]
         parts += [line.encode() for line in self.requires]
         for name, content in sorted(self.files.items()):
@@ -81,7 +81,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_source(variant: Variant = NODES) -> Source:
-    """Read the code that nodes would run now; takes about 10 ms.
+    """Read the current node code. This takes about 10 ms.
 
     Raises:
         HostError: splitbrain is not installed.
@@ -106,12 +106,13 @@ def _distribution() -> importlib.metadata.Distribution:
         return importlib.metadata.distribution("splitbrain")
     except importlib.metadata.PackageNotFoundError:
         raise HostError(
-            "splitbrain is not installed, so its dependencies are unknown: run pip install for it"
+            "cannot determine splitbrain's dependencies because it is not installed as a "
+            "package. Install it with pip"
         ) from None
 
 
 def wheel(source: Source) -> tuple[str, bytes]:
-    """The wheel's file name and content; the same bytes for the same source."""
+    """Build the wheel and return its file name and contents. The result is reproducible."""
     dist_info = f"splitbrain-{source.version}.dist-info"
     metadata = [
         "Metadata-Version: 2.1",
@@ -136,7 +137,7 @@ def wheel(source: Source) -> tuple[str, bytes]:
 
 
 def pins(requires: tuple[str, ...]) -> tuple[str, ...]:
-    """``name==version`` of all installed packages that these requirements need, directly or not."""
+    """Return ``name==version`` for each installed direct or indirect dependency."""
     versions: dict[str, str] = {}
     pending = list(requires)
     while pending:
@@ -168,12 +169,12 @@ _PIP_TIMEOUT_S = 600
 
 
 class Python(msgspec.Struct, frozen=True):
-    """The Python of a container image or a host.
+    """The Python interpreter of a container image or a host.
 
     Attributes:
-        minor: 11 for Python 3.11.
-        machine: such as ``x86_64``.
-        glibc: 36 for glibc 2.36; 0 for another C library.
+        minor: the minor version, such as 11 for Python 3.11.
+        machine: the architecture, such as ``x86_64``.
+        glibc: the minor glibc version, such as 36 for glibc 2.36, or 0 for another C library.
     """
 
     minor: int
@@ -182,31 +183,32 @@ class Python(msgspec.Struct, frozen=True):
 
     @property
     def description(self) -> str:
-        """As text, for progress messages."""
+        """The version and architecture, for progress messages."""
         return f"Python 3.{self.minor}, {self.machine}"
 
 
 def cache_directory() -> Path:
-    """``$XDG_CACHE_HOME/splitbrain``, by default below ``~/.cache``."""
+    """Return ``$XDG_CACHE_HOME/splitbrain``. The variable defaults to ``~/.cache``."""
     home = os.environ.get("XDG_CACHE_HOME") or str(Path.home() / ".cache")
     return Path(home) / "splitbrain"
 
 
 @contextlib.contextmanager
 def locked_cache(cache: Path, lock_name: str = "image") -> Iterator[Path]:
-    """Create the cache if necessary, and hold this lock in it against this user's other processes.
+    """Create the cache if needed, and hold the named lock against the user's other processes.
 
-    The default lock is for writing to the cache.
+    The default lock protects writes to the cache.
 
     Raises:
-        HostError: it cannot be written.
+        HostError: the cache is not writable.
     """
     try:
         cache.mkdir(parents=True, exist_ok=True)
         lock = (cache / f"{lock_name}.lock").open("w")
     except OSError as error:
         raise HostError(
-            f"cannot write {cache}: {error.strerror} (XDG_CACHE_HOME sets another place)"
+            f"cannot write to the cache directory {cache}: {error.strerror}. Set "
+            "XDG_CACHE_HOME to use another directory"
         ) from error
     with lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -214,7 +216,7 @@ def locked_cache(cache: Path, lock_name: str = "image") -> Iterator[Path]:
 
 
 def pip_arguments(python: Python) -> list[str]:
-    """Pip's arguments to download wheels for that Python, with glibc 2.17 or newer.
+    """Return the pip arguments that select wheels for ``python``, with glibc 2.17 or newer.
 
     >>> pip_arguments(Python(11, "x86_64", 17))[-4:]
     ['--platform', 'manylinux_2_17_x86_64', '--platform', 'manylinux2014_x86_64']
@@ -227,10 +229,10 @@ def pip_arguments(python: Python) -> list[str]:
 
 
 def download_wheels(python: Python, requires: tuple[str, ...], cache: Path) -> Path:
-    """Download the wheels to ``cache``, unless they are there; returns their directory.
+    """Download the wheels to ``cache`` if they are missing, and return their directory.
 
     Raises:
-        HostError: pip is missing, or could not download them.
+        HostError: pip is not installed, or the download failed.
     """
     pinned = pins(requires) if python.minor == sys.version_info.minor else ()
     digest = hashlib.sha256(repr((python, requires, pinned)).encode()).hexdigest()[:16]
@@ -272,19 +274,20 @@ def _download(
         )
     except subprocess.TimeoutExpired:
         raise HostError(
-            f"pip did not download the wheels that nodes need in {_PIP_TIMEOUT_S} s"
+            f"pip timed out after {_PIP_TIMEOUT_S} s while downloading the nodes' "
+            "dependencies. Check your network connection and pip configuration"
         ) from None
     constraints.unlink()
     if result.returncode:
         raise HostError(
-            f"pip could not download the wheels that nodes need for {python.description}: "
+            f"pip could not download the nodes' dependencies for {python.description}: "
             f"{_pip_error(result.stderr)}"
         )
 
 
 def _pip_error(output: str) -> str:
     if "No module named pip" in output:
-        return f"pip is missing: {sys.executable} -m ensurepip installs it"
+        return f"pip is not installed. Install it with: {sys.executable} -m ensurepip"
     lines = [" ".join(line.split()) for line in output.splitlines() if line.strip()]
     errors = [line.removeprefix("ERROR: ") for line in lines if line.startswith("ERROR: ")]
-    return (errors or lines or ["it gave no reason"])[0]
+    return (errors or lines or ["pip printed no error message"])[0]

@@ -1,4 +1,4 @@
-"""Fixtures for tests of containers: the engine, the command line, an unrelated container, the host."""
+"""Fixtures for container tests: the Docker client, the CLI, a bystander container and the host."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ LABEL = "splitbrain.test"
 
 @pytest.fixture(scope="session")
 def client() -> Iterator[Any]:
-    """A client of the engine; skips, with the reason, where no test can run in containers."""
+    """A Docker client. The test is skipped if containers are unavailable."""
     if reason := no_containers():
         pytest.skip(f"docker: {reason}")
     with contextlib.closing(connect()) as engine:
@@ -34,15 +34,15 @@ def client() -> Iterator[Any]:
 
 
 class DockerTool(Tool):
-    """The command line, with runs in containers; whatever they leave is removed after the test."""
+    """Runs the CLI with containers, and removes anything that is left over after the test."""
 
     def __init__(self, directory: Path, client: Any) -> None:
         super().__init__(directory)
         self.client = client
 
     def leftovers(self, wait_s: float = 30.0) -> Leftovers:
-        """What the current run has created so far."""
-        wait_for(self.links, "the run's link", wait_s)
+        """Return the objects that the current run has created so far."""
+        wait_for(self.links, "the run's link file", wait_s)
         (link,) = self.links()
         return Leftovers(link)
 
@@ -64,7 +64,7 @@ def tool(tmp_path: Path, client: Any) -> Iterator[DockerTool]:
 
 
 class Bystander:
-    """A container, a network and a volume that belong to no run."""
+    """A container, a network and a volume that do not belong to any run."""
 
     def __init__(self, client: Any, name: str) -> None:
         self.client = client
@@ -99,7 +99,7 @@ class Bystander:
         return *(state[key] for key in state_fields), appended_rules, self.network.id
 
     def assert_untouched(self) -> None:
-        """It still runs, and nothing of it has changed."""
+        """Assert that the container is still running and unchanged."""
         assert self._state() == self.state_before
         assert self.state_before[2] == "running"
 
@@ -125,23 +125,23 @@ def composed(client: Any) -> Iterator[Project]:
 
 @pytest.fixture
 def project(composed: Project) -> Project:
-    """Three containers that exist and run before the test."""
+    """Three containers that are already running before the test starts."""
     composed.run_all()
     return composed
 
 
 @pytest.fixture
 def host(client: Any) -> HostState:
-    """The host before the test; only root sees all of it."""
+    """The state of this machine before the test. Reading all of it requires root."""
     if os.geteuid():
-        pytest.skip("needs root, to see the firewall of this machine")
+        pytest.skip("reading this machine's firewall requires root")
     return HostState()
 
 
 def faults_file(
     path: Path, *faults: tuple[float, str, tuple[str, ...], dict[str, Any]]
 ) -> Path:
-    """A file for ``--faults``: each fault starts at its second and is never stopped."""
+    """Write a ``--faults`` file in which each fault starts at the given second and never stops."""
     lines = [
         {
             "time_ns": int(at_s * 1e9),
@@ -157,7 +157,7 @@ def faults_file(
 
 
 def nemesis_ops(run: Path) -> list[dict[str, Any]]:
-    """What the nemesis has done so far, as the run's history has it."""
+    """Return the nemesis operations in the run's history so far."""
     path = run / "history.jsonl"
     lines = path.read_text().splitlines(keepends=True) if path.exists() else []
     ops = (json.loads(line) for line in lines if line.endswith("\n"))
@@ -165,6 +165,6 @@ def nemesis_ops(run: Path) -> list[dict[str, Any]]:
 
 
 def faults_in_force(run: Path) -> list[str]:
-    """The faults that have been started, by their completions."""
+    """Return the faults whose start operation has completed."""
     starts = [op["f"] for op in nemesis_ops(run) if op["f"].startswith("start-")]
     return [f.removeprefix("start-") for f in sorted(set(starts)) if starts.count(f) > 1]

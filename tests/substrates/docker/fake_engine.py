@@ -1,4 +1,4 @@
-"""A proxy in front of the real engine that can refuse requests, drop connections, or not answer."""
+"""A proxy for the real Docker engine that can reject requests, drop connections or hang."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ REAL = "/var/run/docker.sock"
 
 
 class FakeEngine:
-    """A Unix socket that forwards each request, except those that match a rule.
+    """A Unix socket that forwards each request to Docker, unless the request matches a rule.
 
     Attributes:
-        rules: (pattern of "METHOD path", action); an action is a (status, message), ``hang`` or
-            ``die``.
-        dead: True once it has died: every connection is closed at once.
-        requests: "METHOD path" of every request.
+        rules: pairs of a pattern for "METHOD path" and an action. An action is a (status, message)
+            pair, ``hang`` or ``die``.
+        dead: whether the engine has died. If so, every connection is closed immediately.
+        requests: the "METHOD path" of every request received.
     """
 
     def __init__(self, path: Path, *rules: tuple[str, Any]) -> None:
@@ -37,7 +37,7 @@ class FakeEngine:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
-        """Refuse connections, and release all hanging requests."""
+        """Stop accepting connections, and release all hanging requests."""
         self._released.set()
         self._socket.close()
 

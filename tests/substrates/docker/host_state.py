@@ -1,7 +1,7 @@
-"""The state of this machine: its firewall, routes, mounts, settings and clock.
+"""Snapshots of this machine's firewall, routes, mounts, kernel settings and clock.
 
-The chains, bridges and mounts of the engine itself are left out, because they change with anybody's
-containers.  ``Leftovers`` finds what a run has created in the engine.
+Docker's own chains, bridges and mounts are excluded, because any container can change them.
+``Leftovers`` finds the objects that a run has created.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from splitbrain.substrates.journal import read_acts, read_link
 from splitbrain.substrates.tools import procfs
 
 _OF_ENGINE = re.compile(r"DOCKER|docker0|\bbr-[0-9a-f]{12}|MASQUERADE|\bsb[0-9a-f]+\b")
-"""The last pattern: links and bridges of nodes in namespaces, whose tests may run at the same time."""
+"""The last alternative matches the interfaces of netns tests, which may be running in parallel."""
 _CHANGING_SETTINGS = re.compile(
     r"^(kernel/(random|pty|ns_last_pid|sched_domain|perf)|fs/(aio|binfmt|dentry|file-nr|inode|quota)"
     r"|net/ipv[46]/(conf|neigh)/(br-|docker0|veth|sb)|net/netfilter/nf_conntrack_count|.*expect_count)"
@@ -31,7 +31,7 @@ _ENGINE_MOUNTS = ("/var/lib/docker", "/run/docker", "/var/run/docker", "/var/lib
 
 
 def firewall() -> frozenset[str]:
-    """The rules and policies of every table, from all versions of iptables."""
+    """Return the rules and policies of every table, from all versions of iptables."""
     lines: set[str] = set()
     for name in ("iptables-legacy-save", "iptables-nft-save", "ip6tables-save"):
         if shutil.which(name):
@@ -42,13 +42,13 @@ def firewall() -> frozenset[str]:
 
 
 def routes() -> frozenset[str]:
-    """The routes of the main table."""
+    """Return the routes in the main table."""
     result = subprocess.run(["ip", "route"], capture_output=True, text=True, check=True)
     return frozenset(line for line in result.stdout.splitlines() if not _OF_ENGINE.search(line))
 
 
 def mounts() -> frozenset[str]:
-    """The mount points of this machine, without those of tests that run in parallel."""
+    """Return this machine's mount points, excluding those of tests that run in parallel."""
     points = (it.split()[4] for it in Path("/proc/1/mountinfo").read_text().splitlines())
     other_worker = re.compile(rf"/popen-(?!{os.environ.get('PYTEST_XDIST_WORKER')}/)gw\d+/")
     return frozenset(
@@ -59,7 +59,7 @@ def mounts() -> frozenset[str]:
 
 
 def settings() -> dict[str, str]:
-    """All values below /proc/sys, except those that change by themselves."""
+    """Return all values under /proc/sys, except those that change by themselves."""
     values = {}
     for directory_name in ("kernel", "net", "vm", "fs"):
         for directory, _, names in os.walk(f"/proc/sys/{directory_name}"):
@@ -76,23 +76,25 @@ def settings() -> dict[str, str]:
 
 
 def clock_s() -> float:
-    """The difference between the wall clock and the monotonic clock."""
+    """Return the difference between the wall clock and the monotonic clock."""
     return (time.time_ns() - time.monotonic_ns()) / 1e9
 
 
 def _assert_equal(subject: str, before: frozenset[str], now: frozenset[str]) -> None:
-    assert before == now, f"{subject}: gone {sorted(before - now)}, new {sorted(now - before)}"
+    assert before == now, (
+        f"{subject}: removed {sorted(before - now)}, added {sorted(now - before)}"
+    )
 
 
 class HostState:
-    """The state of the machine when this object was created."""
+    """A snapshot of this machine's state."""
 
     def __init__(self) -> None:
         self.firewall, self.routes, self.mounts = firewall(), routes(), mounts()
         self.settings, self.clock_s = settings(), clock_s()
 
     def assert_same(self) -> None:
-        """Nothing has changed since."""
+        """Assert that nothing has changed since the snapshot."""
         _assert_equal("firewall", self.firewall, firewall())
         _assert_equal("routes", self.routes, routes())
         _assert_equal("mounts", self.mounts, mounts())
@@ -107,21 +109,21 @@ class HostState:
 
 
 class Leftovers:
-    """What one run has created, found by its journal and its label while it runs."""
+    """The objects that a run has created, collected from its journal and label while it runs."""
 
     def __init__(self, link: Path) -> None:
         link = read_link(str(link))
         self.label, self.journal = link.label, link.journal
         self.pids: set[tuple[int, int]] = set()
         self.namespaces: dict[str, int] = {}
-        """Held open, so that the kernel does not use their numbers for other namespaces."""
+        """Kept open, so that the kernel does not reuse their inode numbers."""
         self.containers: set[str] = set()
         self.networks: set[str] = set()
         self.directories: set[str] = set()
         self.update()
 
     def update(self) -> None:
-        """Add what was created since the last call."""
+        """Add the objects that were created since the previous call."""
         for act in read_acts(self.journal).values():
             result = act.result or {}
             if act.name == "make-container" and "id" in result:
@@ -155,13 +157,13 @@ class Leftovers:
         return any(id_ in cgroup for id_ in self.containers)
 
     def remaining(self, client: Any) -> list[str]:
-        """A description of each object that still exists."""
+        """Describe each object that still exists."""
         objects = [
             f"process {pid}" for pid, start in self.pids if procfs.is_running(pid, start)
         ]
         for process in procfs.processes():
             if procfs.environment_of(process.pid).get(procfs.LABEL) == self.label:
-                objects.append(f"labelled process {process.pid}")
+                objects.append(f"labeled process {process.pid}")
             try:
                 is_inside = os.readlink(f"/proc/{process.pid}/ns/net") in self.namespaces
             except OSError:
@@ -170,7 +172,8 @@ class Leftovers:
                 objects.append(f"process {process.pid} in a node's network namespace")
         objects += self._remaining_in_engine(client)
         objects += [f"directory {path}" for path in self.directories if Path(path).exists()]
-        for directory, names, _ in os.walk("/sys/fs/cgroup"):  # others' cgroups go meanwhile
+        # Tolerates cgroups that disappear
+        for directory, names, _ in os.walk("/sys/fs/cgroup"):
             objects += [
                 f"cgroup {directory}/{name}"
                 for name in names

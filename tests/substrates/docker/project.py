@@ -1,4 +1,4 @@
-"""Containers like those of docker-compose, and a check that a test has not changed them."""
+"""Containers set up like a Compose project, and a check that a test has not changed them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ CHANGED_BY_START = frozenset(
         *(f"/{it}" for it in ("EndpointID", "IPAddress", "MacAddress")),
     }
 )
-"""Properties of a container that change with each start."""
+"""The container properties that change with each start."""
 
 
 def flat(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
@@ -31,7 +31,7 @@ def flat(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
 
 
 class Project:
-    """Three nodes of the example's service, created as docker-compose would do it."""
+    """Three nodes of the example service, created the way docker-compose would create them."""
 
     def __init__(self, client: Any, name: str) -> None:
         self.client, self.name = client, name
@@ -42,7 +42,7 @@ class Project:
         self.inspected_before: dict[str, Any] = {}
 
     def run_all(self) -> None:
-        """Resume or start those that an earlier test has left paused or stopped."""
+        """Resume or start any containers that an earlier test left paused or stopped."""
         for node, container in self.containers.items():
             state = self.state(node)
             if state == "paused":
@@ -96,7 +96,7 @@ class Project:
         return "\n".join(line for line in rules.splitlines() if not line.startswith("-P "))
 
     def assert_as_before(self, *killed: str) -> None:
-        """Nothing has changed, except what a new start changes in those that were killed."""
+        """Assert that nothing has changed, apart from the effects of restarting ``killed``."""
         now = self.inspect()
         assert now.keys() == self.inspected_before.keys()
         for node in NODES:

@@ -1,4 +1,4 @@
-"""Existing containers: they have faults like any node, and get their former state back."""
+"""Existing containers can have faults like any node, and are restored to their original state."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from tests.commands.conftest import wait_for
 from .conftest import DockerTool, faults_file, faults_in_force, nemesis_ops
 from .project import KILLED, NODES, OWN_SERVICE, PORT, Project
 
-ANYTHING = Program(name="whatever it runs", argv=("false",))
+ANYTHING = Program(name="ignored by existing containers", argv=("false",))
 LINKS = tuple(itertools.permutations(NODES, 2))
 
 
 @pytest.fixture
 def case(docker_case: Any, project: Project) -> Any:
-    """The project, whatever its containers run."""
+    """A Case that attaches to the project's containers."""
     docker_case.options = {"compose": project.name}
     return docker_case
 
@@ -51,7 +51,7 @@ def run(case: Any, body: Callable[[Any], Awaitable[None]]) -> None:
 
 
 async def is_listening(address: str) -> bool:
-    """Whether its server listens, which it does some time after the container has started."""
+    """Return whether the server is listening, which it does shortly after the container starts."""
     try:
         _, writer = await asyncio.open_connection(address, PORT)
     except ConnectionRefusedError:
@@ -64,7 +64,7 @@ pytestmark = pytest.mark.docker
 
 
 @pytest.mark.processes
-def test_every_fault_is_felt_and_nothing_of_it_stays(project: Project, case: Any) -> None:
+def test_each_fault_takes_effect_and_is_fully_undone(project: Project, case: Any) -> None:
     async def body(testbed: Any) -> None:
         n1, n2, n3 = (testbed.node(name) for name in NODES)
         assert await testbed.net.reach(LINKS, timeout_s=5) == dict.fromkeys(LINKS, True)
@@ -77,7 +77,7 @@ def test_every_fault_is_felt_and_nothing_of_it_stays(project: Project, case: Any
         first_start = (await n2.observe()).started
         await n2.kill()
         assert (await n2.observe()).process == "absent"
-        await asyncio.sleep(1.5)  # an engine obeys a restart policy within a tenth of a second
+        await asyncio.sleep(1.5)  # Docker applies a restart policy within 0.1 s
         assert project.state("n2") == "exited"
         await n2.restart()
         assert (await n2.observe()).started not in ("", first_start)
@@ -87,9 +87,9 @@ def test_every_fault_is_felt_and_nothing_of_it_stays(project: Project, case: Any
         assert (await n1.exec(["cat", "/server.py"])).out == (
             OWN_SERVICE / "server.py"
         ).read_bytes()
-        with pytest.raises(Unsupported, match="are not changed"):
+        with pytest.raises(Unsupported, match="does not change the resource limits"):
             await n1.host.starve()
-        # The testbed has to heal these: a cut, a kill and a pause.
+        # Leave a cut, a kill and a pause for the testbed to heal.
         await testbed.net.cut("p2", (("n1", "n3"),))
         await n2.kill()
         await n3.pause()
@@ -100,7 +100,9 @@ def test_every_fault_is_felt_and_nothing_of_it_stays(project: Project, case: Any
 
 
 @pytest.mark.processes
-def test_what_was_paused_or_stopped_is_so_again(project: Project, case: Any) -> None:
+def test_paused_and_stopped_containers_return_to_that_state(
+    project: Project, case: Any
+) -> None:
     project.containers["n2"].pause()
     project.containers["n3"].kill()
     assert project.state("n3") == "exited"
@@ -120,13 +122,13 @@ def test_what_was_paused_or_stopped_is_so_again(project: Project, case: Any) -> 
 
 
 @pytest.mark.processes
-def test_links_are_cut_wherever_nodes_come_back(project: Project, case: Any) -> None:
+def test_cuts_follow_nodes_that_restart_with_a_new_address(project: Project, case: Any) -> None:
     async def body(testbed: Any) -> None:
         await testbed.net.cut("p1", (("n2", "n1"),))
         old_addresses = [testbed.node(name).address for name in ("n2", "n3")]
         await testbed.node("n2").kill()
         await testbed.node("n3").kill()
-        await testbed.node("n3").restart()  # the engine gives it the first address that is free
+        await testbed.node("n3").restart()  # Docker assigns the first free address
         assert await testbed.net.reach((("n3", "n1"),), timeout_s=5) == {("n3", "n1"): True}
         await testbed.node("n2").restart()
         assert {testbed.node(name).address for name in ("n2", "n3")} == set(old_addresses)
@@ -146,7 +148,7 @@ def test_links_are_cut_wherever_nodes_come_back(project: Project, case: Any) -> 
 @pytest.mark.processes
 @pytest.mark.parametrize("packets", ["host", "container"])
 @pytest.mark.deep
-def test_heal_gives_back_what_a_killed_tool_had(
+def test_heal_restores_containers_after_splitbrain_is_killed(
     packets: str, project: Project, tool: DockerTool
 ) -> None:
     path = faults_file(tool.directory / "faults.jsonl", *KILLED)
@@ -170,22 +172,22 @@ def test_heal_gives_back_what_a_killed_tool_had(
         assert child.poll() is None, child.communicate()
         return set(faults_in_force(store)) == {"partition", "pause", "kill"}
 
-    wait_for(all_in_force, "all faults to be in force")
+    wait_for(all_in_force, "all faults to be active")
     states = [project.state(node) for node in NODES]
     assert states == ["paused", "running", "exited"], nemesis_ops(store)
     child.kill()
     child.wait()
     result = tool.call("heal")
     assert result.returncode == 0, result.stdout + result.stderr
-    assert f"gave back container {project.name}_n1_1: resumed" in result.stdout
-    assert f"gave back container {project.name}_n3_1: started" in result.stdout
+    assert f"restored container {project.name}_n1_1: resumed" in result.stdout
+    assert f"restored container {project.name}_n3_1: started" in result.stdout
     assert tool.links() == []
     project.assert_as_before("n3")
     assert tool.call("heal").stdout == "nothing to heal\n"
 
 
 @pytest.mark.processes
-def test_heal_leaves_alone_what_its_owner_has_stopped_since(
+def test_heal_does_not_touch_containers_that_the_user_has_since_stopped(
     project: Project, tool: DockerTool
 ) -> None:
     child = tool.start(
@@ -203,25 +205,29 @@ def test_heal_leaves_alone_what_its_owner_has_stopped_since(
 
 
 @pytest.mark.processes
-def test_one_that_somebody_else_starts_is_told(project: Project, case: Any) -> None:
+def test_an_external_restart_of_a_killed_container_is_reported(
+    project: Project, case: Any
+) -> None:
     async def body(testbed: Any) -> None:
         await testbed.node("n2").kill()
         project.containers["n2"].start()
-        with pytest.raises(HostError, match=r"something restarted .* policy: always"):
+        with pytest.raises(
+            HostError, match=r"restarted from outside the test .* policy is always"
+        ):
             await testbed.node("n2").restart()
 
     run(case, body)
     project.assert_as_before("n2")
 
 
-def test_a_process_that_is_not_the_containers_gets_no_agent(project: Project) -> None:
+def test_a_pid_outside_the_container_is_detected(project: Project) -> None:
     first, second = (project.inspect()[node] for node in ("n1", "n2"))
     assert why_foreign(first["Id"], first["State"]["Pid"]) == ""
     assert "does not belong to container" in why_foreign(first["Id"], second["State"]["Pid"])
     assert "does not belong to container" in why_foreign(first["Id"], os.getpid())
 
 
-def test_names_are_looked_up_and_wrong_ones_refused(project: Project) -> None:
+def test_container_names_are_resolved_and_invalid_ones_rejected(project: Project) -> None:
     def names_of(**options: Any) -> tuple[str, ...]:
         return node_names(TestSpec(workload="", options=options))
 
@@ -237,13 +243,13 @@ def test_names_are_looked_up_and_wrong_ones_refused(project: Project) -> None:
         names_of(containers=f"{names[0]},{project.containers['n1'].id[:12]}")
     with pytest.raises(HostError, match="docker compose -p no-such-project-0 up -d"):
         names_of(compose="no-such-project-0")
-    with pytest.raises(RequestError, match="use one"):
+    with pytest.raises(RequestError, match="cannot be used together"):
         names_of(compose="a", containers="b")
-    with pytest.raises(RequestError, match="leave it out"):
+    with pytest.raises(RequestError, match="Remove the option"):
         names_of(compose=project.name, memory="256m")
 
 
-def test_faults_that_would_change_what_is_not_ours_are_refused() -> None:
+def test_faults_that_would_modify_existing_containers_are_rejected() -> None:
     spec = TestSpec(workload="", substrate="docker", options={"compose": "x"})
     impossible = DockerSubstrate().impossible(spec)
     assert {Fault.CLOCK_JUMP, Fault.DISK_SLOW, Fault.POWER} <= impossible.keys()
@@ -258,7 +264,7 @@ def container(
     labels: tuple[str, ...] = (),
     **host: Any,
 ) -> dict[str, Any]:
-    """The output of ``docker inspect`` for a container."""
+    """Return fake ``docker inspect`` output for a container."""
     ips = {"one": "10.0.0.2"} if networks is None else networks
     return {
         "Id": "f00",
@@ -288,24 +294,28 @@ BOTH = {"one": "10.0.0.2", "two": "10.1.0.2"}
         (container(NetworkMode="host"), container(), "no network of its own"),
         (container(NetworkMode="container:f00"), container(), "no network of its own"),
         (container(AutoRemove=True), container(), "started with --rm"),
-        (container(labels=("io.kubernetes.pod.uid",)), container(), "an orchestrator"),
-        (container(status="restarting"), container(), "is restarting"),
-        (container({"two": "10.1.0.2"}), container(), "share no network .a: two; b: one"),
-        (container(BOTH), container(BOTH), "share the networks one, two"),
+        (
+            container(labels=("io.kubernetes.pod.uid",)),
+            container(),
+            "managed by Swarm or Kubernetes",
+        ),
+        (container(status="restarting"), container(), "in the state 'restarting'"),
+        (container({"two": "10.1.0.2"}), container(), "no network in common .a: two; b: one"),
+        (container(BOTH), container(BOTH), "share more than one network .one, two"),
         (container({"six": "10.2.0.2"}), container({"six": "10.2.0.3"}), "has IPv6"),
-        (container({"far": "10.3.0.2"}), container({"far": "10.3.0.3"}), "driver overlay"),
-        (container(ports=("80/tcp", "81/tcp")), container(), "one TCP port .80, 81"),
-        (container(ports=("53/udp",)), container(), "one TCP port .none"),
+        (container({"far": "10.3.0.2"}), container({"far": "10.3.0.3"}), "the overlay driver"),
+        (container(ports=("80/tcp", "81/tcp")), container(), "one TCP port .exposed: 80, 81"),
+        (container(ports=("53/udp",)), container(), "one TCP port .exposed: none"),
     ],
 )
-def test_what_cannot_be_a_node_is_refused_in_words(
+def test_unsuitable_containers_are_rejected_with_a_reason(
     first: dict[str, Any], second: dict[str, Any], words: str
 ) -> None:
     with pytest.raises(SplitbrainError, match=words):
         make_targets({"a": first, "b": second}, NETWORKS, 0)
 
 
-def test_ports_networks_and_policies_are_read() -> None:
+def test_ports_networks_and_restart_policies_are_read_from_the_container() -> None:
     published = {"PortBindings": {"81/tcp": None}, "RestartPolicy": {"Name": "always"}}
     first, second = make_targets(
         {"a": container(BOTH, ("80/tcp", "81/tcp"), **published), "b": container()}, NETWORKS, 0

@@ -1,4 +1,4 @@
-"""Runs in containers that are killed, interrupted or refused half-way, and what they leave behind."""
+"""Cleanup after Docker runs that are killed or interrupted partway through."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ EVERY: tuple[tuple[float, str, tuple[str, ...], dict[str, Any]], ...] = (
     (1.0, "kill", ("n2",), {}),
     (1.1, "pause", ("n1",), {}),
 )
-"""Another fault starts each tenth of a second, until all are in force."""
+"""A new fault starts every tenth of a second, until all are active."""
 
 
 def start_with_faults(tool: DockerTool, *faults: Any) -> tuple[Any, Path, Leftovers]:
-    """A run on which all of these faults are in force."""
+    """Start a run, and wait until all of these faults are active."""
     path = faults_file(tool.directory / "faults.jsonl", *faults)
     child = tool.start(*RUN, "--faults", path)
     run = tool.run_directory()
@@ -42,7 +42,7 @@ def start_with_faults(tool: DockerTool, *faults: Any) -> tuple[Any, Path, Leftov
         assert child.poll() is None, child.communicate()
         return expected <= set(faults_in_force(run))
 
-    wait_for(ready, f"{expected} to be in force")
+    wait_for(ready, f"{expected} to be active")
     return child, run, tool.leftovers()
 
 
@@ -55,7 +55,7 @@ def heal_all(tool: DockerTool, leftovers: Leftovers) -> str:
 
 
 def assert_judged(tool: DockerTool, run: Path) -> None:
-    """The recorded history can be read and judged."""
+    """Assert that the recorded history can be read and checked."""
     if (run / "history.jsonl").exists():
         read_history(run / "history.jsonl")
     result = tool.call("check", run)
@@ -64,7 +64,7 @@ def assert_judged(tool: DockerTool, run: Path) -> None:
     assert "UNKNOWN: unfinished" in result.stdout
 
 
-def test_killed_under_every_fault_at_once_heal_undoes_all(
+def test_heal_cleans_up_a_run_killed_with_all_faults_active(
     tool: DockerTool, host: HostState, bystander: Bystander
 ) -> None:
     child, run, leftovers = start_with_faults(tool, *EVERY)
@@ -78,7 +78,7 @@ def test_killed_under_every_fault_at_once_heal_undoes_all(
     assert statuses == {"n1": "paused", "n2": "exited", "n3": "running"}, nemesis_ops(run)
     child.kill()
     child.wait()
-    assert leftovers.remaining(tool.client), "a killed tool cannot remove its containers"
+    assert leftovers.remaining(tool.client), "a killed run should leave its containers behind"
     words = heal_all(tool, leftovers)
     assert "removed container" in words
     assert ": healed" in words
@@ -90,7 +90,7 @@ def test_killed_under_every_fault_at_once_heal_undoes_all(
 
 @pytest.mark.deep
 @pytest.mark.parametrize("fault", EVERY, ids=lambda it: it[1])
-def test_killed_under_one_fault_heal_undoes_it(
+def test_heal_cleans_up_a_run_killed_with_one_fault_active(
     fault: Any, tool: DockerTool, host: HostState
 ) -> None:
     child, run, leftovers = start_with_faults(tool, fault)
@@ -102,7 +102,7 @@ def test_killed_under_one_fault_heal_undoes_it(
 
 
 @pytest.mark.deep
-def test_a_signal_under_every_fault_heals_and_leaves_nothing(
+def test_sigterm_with_all_faults_active_heals_and_leaves_nothing(
     tool: DockerTool, host: HostState, bystander: Bystander
 ) -> None:
     child, run, leftovers = start_with_faults(tool, *EVERY)
@@ -120,9 +120,9 @@ def test_a_signal_under_every_fault_heals_and_leaves_nothing(
 
 
 def kill_at_record(tool: DockerTool, hook: str, number: int) -> None:
-    """Let a run kill itself at a journal record, then heal and check it.
+    """Make a run kill itself at a journal record, then heal and check it.
 
-    If it has fewer records, it kills itself at its end.
+    A run with fewer records kills itself at the end.
     """
     path = faults_file(tool.directory / "faults.jsonl", *EVERY)
     words = (*RUN, "--time-limit", "3", "--faults", path)
@@ -143,7 +143,7 @@ def kill_at_record(tool: DockerTool, hook: str, number: int) -> None:
     "hook", ["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]
 )
 @pytest.mark.parametrize("number", range(1, 51))
-def test_killed_at_each_journal_record_all_can_be_undone(
+def test_heal_cleans_up_a_run_killed_at_any_journal_record(
     number: int, hook: str, tool: DockerTool
 ) -> None:
     kill_at_record(tool, hook, number)

@@ -1,4 +1,4 @@
-"""Databases in containers: an image made of Debian's packages, and servers that are really cut off."""
+"""Databases in containers: images built from Debian packages, and real network partitions."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from .conftest import DockerTool
 
 
 @pytest.mark.parametrize("name", ["a;reboot", "-o", "A", "a b", ""])
-def test_only_names_of_packages_reach_the_builder(name: str) -> None:
-    with pytest.raises(RequestError, match="not the name of a Debian package"):
+def test_invalid_package_names_are_rejected(name: str) -> None:
+    with pytest.raises(RequestError, match="expected the name of a Debian package"):
         image_tag([name])
 
 
 @pytest.fixture(scope="module")
 def etcd_image(client: Any) -> Any:
-    """Made by the first run."""
+    """An image with etcd, which is built on first use."""
     return ensure_image(client, packages=["etcd-server"])
 
 
@@ -30,9 +30,7 @@ def etcd_image(client: Any) -> Any:
 @pytest.mark.processes
 @pytest.mark.timeout(1200)
 @pytest.mark.usefixtures("etcd_image", "whole_machine")
-def test_a_cluster_is_valid_though_a_member_is_cut_off(
-    tool: DockerTool, tmp_path: Path
-) -> None:
+def test_etcd_is_valid_while_a_member_is_partitioned(tool: DockerTool, tmp_path: Path) -> None:
     cut = {"cut": [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]}
     faults = [
         {"time_ns": 1_000_000_000, "f": "start-partition", "parameters": cut, "id": "1"},
@@ -52,7 +50,9 @@ def test_a_cluster_is_valid_though_a_member_is_cut_off(
 @pytest.mark.docker
 @pytest.mark.processes
 @pytest.mark.timeout(1200)
-def test_one_image_serves_all_whose_packages_it_has(client: Any, etcd_image: Any) -> None:
+def test_an_image_is_reused_if_it_has_the_required_packages(
+    client: Any, etcd_image: Any
+) -> None:
     assert "etcd-server" in etcd_image.packages
     assert ensure_image(client, packages=["etcd-server"], on_step=pytest.fail) == etcd_image
     assert find(client, tag=etcd_image.tag) == etcd_image

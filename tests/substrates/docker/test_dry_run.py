@@ -1,4 +1,4 @@
-"""What a dry run prints for containers: each command, and nothing is done."""
+"""A Docker dry run prints every command and changes nothing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.docker
 
 
 @pytest.mark.processes
-def test_a_dry_run_changes_nothing_and_its_lines_do_what_a_run_does(
+def test_a_dry_run_changes_nothing_and_its_commands_reproduce_the_run(
     project: Project, tool: DockerTool
 ) -> None:
     path = faults_file(tool.directory / "faults.jsonl", *KILLED)
@@ -27,7 +27,7 @@ def test_a_dry_run_changes_nothing_and_its_lines_do_what_a_run_does(
     assert project.inspect() == project.inspected_before
     assert not tool.store.exists()
     assert tool.links() == []
-    # Agents and copies of logs go on beside the rest; what is left is done by a shell.
+    # Skip the background commands (agents and log copies), and run the rest in a shell.
     lines = [line for line in result.stdout.splitlines() if not line.endswith("&")]
     (heal,) = [index for index, line in enumerate(lines) if line.endswith("  heal")]
 
@@ -44,7 +44,7 @@ def test_a_dry_run_changes_nothing_and_its_lines_do_what_a_run_does(
     project.assert_as_before("n3")
 
 
-def test_a_dry_run_of_own_containers_tells_of_each_that_is_made(
+def test_a_dry_run_prints_the_creation_and_removal_of_each_object(
     client: Any, tool: DockerTool
 ) -> None:
     words = "run register --on docker --nodes 3 --seed 1 --time-limit 30 --nemesis all"

@@ -1,4 +1,4 @@
-"""Every fault that is possible in containers: injected, proven, confirmed independently, and healed."""
+"""Every fault that containers support is injected, proven, independently confirmed and healed."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ BOTH = (("n1", "n2"), ("n2", "n1"))
 
 @pytest.fixture
 def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Runs a body on a cluster in three containers; nothing of the user's own is read or written."""
+    """Runs a test body on a three-container cluster, isolated from the user's own state."""
     if reason := no_containers():
         pytest.skip(f"docker: {reason}")
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
@@ -55,7 +55,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Non
 
 
 def require(*faults: str) -> None:
-    """Skip, with the reason, where one of these faults is not possible."""
+    """Skip the test if any of these faults is unavailable."""
     missing = DockerSubstrate().missing
     for fault in faults:
         if Fault(fault) in missing:
@@ -63,14 +63,14 @@ def require(*faults: str) -> None:
 
 
 async def connects(stand: Stand, i: str, j: str) -> bool:
-    """Whether a new TCP connection from i to j succeeds, made by an independent program."""
+    """Return whether an independent program can open a TCP connection from i to j."""
     host, _, port = stand.testbed.node(j).address.rpartition(":")
     script = f"import socket; socket.create_connection(({host!r}, {port}), 0.7)"
     return (await stand.testbed.node(i).exec(["python3", "-c", script])).code == 0
 
 
 async def reaches(stand: Stand, j: str) -> bool:
-    """Whether a new TCP connection from this machine, where our clients are, succeeds."""
+    """Return whether this machine, where the clients run, can open a TCP connection to j."""
     host, _, port = stand.testbed.node(j).address.rpartition(":")
     try:
         async with asyncio.timeout(0.7):
@@ -81,7 +81,7 @@ async def reaches(stand: Stand, j: str) -> bool:
     return True
 
 
-def test_every_fault_that_is_possible_is_tested_here() -> None:
+def test_every_supported_fault_is_covered_by_this_file() -> None:
     if no_containers():
         pytest.skip(f"docker: {no_containers()}")
     tested = {*PROCESS, *CLOCK, *CHANCE, *DISKS, *OTHERS}
@@ -99,13 +99,13 @@ async def cut_and_join(stand: Stand, shape: str) -> None:
     assert not await connects(stand, *cut[0])
     assert await connects(stand, *open_link)
     assert effects(await stand.stop("partition")) == [True] * len(cut)
-    assert await connects(stand, *cut[0]), "a new connection passes at once"
+    assert await connects(stand, *cut[0]), "new connections must work immediately after healing"
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("shape", ALL_SHAPES)
-def test_partition(shape: str, docker: Callable[..., None]) -> None:
-    """``test_contract`` tests some of these shapes on all substrates."""
+def test_a_partition_cuts_exactly_its_links(shape: str, docker: Callable[..., None]) -> None:
+    """``test_contract`` covers some of these shapes on all substrates."""
     require("partition", "one-way")
     docker(lambda stand: cut_and_join(stand, shape), nodes=NODES)
 
@@ -124,7 +124,7 @@ async def cut_off_clients(stand: Stand) -> None:
 
 
 async def write_ms(stand: Stand, key: str) -> float:
-    """How long a write takes, the quickest of three."""
+    """Return the latency of the fastest of three writes."""
     session = await stand.running.kv(await stand.leader())
     latencies_ms = []
     for number in range(3):
@@ -135,7 +135,7 @@ async def write_ms(stand: Stand, key: str) -> float:
 
 
 @pytest.mark.deep
-def test_processes_clocks_and_disks(docker: Callable[..., None]) -> None:
+def test_process_clock_and_disk_faults_take_effect(docker: Callable[..., None]) -> None:
     require(*PROCESS[:3], *CLOCK, "disk-slow", "cpu")
 
     async def body(stand: Stand) -> None:
@@ -180,7 +180,7 @@ def test_processes_clocks_and_disks(docker: Callable[..., None]) -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("fault", DISKS)
-def test_disks_that_fail_and_data_that_are_damaged(
+def test_disk_failures_and_data_corruption_take_effect(
     fault: str, docker: Callable[..., None]
 ) -> None:
     require(fault)
@@ -190,7 +190,7 @@ def test_disks_that_fail_and_data_that_are_damaged(
         name = await stand.other()
         start_value, stop_value = await stand.start(fault, name), await stand.stop(fault)
         assert True in (*effects(start_value), *effects(stop_value)), (
-            "what fails only later is told at the stop"
+            "a delayed failure must be reported when the fault stops"
         )
         await stand.heal()
         session = await stand.running.kv(name)
@@ -208,7 +208,7 @@ SERVE = (
 
 
 async def transfer_s(stand: Stand, size: int) -> float:
-    """Seconds that so many bytes take from n1 to n2."""
+    """Return the seconds that it takes to send ``size`` bytes from n1 to n2."""
     n1, n2 = stand.testbed.node("n1"), stand.testbed.node("n2")
     script = SERVE.replace("7", "20999", 1)
     serving = asyncio.create_task(n2.exec(["python3", "-c", script], timeout_s=30))
@@ -224,8 +224,8 @@ async def transfer_s(stand: Stand, size: int) -> float:
     return float(seconds)
 
 
-def test_links(docker: Callable[..., None]) -> None:
-    """Cut, slow and lossy, one after the other on the same containers."""
+def test_link_faults_take_effect(docker: Callable[..., None]) -> None:
+    """Cut, delay and degrade the links in turn, on the same containers."""
     require("partition", "one-way", "client-links", "delay", "rate", "corruption", *CHANCE)
 
     async def body(stand: Stand) -> None:
@@ -252,7 +252,9 @@ def test_links(docker: Callable[..., None]) -> None:
             sent = after[link].sent - before[link].sent
             assert sent > 20
             arrived = after[link].received - before[link].received
-            assert 0.2 * sent < arrived < 0.8 * sent, "what is damaged falls to its checksum"
+            assert 0.2 * sent < arrived < 0.8 * sent, (
+                "corrupted packets must fail their checksum"
+            )
 
         unlimited_s = await transfer_s(stand, 60_000)
         await net.shape("r", BOTH, Shape(rate_kbps=200))
@@ -264,7 +266,9 @@ def test_links(docker: Callable[..., None]) -> None:
 
 
 @pytest.mark.deep
-def test_injectors_that_do_nothing_are_denied(docker: Callable[..., None]) -> None:
+def test_faults_that_are_not_injected_are_reported_as_ineffective(
+    docker: Callable[..., None],
+) -> None:
     require(*PROCESS[:3], *CLOCK, "partition", "delay", *CHANCE)
 
     async def body(stand: Stand) -> None:

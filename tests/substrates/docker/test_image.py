@@ -1,4 +1,4 @@
-"""The image for nodes: its contents, when it is stale, its base image, and errors of the build."""
+"""The node image: its contents, staleness, base image and build errors."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ UNREACHABLE_IMAGE = "localhost:1/nothing:1"
 
 needs_engine = pytest.mark.docker
 may_build_base = pytest.mark.timeout(1200)
-"""On a fresh machine the first build makes its base, which takes a minute or two."""
+"""On a fresh machine, the first build also creates the base image, which takes a minute or two."""
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,7 @@ def client() -> Iterator[Any]:
 
 @pytest.fixture
 def tag(client: Any) -> Iterator[str]:
-    """A tag for this test; afterwards its image is removed, unless it has other tags."""
+    """A tag for this test. Its image is removed afterward, unless the image has other tags."""
     name = f"splitbrain-test-{os.getpid()}:image"
     yield name
     with contextlib.suppress(Exception):
@@ -61,17 +61,17 @@ def tag(client: Any) -> Iterator[str]:
 
 @pytest.fixture
 def built(client: Any) -> image.ImageInfo:
-    """The image that all tests share; built if it is not there."""
+    """The image that all tests share, which is built if it is missing."""
     try:
         return image.ensure_image(client)
     except HostError as error:
-        if "debootstrap" in str(error) and "or pass --base" in str(error):
+        if "debootstrap" in str(error) and "or use --base" in str(error):
             pytest.skip(str(error))
         raise
 
 
 def run_in_image(client: Any, reference: str, script: str) -> str:
-    """What a shell script prints in a container of the image."""
+    """Run a shell script in a container of the image, and return its output."""
     labels = {"splitbrain.image": "test"}
     output = client.containers.run(
         reference, ["sh", "-ec", script], remove=True, stderr=True, labels=labels
@@ -91,7 +91,7 @@ print(*sorted({name.partition(".")[0] for name in sys.modules}))
 """
 
 
-def test_the_wheel_holds_all_that_its_modules_import_and_needs_only_what_it_says(
+def test_the_wheel_is_self_contained_and_imports_only_declared_dependencies(
     tmp_path: Path,
 ) -> None:
     name, content = wheel(read_source())
@@ -143,13 +143,13 @@ def test_only_equal_sources_share_a_digest(source: Source, other: Source) -> Non
          "http://e.example/debian"),
     ],
 )  # fmt: skip
-def test_the_mirror_is_the_first_of_debian_that_this_machine_uses(
+def test_the_first_debian_mirror_in_the_apt_sources_is_used(
     files: list[str], expected: str
 ) -> None:
     assert bases.mirror(files) == expected
 
 
-def test_wheels_are_fetched_once_and_replace_those_of_older_needs(
+def test_wheels_are_downloaded_once_and_replace_outdated_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shelf = tmp_path / "shelf"
@@ -174,7 +174,7 @@ def test_wheels_are_fetched_once_and_replace_those_of_older_needs(
     assert list(cache.iterdir()) == [second]
 
 
-def test_without_an_engine_one_line_says_how_to_mend_it(
+def test_an_unreachable_engine_produces_one_line_with_a_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"unix://{tmp_path}/none.sock"
@@ -182,8 +182,8 @@ def test_without_an_engine_one_line_says_how_to_mend_it(
     with pytest.raises(HostError) as caught:
         image.connect()
     assert str(caught.value) == (
-        f"no Docker engine answers at {url}: start it (systemctl start docker), "
-        "or set DOCKER_HOST to where one runs"
+        f"cannot connect to the Docker engine at {url}. Start it (systemctl start docker), "
+        "or set DOCKER_HOST to the address of a running engine"
     )
     monkeypatch.setitem(sys.modules, "docker", None)
     with pytest.raises(HostError, match=r"pip install 'splitbrain\[docker\]'$"):
@@ -207,7 +207,7 @@ def test_a_node_and_its_tools_run_in_the_image(client: Any, built: image.ImageIn
 
 @needs_engine
 @may_build_base
-def test_nothing_is_done_while_nothing_has_changed(
+def test_an_up_to_date_image_is_not_rebuilt(
     client: Any, built: image.ImageInfo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert image.build_image(client, on_step=pytest.fail) == built
@@ -222,7 +222,7 @@ def test_nothing_is_done_while_nothing_has_changed(
 @needs_engine
 @may_build_base
 @pytest.mark.deep
-def test_a_changed_source_makes_a_new_image_and_drops_the_old(
+def test_a_source_change_builds_a_new_image_and_removes_the_old_one(
     client: Any, built: image.ImageInfo, tag: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import docker
@@ -248,11 +248,11 @@ def test_a_changed_source_makes_a_new_image_and_drops_the_old(
 
 
 @needs_engine
-def test_a_base_that_cannot_be_had_or_used_is_told_in_a_line(
+def test_an_unavailable_or_unusable_base_image_produces_a_clear_error(
     client: Any, tag: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with pytest.raises(
-        HostError, match=f"^the base {UNREACHABLE_IMAGE} cannot be pulled: .*refused"
+        HostError, match=f"^cannot pull the base image {UNREACHABLE_IMAGE}: .*refused"
     ):
         image.build_image(client, base=UNREACHABLE_IMAGE, tag=tag)
     empty = io.BytesIO()
@@ -260,13 +260,15 @@ def test_a_base_that_cannot_be_had_or_used_is_told_in_a_line(
         archive.addfile(tarfile.TarInfo("nothing"))
     name, version = tag.split(":")
     client.api.import_image_from_data(empty.getvalue(), repository=name, tag=version)
-    with pytest.raises(HostError, match=f"^the base {tag} has no python3 that runs"):
+    with pytest.raises(HostError, match=f"^cannot run python3 in the base image {tag}"):
         image.build_image(client, base=tag, tag="splitbrain-none:1")
     assert not client.containers.list(all=True, filters={"ancestor": tag}, ignore_removed=True)
     monkeypatch.setattr(bases, "REGISTRY_IMAGE", UNREACHABLE_IMAGE)
     monkeypatch.setattr(bases, "LOCAL_IMAGE", "splitbrain-none:1")
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(HostError, match=r"^debootstrap is missing: apt-get install .*--base"):
+    with pytest.raises(
+        HostError, match=r"^debootstrap .* is not installed\. Run apt-get install .*--base"
+    ):
         bases.choose(client, None, tmp_path, bases.Progress(None))
 
 
@@ -274,16 +276,16 @@ def test_a_base_that_cannot_be_had_or_used_is_told_in_a_line(
 @may_build_base
 @pytest.mark.skipif(
     shutil.which("debootstrap") is None or os.geteuid() != 0,
-    reason="a base is made by debootstrap and root: apt-get install debootstrap, run as root",
+    reason="building a base image requires root and debootstrap (apt-get install debootstrap)",
 )
 @pytest.mark.deep
-def test_a_base_made_here_comes_back_from_the_cache_when_the_engine_has_lost_it(
+def test_a_locally_built_base_image_is_restored_from_the_cache(
     client: Any, tag: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bases, "REGISTRY_IMAGE", UNREACHABLE_IMAGE)
     monkeypatch.setattr(bases, "LOCAL_IMAGE", tag)
     with locked_cache(cache_directory()) as cache:
-        # Made once on a machine, in this test or by the first build; then shared.
+        # The base is built once per machine, by this test or by the first build, and then shared.
         assert bases.choose(client, None, cache, bases.Progress(None)) == tag
     assert not list(cache.glob("*.root"))
     tools = "iptables --version; ip -V; ps --version; python3 -c 'import ensurepip, venv, ssl'"
@@ -295,7 +297,7 @@ def test_a_base_made_here_comes_back_from_the_cache_when_the_engine_has_lost_it(
     assert bases.choose(client, None, cache, bases.Progress(None)) == tag
 
 
-def test_the_recipe_is_one_file_in_the_checkout_and_in_the_package() -> None:
+def test_the_checkout_and_the_package_share_one_dockerfile() -> None:
     root = Path(__file__).parents[3]
     packaged = Path(image.__file__).with_name("Dockerfile")
     assert packaged.resolve() == (root / "docker" / "Dockerfile").resolve()

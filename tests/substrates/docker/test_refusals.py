@@ -1,4 +1,4 @@
-"""An engine that refuses a request or fails half-way: one line, exit code 4, and nothing is left."""
+"""If Docker rejects a request or fails, the run prints one line, exits with 4, and leaves nothing."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ WORDS = "run register --on docker --nodes 2 --seed 1 --time-limit 60".split()  #
 
 @pytest.fixture
 def fake(tmp_path: Path, client: Any) -> Iterator[Callable[..., FakeEngine]]:
-    """Creates proxies in front of the real engine."""
+    """A factory for proxies in front of the real engine."""
     engines: list[FakeEngine] = []
 
     def make(*rules: tuple[str, Any]) -> FakeEngine:
@@ -39,7 +39,7 @@ def fake(tmp_path: Path, client: Any) -> Iterator[Callable[..., FakeEngine]]:
 
 
 def refusal(tool: DockerTool, *words: str, **environment: str) -> str:
-    """The one line that a run ends with."""
+    """Run a test that must fail with exit code 4, and return its error line."""
     result = tool.call(*WORDS, *words, timeout_s=120, **environment)
     assert result.returncode == 4, result.stdout + result.stderr
     assert "Traceback" not in result.stderr
@@ -51,7 +51,7 @@ def refusal(tool: DockerTool, *words: str, **environment: str) -> str:
 
 
 def assert_nothing_left(tool: DockerTool) -> None:
-    """Nothing of this tool's runs is left; objects of other runs may exist."""
+    """Assert that nothing from this test's runs is left. Objects from other runs are ignored."""
     runs = {f"splitbrain-{path.parent.name}-{path.name}" for path in tool.store.glob("*/*")}
     for kind in ("containers", "networks"):
         objects = getattr(tool.client, kind).list(
@@ -71,7 +71,7 @@ def _label(item: Any) -> str:
     return str(labels.get(RUN, ""))
 
 
-def test_an_image_that_is_not_there(tool: DockerTool) -> None:
+def test_a_missing_image_is_reported(tool: DockerTool) -> None:
     line = refusal(tool, "-o", "image=splitbrain-nothing:1")
     assert "no image 'splitbrain-nothing:1'" in line
     assert_nothing_left(tool)
@@ -88,7 +88,7 @@ HALF_WAY = [
 
 
 @pytest.mark.parametrize(("pattern", "act", "message"), HALF_WAY, ids=lambda it: str(it)[-24:])
-def test_what_the_engine_refuses_half_way(
+def test_a_request_rejected_during_setup_is_reported_and_cleaned_up(
     pattern: str, act: Any, message: str, tool: DockerTool, fake: Callable[..., FakeEngine]
 ) -> None:
     engine = fake((pattern, act))
@@ -97,16 +97,16 @@ def test_what_the_engine_refuses_half_way(
     assert_nothing_left(tool)
 
 
-def test_an_engine_that_dies_half_way_is_healed_once_it_is_back(
+def test_heal_cleans_up_once_a_crashed_engine_is_back(
     tool: DockerTool, fake: Callable[..., FakeEngine]
 ) -> None:
     engine = fake(("POST /v[^/]*/containers/[0-9a-f]+/start", "die"))
     line = refusal(tool, DOCKER_HOST=engine.url)
     assert "Docker" in line
-    assert len(tool.links()) == 1, "what is left is known"
+    assert len(tool.links()) == 1, "the link file must remain for heal"
     result = tool.call("heal")
     assert result.returncode == 4
-    assert "no engine answers" in result.stdout
+    assert "Docker is unreachable" in result.stdout
     engine.rules.clear()
     engine.dead = False
     result = tool.call("heal")
@@ -115,7 +115,7 @@ def test_an_engine_that_dies_half_way_is_healed_once_it_is_back(
     assert_nothing_left(tool)
 
 
-def test_an_engine_that_hangs_is_waited_for_once(
+def test_a_hung_engine_costs_only_one_full_timeout(
     docker_case: Case, fake: Callable[..., FakeEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = fake(("POST /v[^/]*/networks/create", "hang"), ("(DELETE|kill)", "hang"))
@@ -125,28 +125,30 @@ def test_an_engine_that_hangs_is_waited_for_once(
     start = time.monotonic()
 
     async def never(_: Testbed) -> None:
-        raise AssertionError("a testbed without a network")
+        raise AssertionError("the testbed opened without a network")
 
-    with pytest.raises(HostError, match="does not answer"):
+    with pytest.raises(HostError, match="did not respond"):
         docker_case.run(never)
     assert time.monotonic() - start < 30
 
 
-def test_an_engine_that_hangs_from_the_start_is_told_like_none(
+def test_an_engine_that_hangs_on_connect_is_reported_as_unreachable(
     fake: Callable[..., FakeEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.substrates.docker.image import engine as first
 
     monkeypatch.setenv("DOCKER_HOST", fake((".", "hang")).url)
     monkeypatch.setattr(first, "_CONNECT_TIMEOUT_S", 1)
-    with pytest.raises(HostError, match=r"no Docker engine answers at unix:.*timed out"):
+    with pytest.raises(
+        HostError, match=r"cannot connect to the Docker engine at unix:.*timed out"
+    ):
         first.connect()
 
 
-def test_news_that_break_off_are_taken_up_again(
+def test_an_interrupted_event_stream_is_resumed(
     docker_case: Case, fake: Callable[..., FakeEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Once the engine answers with an error instead of events, and once it is down for a moment."""
+    """The engine first returns an error instead of events, and later goes down briefly."""
     engine = fake(("GET /v[^/]*/events", (500, "no events now")))
     monkeypatch.setenv("DOCKER_HOST", engine.url)
     docker_case.nodes = ("n1", "n2")
@@ -156,7 +158,7 @@ def test_news_that_break_off_are_taken_up_again(
         with contextlib.suppress(OSError, ValueError):
             await node.control("crash", {})
         await asyncio.sleep(0.5)
-        assert node.state().status == "running", "nobody can have told"
+        assert node.state().status == "running", "the exit cannot be known without events"
         engine.rules.clear()
         engine.dead = False
         for _ in range(400):
@@ -172,12 +174,14 @@ def test_news_that_break_off_are_taken_up_again(
         await assert_noticed_later(testbed, "n2")
         await testbed.node("n1").restart()
         await asyncio.sleep(0.5)
-        assert testbed.node("n1").state().status == "running", "old news are nobody's end"
+        assert testbed.node("n1").state().status == "running", (
+            "old events must not affect a restarted node"
+        )
 
     docker_case.run(body)
 
 
-def test_a_pause_that_the_kernel_refuses_at_first_is_tried_again(
+def test_a_failed_pause_is_retried(
     docker_case: Case, fake: Callable[..., FakeEngine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = fake(("POST /v[^/]*/containers/[0-9a-f]+/pause", (500, "unable to freeze")))
@@ -197,13 +201,15 @@ def test_a_pause_that_the_kernel_refuses_at_first_is_tried_again(
     docker_case.run(body)
 
 
-def test_a_name_that_is_taken_is_left_to_its_owner(docker_case: Case, client: Any) -> None:
-    """Only labels show what belongs to a run."""
+def test_a_foreign_container_with_the_same_name_is_not_removed(
+    docker_case: Case, client: Any
+) -> None:
+    """Only labels determine what belongs to a run."""
     name = object_name(docker_case.label, "n2")
     other_container = client.containers.create("splitbrain-node:0.1.0", ["true"], name=name)
 
     async def never(_: Testbed) -> None:
-        raise AssertionError("n2 cannot have started")
+        raise AssertionError("n2 must not have started")
 
     try:
         with pytest.raises(HostError, match="already in use"):
@@ -217,10 +223,10 @@ def test_a_name_that_is_taken_is_left_to_its_owner(docker_case: Case, client: An
     assert client.volumes.list(filters=filters) == []
 
 
-def test_heal_tries_all_whatever_the_engine_refuses(
+def test_heal_continues_after_the_engine_rejects_a_removal(
     docker_case: Case, client: Any, fake: Callable[..., FakeEngine]
 ) -> None:
-    """One container that cannot be removed must not keep the others."""
+    """One volume that cannot be removed must not prevent the removal of the others."""
     from splitbrain.substrates.docker.heal import remove_labelled
 
     label, labels = docker_case.label, {RUN: docker_case.label}

@@ -1,4 +1,4 @@
-"""Faults of ordinary programs: a fault is reported as effective only if it happened."""
+"""Faults on programs without a control socket are reported as effective only if they took effect."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SERVERS = {
     "hesitant": "serve(lambda one: time.sleep(0.05) or one.close())",
     "speaking": "serve(lambda one: one.send(b'220 welcome') and one.recv(999))",
 }
-"""Servers of different behaviour: the Python code that follows PREFIX."""
+"""Servers with different behaviors, each given as the Python code that follows PREFIX."""
 
 PREFIX = """
 import socket, sys, threading, time
@@ -43,7 +43,7 @@ def serve(handle):
 
 
 def program(testbed: Testbed, name: str, server: str, *dials: str) -> Program:
-    """A server at the node's address, which also connects to the addresses in ``dials``."""
+    """Return a server for the node's address that also connects to the addresses in ``dials``."""
     host, _, port = testbed.node(name).address.partition(":")
     ports = [address.partition(":")[2] for address in dials]
     argv = (sys.executable, "-c", PREFIX + SERVERS[server], host, port, *ports)
@@ -51,7 +51,7 @@ def program(testbed: Testbed, name: str, server: str, *dials: str) -> Program:
 
 
 async def start(testbed: Testbed, server: str = "http") -> None:
-    """Start a server on each node, and wait until all listen."""
+    """Start a server on each node, and wait until all of them are listening."""
     for name, node in testbed.nodes.items():
         await node.start(program(testbed, name, server))
     for node in testbed.nodes.values():
@@ -68,11 +68,11 @@ async def wait_listening(address: str) -> None:
             continue
         writer.close()
         return
-    raise AssertionError(f"nobody listens at {address}")
+    raise AssertionError(f"nothing is listening at {address}")
 
 
 async def send_request(address: str) -> None:
-    """Send a request through a link, because faults of unused links have no effect."""
+    """Send a request over a link, because a fault on an unused link has no effect."""
     host, _, port = address.partition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(b"HEAD / HTTP/1.0\r\n\r\n")
@@ -85,8 +85,8 @@ def pairs(testbed: Testbed) -> tuple[tuple[str, str], ...]:
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_what_is_cut_is_what_the_kernel_does_not_see(local_case, server) -> None:
-    """All links are probed at once, so that one port gets several probes."""
+def test_probes_detect_exactly_the_cut_links(local_case, server) -> None:
+    """All links are probed concurrently, so that each port receives several probes."""
 
     async def body(testbed: Testbed) -> None:
         await start(testbed, server)
@@ -109,7 +109,7 @@ def test_what_is_cut_is_what_the_kernel_does_not_see(local_case, server) -> None
     local_case.run(body, start=False)
 
 
-def test_nothing_is_said_where_a_probe_would_not_be_seen(local_case, monkeypatch) -> None:
+def test_the_result_is_unknown_if_a_probe_cannot_be_observed(local_case, monkeypatch) -> None:
     async def body(testbed: Testbed) -> None:
         await start(testbed)
         await testbed.net.cut("p", pairs(testbed))
@@ -122,7 +122,7 @@ def test_nothing_is_said_where_a_probe_would_not_be_seen(local_case, monkeypatch
         await testbed.node("n1").restart()
         assert set((await testbed.net.reach((("n3", "n2"),), timeout_s=5)).values()) == {True}
         reached = await testbed.net.reach((("n2", "n1"),), timeout_s=0.2)
-        assert set(reached.values()) == {None}, "nobody listens there"
+        assert set(reached.values()) == {None}, "n1 is not listening"
         await testbed.net.cut("q", (("n3", "n2"),))
         monkeypatch.setattr(probes, "connections_of", refused)
         assert await testbed.net.reach((("n3", "n2"),), timeout_s=0.2) == {("n3", "n2"): None}
@@ -131,10 +131,10 @@ def test_nothing_is_said_where_a_probe_would_not_be_seen(local_case, monkeypatch
 
 
 def refused(port: int) -> Any:
-    raise OSError("no sock_diag here")
+    raise OSError("sock_diag is unavailable")
 
 
-def test_a_program_that_dials_past_the_proxies_is_not_cut_off(local_case) -> None:
+def test_a_program_that_bypasses_the_proxies_is_not_reported_as_partitioned(local_case) -> None:
     async def body(testbed: Testbed) -> None:
         await start(testbed)
         await testbed.node("n1").kill()
@@ -151,7 +151,7 @@ def test_a_program_that_dials_past_the_proxies_is_not_cut_off(local_case) -> Non
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_links_of_clients_are_probed_both_ways(local_case, server) -> None:
+def test_client_links_are_probed_in_both_directions(local_case, server) -> None:
     local_case.options["clients"] = "cut"
     local_case.nodes = ("n1",)
     forward, backward = ("client", "n1"), ("n1", "client")
@@ -163,10 +163,10 @@ def test_links_of_clients_are_probed_both_ways(local_case, server) -> None:
             reached = await testbed.net.reach((forward, backward), timeout_s=timeout_s)
             return reached[forward], reached[backward]
 
-        is_silent = server == "silent"  # it sends nothing
+        is_silent = server == "silent"  # this server never sends anything
         assert await probe(2) == (True, None if is_silent else True)
         await testbed.net.cut("p", (forward,), mode="hold")
-        # Where the server closes at once, it may be unknown whether bytes have arrived.
+        # If the server closes connections immediately, delivery may be undetectable.
         drops_clients = server in ("closing", "hesitant")
         forward_reached, backward_reached = await probe(0.3)
         assert forward_reached is False or (drops_clients and forward_reached is None)
@@ -182,7 +182,7 @@ def test_links_of_clients_are_probed_both_ways(local_case, server) -> None:
     local_case.run(body, start=False)
 
 
-def test_a_delay_is_seen_in_what_bytes_take(local_case) -> None:
+def test_a_delay_increases_the_measured_round_trip_time(local_case) -> None:
     async def body(testbed: Testbed) -> None:
         await start(testbed)
         before = await testbed.net.round_trip_ms("n1", "n2")
@@ -218,7 +218,7 @@ def make_nemesis(testbed: Testbed, spec: Any) -> Nemesis:
 
 
 async def effects(nemesis: Nemesis, f: str, **fields: Any) -> set[bool | None]:
-    """Invoke an operation of the nemesis; returns ``effective`` of each of its proofs."""
+    """Invoke a nemesis operation, and return the ``effective`` values of its proofs."""
     value = {"id": "f", "fault": f.partition("-")[2], **fields}
     completion = await nemesis.invoke(Op(process=NEMESIS, type="invoke", f=f, value=value))
     assert isinstance(completion.value, Mapping)
@@ -234,7 +234,7 @@ FAULTS: list[tuple[str, dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize("deaf", [False, True])
-def test_each_fault_is_proven_and_an_injector_that_does_nothing_denied(
+def test_faults_are_reported_as_effective_only_if_they_were_injected(
     local_case, monkeypatch, deaf
 ) -> None:
     async def nothing(*_: Any) -> None:

@@ -1,4 +1,4 @@
-"""Ordinary programs on disks that are slow, fail and fill up; each fault is proven."""
+"""Slow, failing and full disks for programs without a control socket, with proofs of effect."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ while true; do
     echo synced > "$2"
 done
 """
-"""Syncs what it writes, and exits with 3 if that fails."""
+"""A script that syncs each write, and exits with code 3 if that fails."""
 
 
 async def start(testbed: Testbed) -> str:
-    """Start the writer; returns the name of the file that shows its progress."""
+    """Start the writer, and return the path of its progress file."""
     node = testbed.node("n1")
     progress = f"{node.config_dir}/progress"
     argv = ("sh", "-c", WRITER, "sh", node.data_dir, progress)
@@ -41,8 +41,8 @@ async def start(testbed: Testbed) -> str:
 
 
 async def wait_synced(progress: str) -> None:
-    """Wait until the writer has synced once more."""
-    if os.path.exists(progress):  # noqa: ASYNC240 - a file of the test
+    """Wait until the writer completes another sync."""
+    if os.path.exists(progress):  # noqa: ASYNC240 - a local test file
         os.remove(progress)
     while not os.path.exists(progress):  # noqa: ASYNC110, ASYNC240
         await asyncio.sleep(0.01)
@@ -80,7 +80,7 @@ def test_a_slow_disk_delays_the_syncs_of_any_program(local_case) -> None:
     ("fault", "error"),
     [("disk-error", "Input/output error"), ("disk-full", "No space left on device")],
 )
-def test_a_program_that_ends_for_a_failing_disk_is_excused_by_it(
+def test_a_crash_caused_by_a_disk_fault_records_the_disk_error(
     local_case, fault: str, error: str
 ) -> None:
     local_case.nodes, local_case.disk_faults = ("n1",), True

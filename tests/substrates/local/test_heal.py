@@ -1,4 +1,4 @@
-"""Wherever the tool dies, ``heal`` ends what it left, and nothing else."""
+"""No matter when splitbrain is killed, ``heal`` removes what it left behind and nothing else."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Local(Driven):
 
 @pytest.fixture
 def drive(tmp_path):
-    """Starts drivers, and cleans up after each."""
+    """Starts drivers, and cleans up after each of them."""
     started: list[Local] = []
 
     def start(name: str, *arguments: str, **hooks: str) -> Local:
@@ -60,8 +60,8 @@ def drive(tmp_path):
         driven.clean_up()
 
 
-def test_the_tool_dies_at_every_write_of_the_journal(drive) -> None:
-    """It dies after each record, and before each ``done``: then an act is not recorded as done."""
+def test_heal_cleans_up_a_run_killed_at_any_journal_record(drive) -> None:
+    """Kill the run after each record, and also before each ``done`` record."""
     records = drive("whole").records()
     assert {record["record"] for record in records} == {"intent", "done", "undone"}
     assert {record.get("act") for record in records} >= {
@@ -87,9 +87,9 @@ def test_the_tool_dies_at_every_write_of_the_journal(drive) -> None:
             assert report.healed == (driven.label,)
             ended_count += len(report.ended)
             driven.assert_clean()
-            assert heal(driven.state) == type(report)(), "healing twice is healing once"
+            assert heal(driven.state) == type(report)(), "healing must be idempotent"
     assert ended_count >= 10
-    # The kernel shows a process's label only some moments after its start, so check again.
+    # A new process's label takes a moment to appear in /proc, so check again.
     for driven in all_driven:
         driven.assert_clean()
 
@@ -98,7 +98,7 @@ def is_stopped(pid: int) -> bool:
     return procfs.read_process(pid).state == "T" or is_frozen(pid)
 
 
-def test_heal_ends_orphans_also_paused_ones(drive) -> None:
+def test_heal_kills_orphans_even_if_they_are_paused(drive) -> None:
     driven = drive("one", "wait")
     driven.wait_ready()
     (node,) = [
@@ -108,16 +108,16 @@ def test_heal_ends_orphans_also_paused_ones(drive) -> None:
     alive = heal(driven.state)
     assert alive.alive == (driven.label,)
     assert alive.ended == ()
-    assert is_stopped(node), "a run whose tool lives is left alone"
+    assert is_stopped(node), "a run that is in progress must not be touched"
     driven.kill()
     report = heal(driven.state)
     assert [ended.what for ended in report.ended if ended.pid == node] == ["n1"]
-    assert any(f"ended n1 (pid {node})" in line for line in report.lines())
+    assert any(f"killed n1 (pid {node})" in line for line in report.lines())
     driven.assert_clean()
 
 
 @pytest.mark.parametrize("how", ["with a cgroup", "signals"])
-def test_heal_ends_what_has_erased_its_label(drive, tmp_path, how) -> None:
+def test_heal_kills_processes_that_have_erased_their_label(drive, tmp_path, how) -> None:
     beats = tmp_path / "beats"
     program = (sys.executable, "-S", str(RESTLESS), str(beats))
     driven = drive("one", "wait", *(["signals"] if how == "signals" else []), *program)
@@ -136,7 +136,7 @@ def test_heal_ends_what_has_erased_its_label(drive, tmp_path, how) -> None:
     assert beats.stat().st_size == size
 
 
-def test_the_next_run_heals_quietly(drive) -> None:
+def test_the_next_run_heals_automatically(drive) -> None:
     first = drive("one", "wait")
     first.wait_ready()
     first.kill()
@@ -150,7 +150,7 @@ def sleeper(label: str | None, *, session: bool = True) -> subprocess.Popen[byte
     if label is not None:
         environment[procfs.LABEL] = label
     process = subprocess.Popen(["sleep", "601"], env=environment, start_new_session=session)
-    # Until exec it still has our environment.
+    # Until it calls exec, the child still has this process's environment.
     while Path(f"/proc/{process.pid}/comm").read_text() != "sleep\n":
         time.sleep(0.001)
     return process
@@ -163,7 +163,7 @@ def dead_pid() -> int:
 
 
 def dead_run(tmp_path: Path, label: str) -> FileJournal:
-    """A run whose tool is dead; returns its journal, to add acts."""
+    """Register a run whose process has died, and return its journal for adding actions."""
     journal = FileJournal(str(tmp_path / "journal.jsonl"), label=label)
     link = RunLink(
         label=label,
@@ -177,18 +177,18 @@ def dead_run(tmp_path: Path, label: str) -> FileJournal:
     return journal
 
 
-def test_look_alikes_survive(tmp_path) -> None:
+def test_similar_but_unrelated_processes_survive(tmp_path) -> None:
     label = f"run-{os.getpid()}"
     ours = {
         "journaled": sleeper(label),
-        "only labelled": sleeper(label),
+        "only labeled": sleeper(label),
         "journaled, label lost": sleeper(None),
     }
     others = {
         "same command line": sleeper(None),
-        "label with more behind it": sleeper(label + "0"),
-        "label with less": sleeper(label[:-1]),
-        "same label in a session of ours": sleeper(label, session=False),
+        "longer label": sleeper(label + "0"),
+        "shorter label": sleeper(label[:-1]),
+        "same label in the healer's session": sleeper(label, session=False),
         "recycled pid": sleeper(None),
     }
     try:
@@ -232,7 +232,7 @@ def test_only_the_named_run_is_healed(tmp_path) -> None:
     assert heal().lines() == ("nothing to heal",)
 
 
-def test_a_run_of_an_earlier_boot_has_no_processes(tmp_path) -> None:
+def test_pids_from_an_earlier_boot_are_not_killed(tmp_path) -> None:
     process = sleeper(None)
     try:
         journal = dead_run(tmp_path, "old")
@@ -251,7 +251,7 @@ def test_a_run_of_an_earlier_boot_has_no_processes(tmp_path) -> None:
         process.wait()
 
 
-def test_a_run_in_another_container_is_left_alone(tmp_path) -> None:
+def test_a_run_in_another_container_is_not_touched(tmp_path) -> None:
     orphan = sleeper("elsewhere")
     try:
         journal = dead_run(tmp_path, "elsewhere")
@@ -271,7 +271,7 @@ def test_a_run_in_another_container_is_left_alone(tmp_path) -> None:
         orphan.wait()
 
 
-def test_a_link_that_cannot_be_read_is_told_and_kept(tmp_path) -> None:
+def test_an_unreadable_link_file_is_reported_and_kept(tmp_path) -> None:
     directory = Path(state_directory())
     directory.mkdir(parents=True)
     (directory / "torn.json").write_text('{"label":')
@@ -282,7 +282,7 @@ def test_a_link_that_cannot_be_read_is_told_and_kept(tmp_path) -> None:
     assert len(list(directory.iterdir())) == 2
 
 
-def test_a_lost_journal_does_not_matter(tmp_path) -> None:
+def test_processes_are_killed_even_if_the_journal_is_missing(tmp_path) -> None:
     orphan = sleeper("lost")
     journal = dead_run(tmp_path, "lost")
     os.unlink(journal.path)
@@ -292,7 +292,7 @@ def test_a_lost_journal_does_not_matter(tmp_path) -> None:
     assert read_acts(journal.path) == {}
 
 
-def test_a_directory_without_its_mark_is_removed_only_if_empty(tmp_path) -> None:
+def test_an_unlabeled_directory_is_removed_only_if_empty(tmp_path) -> None:
     journal = dead_run(tmp_path, "marks")
     empty, with_file, with_empty_label = (tmp_path / name for name in ("empty", "full", "half"))
     for path in (empty, with_file, with_empty_label):
@@ -323,8 +323,8 @@ child.kill()
 """
 
 
-def test_the_healers_own_session_survives_its_leader(tmp_path) -> None:
-    """``heal`` runs in a session whose leader has ended, as some job runners start programs."""
+def test_heal_spares_its_own_session_after_the_leader_has_exited(tmp_path) -> None:
+    """Some job runners start programs in a session whose leader has already exited."""
     label = f"run-{os.getpid()}"
     dead_run(tmp_path, label)
     result = subprocess.run(

@@ -1,4 +1,4 @@
-"""How a set of faults determines the state of each proxy; no processes."""
+"""How a set of faults determines the state of each proxy. These tests start no processes."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ AB, BA, AC = ("a", "b"), ("b", "a"), ("a", "c")
 PROXIES = [AB, BA, AC, (CLIENT, "a")]
 
 
-def test_no_fault_is_clean() -> None:
+def test_without_faults_every_proxy_has_the_default_state() -> None:
     assert proxy_states(PROXIES, []) == dict.fromkeys(PROXIES, LinkState())
 
 
-def test_a_one_way_cut_holds_what_goes_forward_and_nothing_else() -> None:
+def test_a_one_way_cut_holds_only_the_forward_bytes() -> None:
     states = proxy_states(PROXIES, [LinkFault(links=(AB,))])
     assert states[AB] == LinkState(forward=Flow(hold=True))
     assert states[BA] == LinkState()
     assert states[AC] == LinkState()
 
 
-def test_a_cut_both_ways_holds_every_byte() -> None:
+def test_a_two_way_cut_holds_all_bytes() -> None:
     states = proxy_states(PROXIES, [LinkFault(links=(AB, BA))])
     everything = LinkState(forward=Flow(hold=True), backward=Flow(hold=True))
     assert states[AB] == states[BA] == everything
 
 
-def test_cuts_of_two_faults_meet() -> None:
+def test_two_one_way_cuts_combine_into_a_two_way_cut() -> None:
     states = proxy_states(PROXIES, [LinkFault(links=(AB,)), LinkFault(links=(BA,))])
     assert states[AB].backward.hold
     assert states[BA].backward.hold
 
 
-def test_a_reset_outdoes_a_hold() -> None:
+def test_a_reset_overrides_a_hold() -> None:
     states = proxy_states(
         PROXIES, [LinkFault(links=(AB,), reset=True), LinkFault(links=(AB, BA))]
     )
@@ -44,7 +44,7 @@ def test_a_reset_outdoes_a_hold() -> None:
     assert states[BA].backward.hold
 
 
-def test_shapes_add_up_and_the_lowest_rate_holds() -> None:
+def test_delays_add_up_and_the_lowest_rate_applies() -> None:
     slow = LinkFault(links=(AB,), shape=Shape(delay_ms=10, jitter_ms=1, rate_kbps=100))
     slower = LinkFault(links=(AB, AC), shape=Shape(delay_ms=20, rate_kbps=50))
     states = proxy_states(
@@ -55,7 +55,7 @@ def test_shapes_add_up_and_the_lowest_rate_holds() -> None:
     assert states[AC].forward == Flow(delay_ms=20, rate_kbps=50)
 
 
-def test_a_shape_both_ways_delays_backward_bytes_by_the_other_direction() -> None:
+def test_backward_bytes_use_the_opposite_directions_delay() -> None:
     forward = LinkFault(links=(AB,), shape=Shape(delay_ms=10))
     backward = LinkFault(links=(BA,), shape=Shape(delay_ms=20))
     states = proxy_states(PROXIES, [forward, backward])
@@ -63,14 +63,14 @@ def test_a_shape_both_ways_delays_backward_bytes_by_the_other_direction() -> Non
     assert states[BA] == LinkState(forward=Flow(delay_ms=20), backward=Flow(delay_ms=10))
 
 
-def test_a_shaped_link_can_be_cut_too() -> None:
+def test_a_shaped_link_can_also_be_cut() -> None:
     states = proxy_states(
         PROXIES, [LinkFault(links=(AB,), shape=Shape(delay_ms=10)), LinkFault(links=(AB,))]
     )
     assert states[AB].forward == Flow(hold=True, delay_ms=10)
 
 
-def test_client_links_are_exact_both_ways() -> None:
+def test_each_direction_of_a_client_link_is_independent() -> None:
     forward, backward = (CLIENT, "a"), ("a", CLIENT)
     assert proxy_states(PROXIES, [LinkFault(links=(forward,))])[forward] == LinkState(
         forward=Flow(hold=True)

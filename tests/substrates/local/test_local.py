@@ -1,4 +1,4 @@
-"""What only local processes have: ports, permissions, sessions, logs, private directories."""
+"""Behavior specific to local processes: ports, permissions, sessions, logs and directories."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.processes
 
 
 def labelled(label: str) -> list[int]:
-    """The pids of all processes with a run's label, except keepers, which end with their nodes."""
+    """Return the PIDs of all processes with a run's label, except keepers."""
     pids = []
     for process in procfs.processes():
         environment = procfs.environment_of(process.pid)
@@ -85,7 +85,7 @@ def test_data_can_be_kept(single_case) -> None:
     assert (single_case.directory / "data" / "n1" / "mark").is_dir()
 
 
-def test_without_a_run_directory_nothing_at_all_is_kept(single_case) -> None:
+def test_a_run_without_a_directory_keeps_no_files(single_case) -> None:
     single_case.directory = None
     directories: list[Path] = []
 
@@ -97,7 +97,7 @@ def test_without_a_run_directory_nothing_at_all_is_kept(single_case) -> None:
     assert not directories[0].parents[1].exists()
 
 
-def test_a_killed_node_takes_its_children_along(single_case) -> None:
+def test_killing_a_node_also_kills_its_children(single_case) -> None:
     async def body(testbed) -> None:
         assert len(labelled(single_case.label)) == 2
         await testbed.node("n1").kill()
@@ -106,13 +106,13 @@ def test_a_killed_node_takes_its_children_along(single_case) -> None:
     single_case.run(body, grandchild=True)
 
 
-def test_a_program_that_ends_at_once_is_told_with_its_log(single_case) -> None:
+def test_a_program_that_exits_at_startup_is_reported_with_its_log(single_case) -> None:
     async def body(testbed) -> None:
         node = testbed.node("n1")
         with pytest.raises(NodeFailed) as failed:
             await node.start(single_case.program(testbed, "n1", exit=3))
         assert "exit code 3" in str(failed.value)
-        assert failed.value.log_tail == ("the toy has no wish to live",)
+        assert failed.value.log_tail == ("the toy is exiting at startup",)
         assert testbed.crashes() == ()
         assert node.state().status == "exited"
         await node.start(single_case.program(testbed, "n1"))
@@ -121,7 +121,7 @@ def test_a_program_that_ends_at_once_is_told_with_its_log(single_case) -> None:
     single_case.run(body, start=False)
 
 
-def test_an_end_in_the_middle_of_a_restart_is_a_crash_too(single_case) -> None:
+def test_an_exit_during_a_restart_is_also_a_crash(single_case) -> None:
     async def body(testbed) -> None:
         node = testbed.node("n1")
         await node.kill()
@@ -129,24 +129,26 @@ def test_an_end_in_the_middle_of_a_restart_is_a_crash_too(single_case) -> None:
             await node.start(single_case.program(testbed, "n1", exit=4))
         (crash,) = testbed.crashes()
         assert (crash.reason, crash.incarnation) == ("exit code 4", 2)
-        assert crash.log == ("the toy has no wish to live",), "only of this incarnation"
+        assert crash.log == ("the toy is exiting at startup",), (
+            "only the last incarnation's log"
+        )
 
     single_case.run(body)
 
 
-def test_a_silent_program_is_given_up(single_case, monkeypatch) -> None:
+def test_an_unresponsive_program_fails_to_start_and_is_killed(single_case, monkeypatch) -> None:
     monkeypatch.setattr(node_module, "READY_S", 0.3)
 
     async def body(testbed) -> None:
         silent = Program(name="silent", argv=("sleep", "600"), control=True)
-        with pytest.raises(NodeFailed, match="did not answer"):
+        with pytest.raises(NodeFailed, match="did not respond"):
             await testbed.node("n1").start(silent)
         assert labelled(single_case.label) == []
 
     single_case.run(body, start=False)
 
 
-def test_a_kill_during_the_start_is_no_failure(single_case) -> None:
+def test_a_kill_during_startup_is_not_a_failure(single_case) -> None:
     async def body(testbed) -> None:
         node = testbed.node("n1")
         silent = Program(name="silent", argv=("sleep", "600"), control=True)
@@ -160,7 +162,7 @@ def test_a_kill_during_the_start_is_no_failure(single_case) -> None:
     single_case.run(body, start=False)
 
 
-def test_signals_from_outside_are_crashes(single_case) -> None:
+def test_an_external_kill_is_a_crash(single_case) -> None:
     async def body(testbed) -> None:
         (pid,) = labelled(single_case.label)
         os.kill(pid, 9)
@@ -171,12 +173,12 @@ def test_signals_from_outside_are_crashes(single_case) -> None:
         assert crashes[0].reason == "signal SIGKILL"
         assert crashes[0].log
         with pytest.raises(ProcessLookupError):
-            os.kill(pid, 0)  # reaped: no zombie
+            os.kill(pid, 0)  # the process was reaped, so there is no zombie
 
     single_case.run(body)
 
 
-def test_a_stop_that_is_not_heard_becomes_a_kill(single_case, monkeypatch) -> None:
+def test_a_node_that_ignores_sigterm_is_killed(single_case, monkeypatch) -> None:
     monkeypatch.setattr(node_module, "_STOP_S", 0.2)
 
     async def body(testbed) -> None:
@@ -185,7 +187,7 @@ def test_a_stop_that_is_not_heard_becomes_a_kill(single_case, monkeypatch) -> No
         await node.start(
             Program(name="deaf", argv=(sys.executable, "-c", deaf + ";time.sleep(600)"))
         )
-        while not await node.log_tail():  # noqa: ASYNC110 - a file tells nobody that it grew
+        while not await node.log_tail():  # noqa: ASYNC110 - polls a file
             await asyncio.sleep(0.01)
         await node.stop()
         assert node.state().status == "killed"
@@ -194,7 +196,7 @@ def test_a_stop_that_is_not_heard_becomes_a_kill(single_case, monkeypatch) -> No
     single_case.run(body, start=False)
 
 
-def test_a_taken_port_is_one_line(single_case) -> None:
+def test_a_port_in_use_produces_a_one_line_error(single_case) -> None:
     async def body(testbed) -> None:
         node = testbed.node("n1")
         port = int(node.address.rpartition(":")[2])
@@ -210,7 +212,7 @@ def test_a_taken_port_is_one_line(single_case) -> None:
     single_case.run(body, start=False)
 
 
-def test_a_held_port_is_given_to_nobody_by_chance(single_case) -> None:
+def test_a_reserved_port_cannot_be_bound_by_accident(single_case) -> None:
     async def body(testbed) -> None:
         port = int(testbed.node("n1").address.rpartition(":")[2])
         with pytest.raises(OSError), socket.create_connection(("127.0.0.1", port), 0.2):
@@ -225,7 +227,9 @@ def test_a_held_port_is_given_to_nobody_by_chance(single_case) -> None:
     ("argv", "words"),
     [(("/nowhere/prog",), "No such file"), (("/etc/passwd",), "Permission denied")],
 )
-def test_a_program_that_cannot_be_run(single_case, argv, words) -> None:
+def test_a_program_that_cannot_be_run_produces_a_one_line_error(
+    single_case, argv, words
+) -> None:
     async def body(testbed) -> None:
         with pytest.raises(HostError, match=words) as refused:
             await testbed.node("n1").start(Program(name="x", argv=argv))
@@ -235,7 +239,7 @@ def test_a_program_that_cannot_be_run(single_case, argv, words) -> None:
     single_case.run(body, start=False)
 
 
-def test_a_run_directory_that_cannot_be_made(single_case) -> None:
+def test_a_run_directory_that_cannot_be_created_is_reported(single_case) -> None:
     single_case.directory = Path("/dev/null/run")
 
     async def body(testbed) -> None:
@@ -251,10 +255,10 @@ def test_a_run_directory_that_cannot_be_made(single_case) -> None:
     [
         ({"cut-mode": "melt"}, "hold, reset"),
         ({"proxies": "perhaps"}, "one of true, false"),
-        ({"proxies": False, "clients": "cut"}, "exclude"),
+        ({"proxies": False, "clients": "cut"}, "cannot be used together"),
     ],
 )
-def test_malformed_options_are_refused_before_anything_is_made(
+def test_invalid_options_are_rejected_before_anything_is_created(
     single_case, options, words
 ) -> None:
     single_case.options.update(options)
@@ -280,13 +284,13 @@ def test_control_without_a_socket_is_unsupported(single_case) -> None:
             await testbed.net.cut("a", (("n1", "client"),))
         with pytest.raises(UnknownName):
             await testbed.net.cut("a", (("n1", "n7"),))
-        with pytest.raises(HarnessError, match="before any start"):
+        with pytest.raises(HarnessError, match="has never been started"):
             await testbed.node("n2").restart()
 
     single_case.run(body, start=False)
 
 
-def test_what_a_proxy_cannot_do_is_refused_with_the_remedy(local_case) -> None:
+def test_faults_that_proxies_cannot_inject_are_rejected_with_a_remedy(local_case) -> None:
     async def body(testbed) -> None:
         net = testbed.net
         for shape in (Shape(loss=0.1), Shape(duplicate=0.1), Shape(reorder=0.1)):
@@ -299,8 +303,8 @@ def test_what_a_proxy_cannot_do_is_refused_with_the_remedy(local_case) -> None:
     local_case.run(body, start=False)
 
 
-def test_probes_tell_the_truth_when_injectors_do_nothing(local_case, monkeypatch) -> None:
-    """The injectors do nothing: the states are ``cut`` and ``paused``, but probes see the truth."""
+def test_probes_detect_that_a_fault_was_not_injected(local_case, monkeypatch) -> None:
+    """With the injectors disabled, the recorded state changes, but probes show no effect."""
 
     async def nothing(*_args, **_kwargs) -> None:
         pass
@@ -325,7 +329,7 @@ def test_probes_tell_the_truth_when_injectors_do_nothing(local_case, monkeypatch
     local_case.run(body)
 
 
-def test_probes_see_what_was_done_behind_the_books(local_case) -> None:
+def test_probes_detect_a_pause_from_outside_splitbrain(local_case) -> None:
     async def body(testbed) -> None:
         pid = testbed.node("n1")._instance.journal_fields["pid"]
         os.kill(pid, 19)
@@ -337,16 +341,17 @@ def test_probes_see_what_was_done_behind_the_books(local_case) -> None:
     local_case.run(body)
 
 
-def test_sites_are_apart_whatever_is_healed(local_case) -> None:
+def test_latency_between_sites_persists_after_healing(local_case) -> None:
     local_case.nodes, local_case.topology = ("n1", "n2", "n3", "n4"), "3dc"
     local_case.options |= {"site-delay-ms": 100, "clients": "cut"}
 
     async def body(testbed) -> None:
         net = testbed.net
-        await net.reach((("n1", "n4"), ("n1", "n2"), ("n2", "n1")), timeout_s=3)  # all are up
+        # Wait until all are up
+        await net.reach((("n1", "n4"), ("n1", "n2"), ("n2", "n1")), timeout_s=3)
 
         async def echo_ms(source: str, target: str) -> float:
-            """The fastest of five, because a busy machine makes some slower."""
+            """Return the fastest of five echoes, because a busy machine slows some of them down."""
             return min([await net.round_trip_ms(source, target) for _ in range(5)])
 
         async def client_ms(node: str, near: str) -> float:
@@ -377,7 +382,7 @@ TO, BACK = ("client", "n1"), ("n1", "client")
 
 
 @pytest.mark.parametrize("mode", ["hold", "reset"])
-def test_client_links(local_case, mode) -> None:
+def test_client_links_can_be_cut_and_probed(local_case, mode) -> None:
     local_case.nodes = ("n1", "n2")
     local_case.options |= {"clients": "cut", "cut-mode": mode}
 
@@ -404,17 +409,17 @@ def test_client_links(local_case, mode) -> None:
     local_case.run(body)
 
 
-def test_a_dead_proxy_process_is_told(local_case) -> None:
+def test_a_dead_proxy_process_is_reported(local_case) -> None:
     async def body(testbed) -> None:
         (pid,) = labelled(local_case.label)
         os.kill(pid, 9)
-        with pytest.raises(HarnessError, match="proxy process ended with signal SIGKILL"):
+        with pytest.raises(HarnessError, match="proxy process exited with signal SIGKILL"):
             await testbed.net.cut("a", (("n1", "n2"),))
 
     local_case.run(body, start=False)
 
 
-def test_the_proxies_end_with_their_pipe() -> None:
+def test_the_proxy_process_exits_when_its_input_closes() -> None:
     proxy = subprocess.Popen(
         [sys.executable, "-m", "splitbrain.substrates.proxy"],
         stdin=subprocess.PIPE,
@@ -424,12 +429,12 @@ def test_the_proxies_end_with_their_pipe() -> None:
         proxy.stdin.write(b'{"id":1,"op":"ping"}\n{"id":2,"op":"dance"}\n')
         proxy.stdin.flush()
         assert proxy.stdout.readline() == b'{"id":1}\n'
-        assert b"unknown order" in proxy.stdout.readline()
+        assert b"unknown operation" in proxy.stdout.readline()
         proxy.stdin.close()
         assert proxy.wait(5) == 0
 
 
-def test_the_cut_mode_is_drawn_from_the_seed(local_case) -> None:
+def test_the_cut_mode_is_derived_from_the_seed(local_case) -> None:
     modes: list[dict[str, bool]] = []
 
     async def body(testbed) -> None:
@@ -445,7 +450,7 @@ def test_the_cut_mode_is_drawn_from_the_seed(local_case) -> None:
     assert set(modes[0].values()) == {True, False}
 
 
-def test_two_runs_at_once_do_not_touch_each_other(single_case, tmp_path) -> None:
+def test_concurrent_runs_do_not_interfere(single_case, tmp_path) -> None:
     other_case = type(single_case)(single_case.substrate, tmp_path / "other")
     other_case.nodes, other_case.options = single_case.nodes, single_case.options
 

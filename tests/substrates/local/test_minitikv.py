@@ -1,4 +1,4 @@
-"""Minitikv's nodes as processes: their gRPC links during cuts, and their disks after power loss."""
+"""minitikv nodes as processes: gRPC links during partitions, and disks after power loss."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ AROUND_N1 = (("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1"))
 
 
 class RealTime:
-    """Real time."""
+    """A Pacer that uses real time."""
 
     def monotonic_ns(self) -> int:
         return time.monotonic_ns()
@@ -52,7 +52,7 @@ def expected_reach(cut):
 
 
 @pytest.mark.parametrize("mode", ["hold", "reset"])
-def test_a_cut_link_stays_cut_and_comes_back_within_a_second(cluster, mode) -> None:
+def test_a_link_stays_cut_and_recovers_within_a_second_of_healing(cluster, mode) -> None:
     async def body(testbed, running) -> None:
         assert await testbed.net.reach(LINKS, timeout_s=3) == expected_reach(())
         for cut in (AROUND_N1, (("n1", "n2"),)):
@@ -69,7 +69,7 @@ def test_a_cut_link_stays_cut_and_comes_back_within_a_second(cluster, mode) -> N
 
 @pytest.mark.deep
 @pytest.mark.parametrize("mode", ["hold", "reset"])
-def test_a_link_that_was_down_for_long_is_back_within_a_second(cluster, mode) -> None:
+def test_a_link_recovers_within_a_second_after_a_long_partition(cluster, mode) -> None:
     async def body(testbed, running) -> None:
         await testbed.net.cut("a", AROUND_N1)
         await asyncio.sleep(25)
@@ -80,7 +80,7 @@ def test_a_link_that_was_down_for_long_is_back_within_a_second(cluster, mode) ->
     cluster(body, **{"cut-mode": mode})
 
 
-def test_delay_power_and_clocks(cluster) -> None:
+def test_delay_clock_and_power_faults_take_effect(cluster) -> None:
     async def body(testbed, running) -> None:
         net = testbed.net
         await net.reach(LINKS, timeout_s=3)
@@ -102,9 +102,9 @@ def test_delay_power_and_clocks(cluster) -> None:
         assert (await testbed.node(leader).observe()).process == "absent"
         await testbed.node(leader).restart()
         await running.ready()
-        assert await session.get("k") == 1, "what was acknowledged was on a majority's disks"
+        assert await session.get("k") == 1, "an acknowledged write must survive a power loss"
         await session.close()
         await running.stop()
-        assert testbed.crashes() == (), "an end in good order, and by power, is no crash"
+        assert testbed.crashes() == (), "a stop or a power loss is not a crash"
 
     cluster(body)

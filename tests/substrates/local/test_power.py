@@ -1,4 +1,4 @@
-"""Ordinary programs lose power: what they have not synced is lost, and the proof names it."""
+"""Power loss for programs without a control socket: unsynced data is lost and listed in the proof."""
 
 from __future__ import annotations
 
@@ -32,19 +32,19 @@ exec sleep 600
 
 
 async def start(testbed: Testbed, *unsynced: str) -> Path:
-    """Start a program that syncs one file and not the others; returns its data directory."""
+    """Start a program that syncs only one of its files, and return its data directory."""
     node = testbed.node("n1")
     ready = f"{node.config_dir}/ready"
     argv = ("sh", "-c", WRITER, "sh", node.data_dir, ready, " ".join(unsynced))
     await node.start(Program(name="writer", argv=argv))
-    while not os.path.exists(ready):  # noqa: ASYNC110, ASYNC240 - a file
+    while not os.path.exists(ready):  # noqa: ASYNC110, ASYNC240 - polls a file
         await asyncio.sleep(0.01)
     os.remove(ready)
     return Path(node.data_dir)
 
 
 async def lose_power(testbed: Testbed, spec: Any, node: str = "n1") -> Any:
-    """Invoke the fault ``power``; returns its proof."""
+    """Inject the ``power`` fault, and return its proof of effect."""
     value = {"id": "f", "fault": "power", "targets": [node]}
     op = Op(process=NEMESIS, type="invoke", f="start-power", value=value)
     completion: Any = await make_nemesis(testbed, spec).invoke(op)
@@ -53,7 +53,7 @@ async def lose_power(testbed: Testbed, spec: Any, node: str = "n1") -> Any:
 
 
 @pytest.mark.parametrize("keep_data", [False, True])
-def test_what_was_not_synced_is_lost_and_named(local_case, keep_data) -> None:
+def test_unsynced_data_is_lost_and_listed_in_the_proof(local_case, keep_data) -> None:
     local_case.nodes, local_case.power = ("n1",), True
     local_case.options["keep-data"] = keep_data
     kept_data = local_case.directory / "data" / "n1"
@@ -63,7 +63,7 @@ def test_what_was_not_synced_is_lost_and_named(local_case, keep_data) -> None:
         assert data.is_mount()
         await testbed.node("n1").kill()
         assert {path.name for path in data.iterdir()} == {"safe", "tail"}, (
-            "a kill loses nothing"
+            "a kill must not lose data"
         )
         await start(testbed, "tail")
         proof = await lose_power(testbed, local_case.run_info().spec)
@@ -80,7 +80,7 @@ def test_what_was_not_synced_is_lost_and_named(local_case, keep_data) -> None:
         assert (kept_data / "later").read_text() == "unsynced\n"
 
 
-def test_nothing_is_proven_by_a_program_that_never_wrote(local_case) -> None:
+def test_power_loss_has_no_effect_on_a_program_that_never_wrote(local_case) -> None:
     local_case.nodes, local_case.power = ("n1",), True
     spec = local_case.run_info().spec
 
@@ -97,7 +97,7 @@ def test_nothing_is_proven_by_a_program_that_never_wrote(local_case) -> None:
     local_case.run(body, start=False)
 
 
-def test_what_was_written_during_the_setup_stays(local_case) -> None:
+def test_data_written_during_setup_survives(local_case) -> None:
     local_case.nodes, local_case.power = ("n1",), True
 
     async def body(testbed: Any) -> None:
@@ -109,7 +109,7 @@ def test_what_was_written_during_the_setup_stays(local_case) -> None:
     local_case.run(body, start=False)
 
 
-def test_runs_without_the_fault_have_plain_directories(local_case) -> None:
+def test_runs_without_power_loss_use_plain_directories(local_case) -> None:
     local_case.nodes = ("n1",)
 
     async def body(testbed: Testbed) -> None:
@@ -118,7 +118,7 @@ def test_runs_without_the_fault_have_plain_directories(local_case) -> None:
     local_case.run(body, start=False)
 
 
-def test_heal_unmounts_what_a_killed_run_left(tmp_path) -> None:
+def test_heal_unmounts_the_disks_of_a_killed_run(tmp_path) -> None:
     driven = Driven(tmp_path / "run", "wait", "power")
     try:
         driven.wait_ready()

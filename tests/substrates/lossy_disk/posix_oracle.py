@@ -1,14 +1,15 @@
-"""What a power loss may leave according to POSIX, and random programs to test that with.
+"""An oracle for the states that POSIX allows after a power loss, and random test programs.
 
-A program is a list of calls, such as ``("write", "x", 0, b"new")`` on the descriptor "x".  The oracle
-keeps every state since the last sync, and shares no code with the file system.  It guarantees:
+A program is a list of calls, such as ``("write", "x", 0, b"new")``, where "x" names a descriptor.
+The oracle keeps every state since the last sync, and shares no code with the file system under
+test. It enforces these guarantees:
 
-- A sync of a file saves its bytes and length, and a synchronous write saves its own bytes.
-- A sync of a directory saves its entries.  Changes of names are atomic and keep their order.
-- Every byte is one that the file has had at that offset since it was last saved.
+- Syncing a file saves its data and length. A synchronous write saves the data that it wrote.
+- Syncing a directory saves its entries. Changes to names are atomic and stay in order.
+- Every byte has a value that the file held at that offset at some point since it was last saved.
 
-It adds two guarantees of Linux: a sync of a new file also saves its creation, and age saves names after
-5 s and bytes after 40 s.
+It also enforces two guarantees that Linux adds. Syncing a new file saves its directory entry. Even
+without a sync, names are saved after 5 s and data after 40 s.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import numpy as np
 
 Call = tuple[Any, ...]
 Tree = dict[str, bytes | str | None]
-"""By path: the bytes of a file, the target of a symbolic link, or None for a directory."""
+"""Maps each path to a file's contents, a symbolic link's target, or None for a directory."""
 
 NAMES_AGE_S, BYTES_AGE_S = 5, 40
 
@@ -38,7 +39,7 @@ def read_tree(top: Path) -> Tree:
 
 
 class NotApplicable(Exception):
-    """The call would fail; nothing was changed."""
+    """The call would fail, and nothing was changed."""
 
 
 def require(condition: object) -> None:
@@ -48,7 +49,7 @@ def require(condition: object) -> None:
 
 @dataclass(eq=False)
 class Node:
-    """``created`` and ``changed`` are positions in ``Oracle.moments``; ``versions`` have times."""
+    """An inode. ``created`` and ``changed`` are indexes into ``Oracle.snapshots``."""
 
     kind: str
     created: int = 0
@@ -106,7 +107,7 @@ class Oracle:
         }
 
     def explanations(self, tree: Tree) -> list[int]:
-        """The moments whose names the tree may have; none if it breaks a guarantee."""
+        """Return the snapshots consistent with the tree, or [] if it breaks a guarantee."""
         old = [at for at, it in enumerate(self.moments) if it[0] <= self.now_s - NAMES_AGE_S]
         return [
             at
@@ -198,7 +199,7 @@ class Oracle:
     def write_mapped(self, fd: str, offset: int, data: bytes) -> None:
         node = self._file(fd)
         require(offset + len(data) <= len(node.data))
-        require(not node.is_linked)  # each name of a file has its own page cache in libfuse
+        require(not node.is_linked)  # libfuse caches each name of a file separately
         self._set(node, overwritten(node.data, offset, data))
 
     def truncate(self, fd: str, size: int) -> None:
@@ -234,7 +235,7 @@ FLAGS = [0, 0, 0, os.O_TRUNC, os.O_TRUNC, os.O_DSYNC, os.O_SYNC]
 
 
 def random_program(seed: int, *, waits: bool = False) -> list[Call]:
-    """Up to 60 calls that succeed.  Each write uses a different, nonzero byte value."""
+    """Generate up to 60 calls that all succeed. Each write uses a distinct nonzero byte."""
     draw, oracle, program = random.Random(seed), Oracle([]), []
     length, sync_share = draw.randrange(4, 61), draw.choice([0.1, 0.4, 1])
     while len(program) < length:

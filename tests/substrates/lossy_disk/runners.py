@@ -1,4 +1,4 @@
-"""Runs the programs of ``posix_oracle`` until a power loss: on LossyDisk, on its mount, and on ext4."""
+"""Runs ``posix_oracle`` programs up to a power loss, on a LossyDisk, on its mount, and on ext4."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ IMAGE_BYTES = 16 << 20
 
 
 class SystemCalls:
-    """The calls of a program as system calls below ``top``."""
+    """Performs a program's calls as system calls under ``top``."""
 
     def __init__(self, top: Path) -> None:
         self.top = top
@@ -92,7 +92,7 @@ class SystemCalls:
 
 @contextlib.contextmanager
 def running(program: list[Call], top: Path) -> Iterator[None]:
-    """Run the program.  Its files stay open within the context, and are then closed as by a kill."""
+    """Run the program, keeping its files open until the context exits, as a kill would."""
     calls = SystemCalls(top)
     try:
         for name, *arguments in program:
@@ -104,7 +104,7 @@ def running(program: list[Call], top: Path) -> Iterator[None]:
 
 
 class DirectCalls:
-    """The calls of a program on a LossyDisk without a mount, with a simulated clock."""
+    """Performs a program's calls directly on a LossyDisk, with a simulated clock."""
 
     def __init__(self, backing: Path) -> None:
         self.now_ns = 0
@@ -179,7 +179,7 @@ class DirectCalls:
 
 
 def on_disk(program: list[Call], top: Path, seed: int) -> tuple[Tree, Lost]:
-    """What is left on a LossyDisk without a mount."""
+    """Run the program directly on a LossyDisk, and return what survives a power loss."""
     with tempfile.TemporaryDirectory(dir=top) as backing:
         calls = DirectCalls(Path(backing))
         for name, *arguments in program:
@@ -188,13 +188,13 @@ def on_disk(program: list[Call], top: Path, seed: int) -> tuple[Tree, Lost]:
 
 
 class Mount:
-    """One mounted LossyDisk for many programs."""
+    """A mounted LossyDisk that is reused for many programs."""
 
     def __init__(self, disk: MountedDisk) -> None:
         self._disk = disk
 
     async def run(self, program: list[Call], seed: int) -> tuple[Tree, Lost]:
-        """What is left; the paths in ``Lost.torn`` begin with ``/program/``."""
+        """Return what survives a power loss. Paths in ``Lost.torn`` start with ``/program/``."""
         top = Path(self._disk.mountpoint, "program")
         os.mkdir(top)
         await self._disk.sync_all()
@@ -219,9 +219,9 @@ async def mounted(top: Path) -> AsyncIterator[Mount]:
 
 
 class Ext4:
-    """ext4 with its default options, in an image file on a loop device.
+    """An ext4 file system with default options, in an image file on a loop device.
 
-    A copy of the image, taken while the program's files are still open, is what a power loss leaves.
+    A power loss is simulated by copying the image while the program's files are still open.
 
     Raises:
         subprocess.CalledProcessError: the image cannot be created or mounted.
@@ -247,7 +247,7 @@ class Ext4:
 
     @contextlib.contextmanager
     def _mounted(self, image: bytes) -> Iterator[Path]:
-        self._image.unlink()  # the last loop device may not be detached yet
+        self._image.unlink()  # the previous loop device may still be attached
         self._image.write_bytes(image)
         _run("mount", "-t", "ext4", "-o", "loop", self._image, self._mountpoint)
         try:

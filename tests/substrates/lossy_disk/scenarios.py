@@ -1,4 +1,4 @@
-"""Common ways to update a file ``f``, and what a power loss must leave of it with every seed."""
+"""Common ways to update a file ``f``, and its expected contents after a power loss with any seed."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.substrates.lossy_disk.posix_oracle import Call
 
 
 def put(path: str, data: bytes, *then: str, flags: int = os.O_TRUNC, at: int = 0) -> list[Call]:
-    """Open a file, write to it, make the calls ``then`` on it, and close it."""
+    """Open a file, write to it, apply the calls in ``then``, and close it."""
     calls = [(name, "put") for name in (*then, "close")]
     return [("open", "put", path, flags), ("write", "put", at, data), *calls]
 
@@ -25,7 +25,7 @@ SYNCED_RENAME = [*OLD, *put("t", b"new", "fsync"), RENAME]
 FAR = 1 << 22  # beyond the largest folio of the page cache
 
 SCENARIOS: dict[str, tuple[list[Call], bytes | None]] = {
-    # Missing syncs of a file.
+    # The file is not synced.
     "rewrite and close": ([*OLD, *put("f", b"new")], b"old"),
     "rewrite, close, sync the directory": ([*OLD, *put("f", b"new"), SYNC_DIRECTORY], b""),
     "truncate and append until the kill": (
@@ -62,7 +62,7 @@ SCENARIOS: dict[str, tuple[list[Call], bytes | None]] = {
         [*OLD, *put("t", b"new"), ("remove", "f"), RENAME, SYNC_DIRECTORY],
         b"",
     ),
-    # Missing syncs of a directory.
+    # The directory is not synced.
     "rename": (SYNCED_RENAME, b"old"),
     "rename, fdatasync the file": ([*SYNCED_RENAME, *call_on("f", "fdatasync")], b"old"),
     "rename, fsync an unchanged file": ([*SYNCED_RENAME, *call_on("other", "fsync")], b"old"),
@@ -94,7 +94,7 @@ SCENARIOS: dict[str, tuple[list[Call], bytes | None]] = {
     ),
     "remove": ([*OLD, ("remove", "f")], b"old"),
     "link": ([*put("t", b"new", "fsync"), ("link", "t", "f")], None),
-    # What must survive.
+    # Correctly synced changes, which must survive.
     "create and fsync": (put("f", b"new", "fsync"), b"new"),
     "create with O_DSYNC": (put("f", b"new", flags=os.O_DSYNC), b"new"),
     "rewrite with O_DSYNC": ([*OLD, *put("f", b"n", flags=os.O_DSYNC | os.O_TRUNC)], b"n"),

@@ -1,4 +1,4 @@
-"""The disk compared with a plain directory; and what survives a loss of power."""
+"""Compares LossyDisk with a plain directory, and checks what survives a power loss."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KINDS += ["mkdir", "unlink", "link"]
 
 
 def tree(top: Path) -> dict[str, bytes | None]:
-    """All files below a real directory; None for directories."""
+    """Return the contents of all files under a real directory, with None for directories."""
     return {
         str(path.relative_to(top)): None if path.is_dir() else path.read_bytes()
         for path in sorted(top.rglob("*"))
@@ -29,7 +29,7 @@ def tree(top: Path) -> dict[str, bytes | None]:
 
 
 def visible_tree(disk: LossyDisk) -> dict[str, bytes | None]:
-    """All files as a program sees them."""
+    """Return all files as a program sees them."""
     files: dict[str, bytes | None] = {}
 
     def add_directory(directory: Inode, prefix: str) -> None:
@@ -44,10 +44,11 @@ def visible_tree(disk: LossyDisk) -> dict[str, bytes | None]:
 
 
 class Twin:
-    """Does random operations on the disk and on a plain directory; both must succeed or both fail."""
+    """Applies random operations to the disk and to a plain directory. Both must succeed or fail."""
 
     def __init__(self, backing: Path, plain: Path, seed: int) -> None:
-        self.disk = LossyDisk(str(backing), lambda: 0)  # no change gets old enough to be saved
+        # Frozen clock, so nothing is saved by age
+        self.disk = LossyDisk(str(backing), lambda: 0)
         self.plain = plain
         self.draw = random.Random(seed)
 
@@ -131,7 +132,7 @@ class Twin:
         return lambda: self.disk.rename(name, new), lambda: plain.rename(plain_new)
 
     def replace(self):
-        """Rename over a file the way libfuse does if that is open: it removes it first."""
+        """Rename over a file by unlinking it first, as libfuse does if the file is open."""
         (name, plain), (new, plain_new) = self._path(), self._path()
 
         def replace_on_disk() -> None:
@@ -182,7 +183,7 @@ def check_one(top: Path, seed: int) -> None:
 
     for inode in map(disk.inode, visible_tree(disk)):
         if draw.random() < 0.2:
-            inode.content.mark_clean()  # as after a failed sync; readers notice nothing
+            inode.content.mark_clean()  # simulates a failed sync, which reads cannot detect
             synced.pop(inode, None)
     assert visible_tree(disk) == states[-1]
     if seed % 4 == 0:
@@ -200,7 +201,9 @@ def check_one(top: Path, seed: int) -> None:
     lost = disk.lose_power(seed)
     tree_after = tree(backing)
     assert visible_tree(disk) == tree_after
-    assert tree_after.keys() in [state.keys() for state in states], "no moment had these names"
+    assert tree_after.keys() in [state.keys() for state in states], (
+        "no earlier state had these names"
+    )
     assert lost.files or synced_tree == latest
     for inode, data in synced.items():
         assert all(tree_after[path] == data for path in real_paths[inode])
@@ -210,7 +213,7 @@ def check_one(top: Path, seed: int) -> None:
 
 
 def check_sectors(after: bytes, synced: bytes, written: bytes) -> None:
-    """Each sector is as it was synced or written; after a failed sync a file may grow by zeros."""
+    """Check that each sector holds synced or written data, or zeros after a failed sync."""
     assert len(after) in range(len(synced), max(len(synced), len(written)) + 1)
     for start in range(0, len(after), 512):
         sector = after[start : start + 512]
@@ -224,13 +227,13 @@ def real_path(entry: DirEntry) -> Path:
     return Path(entry.name)
 
 
-def test_disk_is_a_plain_directory_until_it_loses_power(tmp_path: Path) -> None:
+def test_the_disk_behaves_like_a_plain_directory_until_power_loss(tmp_path: Path) -> None:
     for seed in range(40):
         check_one(tmp_path / str(seed), seed)
 
 
 @pytest.mark.deep
-def test_many_disks_are_plain_directories_until_they_lose_power(tmp_path: Path) -> None:
+def test_the_disk_behaves_like_a_plain_directory_for_many_seeds(tmp_path: Path) -> None:
     for seed in range(40, 3000):
         check_one(tmp_path / str(seed), seed)
         shutil.rmtree(tmp_path / str(seed))
@@ -265,7 +268,7 @@ def test_a_sync_saves_all_earlier_names_but_only_its_own_bytes(disk, tmp_path) -
     assert tree(tmp_path) == {"log": b"commit", "table": b""}
 
 
-def test_what_is_old_is_saved_without_a_sync(disk, tmp_path, clock) -> None:
+def test_old_changes_are_saved_without_a_sync(disk, tmp_path, clock) -> None:
     make(disk, "/config", b"settings")
     log = make(disk, "/log", b"0")
     for second in range(1, 50):
@@ -278,10 +281,8 @@ def test_what_is_old_is_saved_without_a_sync(disk, tmp_path, clock) -> None:
     assert 20 <= len((tmp_path / "log").read_bytes()) < 50
 
 
-def test_without_root_a_file_is_saved_that_its_owner_may_only_read(
-    tmp_path, monkeypatch
-) -> None:
-    monkeypatch.chdir(tmp_path)  # other users have no access to its parents
+def test_a_read_only_file_can_be_saved_without_root(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)  # other users cannot access its parent directories
     user = os.geteuid()
     if user == 0:
         os.chown(".", 65534, -1)

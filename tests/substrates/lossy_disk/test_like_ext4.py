@@ -1,4 +1,4 @@
-"""Compared with real ext4, the mount loses what ext4 loses, and keeps what POSIX guarantees."""
+"""The lossy disk loses at least what real ext4 loses, and keeps what POSIX guarantees."""
 
 from __future__ import annotations
 
@@ -24,8 +24,9 @@ pytestmark = [
 ]
 
 RANDOM_PROGRAMS = 1000
-"""Of the later seeds, ext4 itself fails 2512: it drops the end of an O_DSYNC write that lies between
-the synced length of a file and a later, unsynced append."""
+"""With more programs, ext4 itself fails the oracle on seed 2512. It drops the end of an O_DSYNC
+write that lies between a file's synced length and a later, unsynced append.
+"""
 
 
 @pytest.fixture
@@ -37,9 +38,10 @@ def ext4(tmp_path: Path) -> Ext4:
 
 
 def keeps_no_more(oracle: Oracle, ours: Tree, theirs: Tree, torn: set[str]) -> bool:
-    """Whether our names are no newer than theirs, and they have all the latest bytes that we have.
+    """Return whether the lossy disk (``ours``) kept no more than ext4 (``theirs``).
 
-    Our torn files keep random sectors, as a real disk may, so they only have to be incomplete.
+    Its names must be no newer than ext4's, and ext4 must have all the new data that it kept. Torn
+    files keep random sectors, as they can on a real disk, so they only need to be incomplete.
     """
 
     def holds(our_moment: int, their_moment: int) -> bool:
@@ -69,13 +71,13 @@ def keeps_no_more(oracle: Oracle, ours: Tree, theirs: Tree, torn: set[str]) -> b
 async def compare(
     program: list[Call], mount: Mount, ext4: Ext4, seed: int
 ) -> tuple[Tree, Tree]:
-    """Run the program on both file systems, check the results, and return ours and ext4's."""
+    """Run the program on the lossy disk and on ext4, check the results, and return both."""
     oracle, theirs = Oracle(program), ext4.run(program)
     ours, lost = await mount.run(program, seed)
     torn = {path.removeprefix("/program/") for path in lost.torn}
-    assert oracle.explanations(theirs), f"seed {seed}: the oracle rejects what ext4 left"
-    assert oracle.explanations(ours), f"seed {seed}: we lost what POSIX guarantees"
-    assert keeps_no_more(oracle, ours, theirs, torn), f"seed {seed}: we kept what ext4 lost"
+    assert oracle.explanations(theirs), f"seed {seed}: the oracle rejects ext4's result"
+    assert oracle.explanations(ours), f"seed {seed}: lost data that POSIX guarantees"
+    assert keeps_no_more(oracle, ours, theirs, torn), f"seed {seed}: kept data that ext4 lost"
     return ours, theirs
 
 
@@ -84,7 +86,10 @@ def test_scenario_loses_what_ext4_loses(tmp_path: Path, ext4: Ext4, name: str) -
     program, expected = (SCENARIOS | TIMED_SCENARIOS)[name]
     expiry_s = int(Path("/proc/sys/vm/dirty_expire_centisecs").read_text()) / 100
     if expiry_s > 30 and Oracle(program).now_s > 30:
-        pytest.skip(f"dirty pages expire after {expiry_s:g} s here instead of the default 30 s")
+        pytest.skip(
+            f"dirty pages expire after {expiry_s:g} s on this machine, instead of the "
+            "default 30 s"
+        )
 
     async def main() -> None:
         async with mounted(tmp_path) as mount:
@@ -102,6 +107,8 @@ def test_random_programs_lose_what_ext4_loses(tmp_path: Path, ext4: Ext4) -> Non
                 program = random_program(seed)
                 _, theirs = await compare(program, mount, ext4, seed)
                 ext4_losses += theirs != Oracle(program).visible()
-        assert ext4_losses > RANDOM_PROGRAMS / 2, "the comparison had little to compare"
+        assert ext4_losses > RANDOM_PROGRAMS / 2, (
+            "ext4 lost data too rarely for a useful comparison"
+        )
 
     asyncio.run(main())

@@ -1,4 +1,4 @@
-"""The mounted disk, used like a server does: with the kernel and libfuse."""
+"""The mounted disk, used through the kernel and libfuse as a server would use it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from splitbrain.substrates.tools import procfs
 problem = why_impossible()
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.skipif(problem is not None, reason=f"no mount here: {problem}"),
+    pytest.mark.skipif(problem is not None, reason=f"cannot mount: {problem}"),
 ]
 
 
@@ -41,7 +41,7 @@ async def mounted(top: Path) -> AsyncIterator[tuple[MountedDisk, Path, Path]]:
 
 
 def write_synced_and_not(files: Path) -> None:
-    """Use the disk as a server does; some of the changes are not synced."""
+    """Use the disk as a server would, leaving some changes unsynced."""
     log = os.open(files / "log", os.O_CREAT | os.O_RDWR | os.O_DSYNC, 0o640)
     os.write(log, b"begin ")
     os.pwrite(log, b"commit", 6)
@@ -80,7 +80,7 @@ def write_synced_and_not(files: Path) -> None:
     os.close(table)
 
 
-def test_a_loss_of_power_leaves_what_was_synced(tmp_path: Path) -> None:
+def test_a_power_loss_leaves_only_synced_data(tmp_path: Path) -> None:
     async def main() -> None:
         async with mounted(tmp_path) as (disk, files, backing):
             await asyncio.to_thread(write_synced_and_not, files)
@@ -137,12 +137,12 @@ def test_a_failed_sync_fails_once_and_its_bytes_are_never_written(tmp_path: Path
     asyncio.run(main())
 
 
-def test_a_dead_file_system_blocks_nobody(tmp_path: Path) -> None:
+def test_a_dead_file_system_returns_errors_instead_of_hanging(tmp_path: Path) -> None:
     async def main() -> None:
         async with mounted(tmp_path) as (disk, files, _):
             log = os.open(files / "log", os.O_CREAT | os.O_WRONLY)
             assert procfs.send_signal(disk.pid, disk.process_start, signal.SIGKILL)
-            with pytest.raises(HostError, match="has ended"):
+            with pytest.raises(HostError, match="is no longer running"):
                 await disk.lose_power(1)
             with pytest.raises(OSError, match="connect"):
                 os.listdir(files)
@@ -153,7 +153,7 @@ def test_a_dead_file_system_blocks_nobody(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-def test_the_mount_ends_with_the_tool(tmp_path: Path) -> None:
+def test_the_mount_disappears_when_its_parent_is_killed(tmp_path: Path) -> None:
     tool = """if True:
         import asyncio, os, signal, sys
         from splitbrain.substrates.lossy_disk.client import MountedDisk
@@ -178,6 +178,6 @@ def test_the_mount_ends_with_the_tool(tmp_path: Path) -> None:
     assert not os.path.ismount(directories[1])
 
 
-def test_a_mount_that_cannot_be_says_why(tmp_path: Path) -> None:
+def test_a_failed_mount_reports_the_reason(tmp_path: Path) -> None:
     with pytest.raises(HostError, match=r"cannot mount .*No such file or directory"):
         asyncio.run(MountedDisk.mount(str(tmp_path / "missing"), str(tmp_path)))

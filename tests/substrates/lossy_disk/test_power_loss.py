@@ -1,4 +1,4 @@
-"""A power loss exposes missing syncs, and never takes what POSIX guarantees."""
+"""A power loss exposes missing syncs, and never loses data that POSIX guarantees."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_scenario_has_the_same_result_with_every_seed(tmp_path: Path, name: str)
 
 @needs_mount
 @pytest.mark.processes
-def test_scenarios_have_those_results_through_the_kernel(tmp_path: Path) -> None:
+def test_scenarios_have_the_same_results_through_the_kernel(tmp_path: Path) -> None:
     async def main() -> list[str]:
         async with mounted(tmp_path) as mount:
             return [

@@ -1,4 +1,4 @@
-"""The mounted disk compared with a plain directory: system calls have the same results and errors."""
+"""System calls have the same results and errors on the mounted disk as in a plain directory."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from splitbrain.substrates.lossy_disk.client import MountedDisk, why_impossible
 problem = why_impossible()
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.skipif(problem is not None, reason=f"no mount here: {problem}"),
+    pytest.mark.skipif(problem is not None, reason=f"cannot mount: {problem}"),
 ]
 
 NAMES = ["a", "b", "c", "d", "d/a", "d/b", "d/e", "d/e/a", "ü", "\udcff", "n" * 255, "n" * 256]
@@ -31,7 +31,7 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 class Program:
-    """Makes random system calls in a directory; the seed determines them."""
+    """Makes random system calls in a directory, as determined by the seed."""
 
     def __init__(self, directory: Path, seed: int) -> None:
         directory.mkdir()
@@ -40,7 +40,7 @@ class Program:
         self.files: list[int] = []
 
     def step(self) -> object:
-        """Make a call; returns its name, and its result or error."""
+        """Make one call, and return its name together with its result or error."""
         call = self.draw.choice(CALLS)
         try:
             return call.__name__, call(self)
@@ -121,7 +121,7 @@ class Program:
             raise OSError(ctypes.get_errno(), "renameat2")
 
     def move_by_link(self):
-        """Rename like servers that must not replace a file; see ``filesystem`` on hard links."""
+        """Rename with link and unlink, which never replaces a file. See ``filesystem`` on links."""
         self.close()
         old, new = self._path(), self._path()
         os.link(old, new, follow_symlinks=False)
@@ -148,7 +148,7 @@ CALLS = CALLS[CALLS.index(Program.open) :]
 
 
 def tree(directory: Path) -> dict[str, tuple[object, ...]]:
-    """Type, permissions and content of all files below a directory."""
+    """Return the type, permissions and contents of all files under a directory."""
     files: dict[str, tuple[object, ...]] = {}
     for path in directory.rglob("*"):
         mode = path.lstat().st_mode
@@ -178,7 +178,7 @@ def compare(mount: Path, plain: Path, seed: int) -> None:
     [range(8), pytest.param(range(8, 200), marks=pytest.mark.deep)],
     ids=["few", "many"],
 )
-def test_programs_cannot_tell_the_mount_from_a_plain_directory(
+def test_the_mount_is_indistinguishable_from_a_plain_directory(
     tmp_path: Path, seeds: range
 ) -> None:
     backing, mount, plain = (tmp_path / name for name in ("backing", "mount", "plain"))

@@ -1,7 +1,7 @@
-"""Nodes that are network namespaces on a bridge, the bridge in a namespace of its own.
+"""A test lab of network namespaces connected by a bridge.
 
-(In the root namespace, a container engine's filters may drop what crosses a bridge.)  Each namespace
-exists as long as a sleeping child process in it.
+The bridge has its own namespace, because in the root namespace a container engine's firewall rules
+may drop bridged traffic. A sleeping child process keeps each namespace alive.
 """
 
 from __future__ import annotations
@@ -32,12 +32,16 @@ NODES = ("n1", "n2", "n3", "n4", "n5")
 
 def why_not() -> str:
     if os.geteuid() != 0:
-        return "network namespaces need root: run these tests as root"
+        return "network namespaces require root privileges. Run these tests as root"
     for tool in ("ip", "nsenter", "unshare", "iptables"):
         if shutil.which(tool) is None:
-            return f"install {tool}"
+            return f"{tool} is not installed"
     result = subprocess.run(["unshare", "-n", "true"], capture_output=True, check=False)
-    return "" if result.returncode == 0 else "this machine lets nobody make network namespaces"
+    return (
+        ""
+        if result.returncode == 0
+        else "this machine does not allow creating network namespaces"
+    )
 
 
 class Namespace:
@@ -64,7 +68,7 @@ class Namespace:
         return result.stdout
 
     def rules(self) -> str:
-        """Our rules in all tables."""
+        """Return splitbrain's rules from all tables."""
         tables = self.run("iptables-save") + self.run("iptables-legacy-save")
         return "\n".join(line for line in tables.splitlines() if "SPLITBRAIN" in line)
 
@@ -72,10 +76,10 @@ class Namespace:
         return self.run("cat", "/proc/net/netfilter/nfnetlink_queue")
 
     def socket(self, kind: socket.SocketKind) -> socket.socket:
-        """A socket in the namespace; any process can use it."""
+        """Create a socket in the namespace. It can be used from outside the namespace."""
         sockets: list[socket.socket] = []
 
-        def make() -> None:  # in its own thread, because setns affects only the calling thread
+        def make() -> None:  # runs in a new thread, which is all that setns affects
             libc = ctypes.CDLL(None, use_errno=True)
             fd = os.open(f"/proc/{self.pid}/ns/net", os.O_RDONLY)
             if libc.setns(fd, CLONE_NEWNET) == 0:
@@ -153,7 +157,7 @@ class Lab:
         seed: int = 7,
         heartbeat_ms: float = 50,
     ) -> AsyncIterator[PacketNet]:
-        """Agents in these nodes, and the net that they make."""
+        """Start agents in these nodes, and yield a PacketNet that connects them."""
         lab_nodes = {name: self.nodes[name] for name in nodes}
         net = PacketNet(
             lab_nodes,
@@ -201,7 +205,7 @@ def lab() -> Iterator[Lab]:
 
 @pytest.fixture(autouse=True)
 def nothing_left(request: pytest.FixtureRequest) -> Iterator[None]:
-    """After each test in the lab, no namespace has rules or queues of ours."""
+    """Check after each lab test that no namespace has leftover rules or queues."""
     yield
     if "lab" in request.fixturenames:
         lab: Lab = request.getfixturevalue("lab")

@@ -1,4 +1,4 @@
-"""The agent's pure parts, and what its sources need so that they can run on other hosts."""
+"""The agent's logic without I/O, and the portability of its source code to SSH hosts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ MS = 1_000_000
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=lambda path: path.name)
-def test_sources_can_be_carried(path: Path) -> None:
+def test_sources_need_only_the_python_3_9_standard_library(path: Path) -> None:
     tree = ast.parse(path.read_text(), feature_version=(3, 9))
     for node in ast.walk(tree):
         if isinstance(node, ast.ImportFrom) and node.level == 1:
@@ -38,7 +38,7 @@ def test_sources_can_be_carried(path: Path) -> None:
             assert name.split(".")[0] in sys.stdlib_module_names, f"{path.name} imports {name}"
 
 
-def test_a_file_that_was_forgotten_in_the_same_round_is_left_alone() -> None:
+def test_a_file_unwatched_by_an_earlier_callback_is_skipped() -> None:
     loop, called = Loop(), []
     pairs = [socket.socketpair() for _ in range(2)]
     for near, far in pairs:
@@ -70,7 +70,7 @@ FULL = State(
 )
 
 
-def test_a_whole_state_is_one_text() -> None:
+def test_a_full_state_is_applied_in_one_restore() -> None:
     assert restore_text(chains_of(FULL), frozenset({"SPLITBRAIN-IN"})).splitlines() == [
         "*filter",
         ":SPLITBRAIN-IN - [0:0]",
@@ -101,11 +101,11 @@ def test_a_whole_state_is_one_text() -> None:
     ]
 
 
-def test_a_state_of_nothing_has_no_rules_even_where_ports_are_spared() -> None:
+def test_exempt_ports_alone_produce_no_rules() -> None:
     assert chains_of(State(exempt_ports=(22,))) == {}
 
 
-def test_leftovers_are_ours_alone() -> None:
+def test_leftover_removal_affects_only_splitbrain_chains() -> None:
     listing = """-P INPUT ACCEPT
 -N DOCKER
 -N SPLITBRAIN-OUT
@@ -141,7 +141,9 @@ ARRIVALS = st.lists(st.tuples(st.integers(0, 50 * MS), st.integers(20, 1500)), m
 
 
 @given(shape=SHAPES, arrivals=ARRIVALS)
-def test_a_line_delays_and_keeps_order(shape: LinkShape, arrivals) -> None:
+def test_a_shaped_link_delays_packets_and_preserves_their_order(
+    shape: LinkShape, arrivals
+) -> None:
     link, now_ns, last_ns, bits = ShapedLink(shape, "seed"), 0, 0, 0.0
     for wait_ns, size in arrivals:
         now_ns += wait_ns
@@ -150,7 +152,7 @@ def test_a_line_delays_and_keeps_order(shape: LinkShape, arrivals) -> None:
             continue
         bits += size * 8
         assert fate.at_ns >= now_ns + shape.delay_ns
-        assert fate.at_ns >= last_ns, "jitter alone overtakes nobody"
+        assert fate.at_ns >= last_ns, "jitter must not reorder packets"
         if shape.bits_per_s:
             assert fate.at_ns >= bits / shape.bits_per_s * 1e9 - len(arrivals)
         elif not shape.jitter_ns:
@@ -159,7 +161,7 @@ def test_a_line_delays_and_keeps_order(shape: LinkShape, arrivals) -> None:
 
 
 @given(shape=SHAPES, other_shape=SHAPES)
-def test_the_fate_of_the_nth_packet_depends_on_nothing_else(
+def test_the_fate_of_the_nth_packet_does_not_depend_on_earlier_packets(
     shape: LinkShape, other_shape: LinkShape
 ) -> None:
     link, other_link = ShapedLink(shape, "seed"), ShapedLink(other_shape, "seed")
@@ -172,7 +174,7 @@ def test_the_fate_of_the_nth_packet_depends_on_nothing_else(
         assert fate == other_fate
 
 
-def test_a_full_link_loses_what_would_wait_too_long() -> None:
+def test_a_saturated_link_drops_packets_that_would_wait_too_long() -> None:
     link = ShapedLink(LinkShape(bits_per_s=1e6), "seed")
     fates = [link.next_fate(0, 1250) for _ in range(100)]  # 10 ms each
     passed = [fate.at_ns for fate in fates if fate is not None]
@@ -180,7 +182,7 @@ def test_a_full_link_loses_what_would_wait_too_long() -> None:
 
 
 def checksum(data: bytes) -> int:
-    """The internet checksum of 16-bit words; 0 for data that contains its own checksum."""
+    """Return the Internet checksum, which is 0 for data that includes a correct checksum."""
     total = sum(struct.unpack(f"!{len(data) // 2}H", data))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
@@ -188,7 +190,7 @@ def checksum(data: bytes) -> int:
 
 
 def packet_of(protocol: int, payload: bytes) -> tuple[bytes, bytes]:
-    """An IPv4 packet with correct checksums, and its pseudo-header."""
+    """Return an IPv4 packet with correct checksums, and its pseudo-header."""
     payload += bytes(len(payload) % 2)
     header = bytes(8) if protocol == 17 else bytes(12) + b"\x50" + bytes(7)
     checksum_offset = 6 if protocol == 17 else 16
@@ -207,7 +209,9 @@ def packet_of(protocol: int, payload: bytes) -> tuple[bytes, bytes]:
     payload=st.binary(max_size=40),
     position=st.floats(0, 1, exclude_max=True),
 )
-def test_damage_is_one_bit_that_the_checksum_tells(protocol, payload, position) -> None:
+def test_corruption_flips_one_bit_and_invalidates_the_checksum(
+    protocol, payload, position
+) -> None:
     packet, pseudo = packet_of(protocol, payload)
     assert checksum(pseudo + packet[20:]) == 0
     corrupted = flip_bit(packet, position)
@@ -220,7 +224,7 @@ def test_damage_is_one_bit_that_the_checksum_tells(protocol, payload, position) 
 # --- counts -------------------------------------------------------------------------------------
 
 
-def test_what_came_twice_or_late_is_counted_as_such() -> None:
+def test_duplicate_and_reordered_datagrams_are_counted() -> None:
     draw = random.Random(3)
     numbers = list(range(1, 3001))
     sent = [n for n in numbers if draw.random() > 0.2]
@@ -244,20 +248,20 @@ def test_what_came_twice_or_late_is_counted_as_such() -> None:
     tally.count(Datagram(HEARTBEAT, "n1", 7, 4000, 0, 0), 0)
     counts = tally.counts()
     assert counts["received"] == len(received) + 1, (
-        "a new sender counts, the old one's rest not"
+        "a new epoch is counted, and late datagrams from the old one are not"
     )
     assert (counts["duplicates"], counts["reordered"]) == (duplicates, reordered)
 
 
 @given(st.binary(max_size=80))
-def test_what_others_send_is_ignored(data: bytes) -> None:
+def test_foreign_datagrams_are_ignored(data: bytes) -> None:
     assert decode(data, "s") is None
 
 
 # --- faults -------------------------------------------------------------------------------------
 
 
-def test_faults_of_client_links_are_done_at_the_node() -> None:
+def test_client_link_faults_are_injected_at_the_node() -> None:
     ips = {"n1": "10.0.0.1", "n2": "10.0.0.2"}
     gateways = {"n1": "10.0.0.254", "n2": "10.1.0.254"}
     client_shape = Shape(delay_ms=5, rate_kbps=100)

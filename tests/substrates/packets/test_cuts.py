@@ -1,4 +1,4 @@
-"""Cuts of links between namespaces: what passes and what does not, shown by datagrams and by TCP."""
+"""Cuts between network namespaces, verified with datagrams and with TCP."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ def links_among(names) -> Cut:
 
 SHAPES = {
     **NODE_SHAPES,
-    "a client's question": (("client", "n3"),),
-    "a client's answer": (("n3", "client"),),
+    "client to node": (("client", "n3"),),
+    "node to client": (("n3", "client"),),
     "all": links_among(NODES) + CLIENT_LINKS,
 }
 
 
 async def assert_cut(net, cut: Cut) -> None:
-    """Exactly these links are cut."""
+    """Assert that exactly these links are cut."""
     all_links = links_among(NODES) + CLIENT_LINKS
     open_links = tuple(link for link in all_links if link not in cut)
     passed = await net.reach(open_links, timeout_s=3)
@@ -43,7 +43,7 @@ async def assert_cut(net, cut: Cut) -> None:
     assert await net.reach(cut, timeout_s=0.25) == dict.fromkeys(cut, False)
 
 
-def test_every_shape_of_partition(lab, tmp_path) -> None:
+def test_each_partition_shape_cuts_exactly_its_links(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path) as net:
             await assert_cut(net, ())
@@ -56,14 +56,14 @@ def test_every_shape_of_partition(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_cuts_add_up_and_are_healed_one_by_one(lab, tmp_path) -> None:
+def test_overlapping_cuts_are_healed_independently(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path) as net:
             await net.cut("a", (("n1", "n2"),))
             await net.cut("b", (("n1", "n2"), ("n3", "n1")))
             await assert_cut(net, (("n1", "n2"), ("n3", "n1")))
             await net.heal("a")
-            await net.heal("never heard of")
+            await net.heal("no-such-fault")
             await assert_cut(net, (("n1", "n2"), ("n3", "n1")))
             await net.cut("b", (("n3", "n1"),))
             await assert_cut(net, (("n3", "n1"),))
@@ -76,7 +76,7 @@ def test_cuts_add_up_and_are_healed_one_by_one(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_a_fresh_agent_is_told_what_is_in_force(lab, tmp_path) -> None:
+def test_a_new_agent_receives_the_active_faults(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path) as net:
             node = lab.nodes["n2"]
@@ -95,14 +95,14 @@ def test_a_fresh_agent_is_told_what_is_in_force(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_faults_and_probes_follow_a_node_that_comes_back_elsewhere(lab, tmp_path) -> None:
+def test_faults_and_probes_follow_a_node_to_a_new_address(lab, tmp_path) -> None:
     async def body() -> None:
         first, second = lab.nodes["n1"], lab.nodes["n2"]
         async with lab.net(tmp_path, nodes=NODES[:3]) as net:
             cut = both_ways(["n1"], ["n2"])
             open_links = both_ways(["n1", "n2"], ["n3"])
             await net.cut("p1", cut)
-            for node in (first, second):  # both are restarted, and their addresses change hands
+            for node in (first, second):  # restart both nodes and swap their addresses
                 await node.agent.close()
                 node.agent = None
                 node.space.run("ip", "addr", "flush", "dev", "eth0")
@@ -120,7 +120,7 @@ def test_faults_and_probes_follow_a_node_that_comes_back_elsewhere(lab, tmp_path
     asyncio.run(body())
 
 
-def test_an_agent_that_dies_is_told_unless_its_node_is_down(lab, tmp_path) -> None:
+def test_a_dead_agent_is_reported_unless_its_node_is_down(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2", "n3")) as net:
             node = lab.nodes["n2"]
@@ -128,7 +128,7 @@ def test_an_agent_that_dies_is_told_unless_its_node_is_down(lab, tmp_path) -> No
             await asyncio.wait({node.agent.reader_task}, timeout=10)
             assert (await net.reach((("n1", "n2"),)))["n1", "n2"] is None
             assert (await net.counts())["n1", "n3"].sent > 0
-            with pytest.raises(HostError, match="agent of n2 has ended"):
+            with pytest.raises(HostError, match="agent of n2 has disconnected"):
                 await net.cut("a", both_ways(["n1"], ["n2"]))
             node.is_up = False
             await net.cut("a", both_ways(["n1"], ["n2", "n3"]))
@@ -139,7 +139,7 @@ def test_an_agent_that_dies_is_told_unless_its_node_is_down(lab, tmp_path) -> No
     asyncio.run(body())
 
 
-def test_a_cut_that_is_not_applied_is_seen_as_none(lab, tmp_path, monkeypatch) -> None:
+def test_probes_detect_a_cut_that_was_not_applied(lab, tmp_path, monkeypatch) -> None:
     async def body() -> None:
         async with lab.net(tmp_path) as net:
 
@@ -153,7 +153,7 @@ def test_a_cut_that_is_not_applied_is_seen_as_none(lab, tmp_path, monkeypatch) -
     asyncio.run(body())
 
 
-def test_a_table_that_others_have_emptied_is_mended(lab, tmp_path) -> None:
+def test_rules_are_restored_after_another_program_flushes_them(lab, tmp_path) -> None:
     async def body() -> None:
         space = lab.nodes["n2"].space
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
@@ -187,7 +187,7 @@ async def dial(lab, source: str, target: str, listener: socket.socket) -> bool:
         client.close()
 
 
-def test_a_new_connection_fails_under_a_cut_and_passes_after_it(lab, tmp_path) -> None:
+def test_new_connections_fail_during_a_cut_and_succeed_afterward(lab, tmp_path) -> None:
     async def body() -> None:
         listener = lab.nodes["n2"].space.socket(socket.SOCK_STREAM)
         listener.bind(("", 0))
@@ -207,7 +207,7 @@ def test_a_new_connection_fails_under_a_cut_and_passes_after_it(lab, tmp_path) -
     asyncio.run(body())
 
 
-def test_the_agent_runs_alone_and_survives_nonsense(lab, tmp_path) -> None:
+def test_the_agent_runs_standalone_and_survives_invalid_requests(lab, tmp_path) -> None:
     path = tmp_path / "agent.pyz"
     module = "splitbrain.substrates.agent.__main__"
     path.write_bytes(zip_application(module, AGENT))

@@ -25,11 +25,11 @@ SIGMAS = 6.0
 
 
 def within(count: int, trials: int, probability: float) -> bool:
-    """Whether the count of independent events with this probability is within six sigma."""
+    """Return whether a count of independent events is within six sigma of its expectation."""
     sigma = (trials * probability * (1 - probability)) ** 0.5
     return (
         abs(count - trials * probability) <= SIGMAS * sigma + 3
-    )  # a few are in flight when they are counted
+    )  # allows for a few datagrams that are still in flight
 
 
 def both_ways(a: str, b: str):
@@ -43,7 +43,7 @@ async def set_heartbeat(net, interval_ms: float) -> None:
 
 
 async def counts_at_rest(net) -> dict:
-    """The counts while no datagram is in flight."""
+    """Stop the heartbeats, and return the counts once no datagram is in flight."""
     await set_heartbeat(net, 60_000)
     previous, counts = None, await net.counts()
     while previous != counts:
@@ -53,12 +53,12 @@ async def counts_at_rest(net) -> dict:
 
 
 async def quickest_ms(net, a: str, b: str) -> float:
-    """The fastest of some echoes: a busy machine only makes them slower."""
+    """Return the fastest of several echoes, because a busy machine can only slow them down."""
     return min([await net.round_trip_ms(a, b) for _ in range(8)])
 
 
 async def counts_after(net, links, datagrams: int, before) -> dict:
-    """The counts, once so many datagrams were sent on each of these links since ``before``."""
+    """Return the counts once each link has sent ``datagrams`` more than in ``before``."""
     deadline = time.monotonic() + 60
     while True:
         counts = await net.counts()
@@ -68,7 +68,7 @@ async def counts_after(net, links, datagrams: int, before) -> dict:
         await asyncio.sleep(0.1)
 
 
-def test_delay_and_jitter_are_seen_by_echoes(lab, tmp_path) -> None:
+def test_delay_and_jitter_affect_echo_times(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2", "n3")) as net:
             await net.shape("d", both_ways("n1", "n2"), Shape(delay_ms=60, jitter_ms=20))
@@ -92,7 +92,7 @@ def test_delay_and_jitter_are_seen_by_echoes(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_faults_of_chance_are_as_frequent_as_asked(lab, tmp_path) -> None:
+def test_random_faults_occur_at_the_requested_rates(lab, tmp_path) -> None:
     shapes = {
         ("n1", "n2"): Shape(loss=0.3),
         ("n1", "n3"): Shape(duplicate=0.3),
@@ -135,14 +135,14 @@ def test_faults_of_chance_are_as_frequent_as_asked(lab, tmp_path) -> None:
                 counted(unshaped_link, "lateness_ns") / 1e6 / counted(unshaped_link, "received")
             )
             late_ms = counted(link, "lateness_ns") / 1e6 / arrived
-            assert late_ms < usual_ms + 30, "held back until the next one, no longer"
+            assert late_ms < usual_ms + 30, "a packet is held only until the next one is sent"
         assert (counted(link, "reordered") > 0) == (shape.reorder > 0)
         sent_after_heal = healed[link].sent - during[link].sent
         assert healed[link].received - during[link].received == sent_after_heal, "healed"
     assert counted(("n3", "n2"), "reordered") == counted(("n3", "n2"), "duplicates") == 0
 
 
-def test_what_comes_from_our_clients_is_shaped_too(lab, tmp_path) -> None:
+def test_traffic_from_clients_is_also_shaped(lab, tmp_path) -> None:
     datagrams = 1000
 
     async def body() -> list[bytes]:
@@ -177,7 +177,7 @@ def test_what_comes_from_our_clients_is_shaped_too(lab, tmp_path) -> None:
 
 
 async def transfer(lab, source: str, target: str, data: bytes, timeout_s: float) -> float:
-    """Send the bytes over a new TCP connection; returns the seconds until all have arrived."""
+    """Send the data over a new TCP connection, and return the transfer time in seconds."""
     loop = asyncio.get_running_loop()
 
     def open_socket(name: str) -> socket.socket:
@@ -198,8 +198,8 @@ async def transfer(lab, source: str, target: str, data: bytes, timeout_s: float)
             await loop.sock_connect(near, (ip, listener.getsockname()[1]))
             far, _ = await loop.sock_accept(listener)
             with far:
-                # A task group ends the sender too: it would go on with a file descriptor that another
-                # socket has by then.
+                # The task group also stops the sender, which could otherwise keep writing to a file
+                # descriptor that has been reused for another socket.
                 async with asyncio.TaskGroup() as group:
                     group.create_task(loop.sock_sendall(near, data))
                     while count < len(data):
@@ -228,7 +228,7 @@ SHAPES = {
 }
 
 
-def test_tcp_is_late_but_whole_under_every_shape(lab, tmp_path) -> None:
+def test_tcp_transfers_complete_intact_under_every_shape(lab, tmp_path) -> None:
     async def body() -> dict[str, float]:
         took_s: dict[str, float] = {}
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
@@ -244,10 +244,10 @@ def test_tcp_is_late_but_whole_under_every_shape(lab, tmp_path) -> None:
 
     took_s = asyncio.run(body())
     assert 0.12 <= took_s["rate"] < 5, "2.1 Mbit at 16 Mbit/s"
-    assert 0.04 <= took_s["delay"] < 5, "a delay makes late, not slow"
+    assert 0.04 <= took_s["delay"] < 5, "a delay must add latency without limiting throughput"
 
 
-def test_a_slow_link_and_a_rate_that_is_lowest(lab, tmp_path) -> None:
+def test_the_lowest_of_several_rates_applies(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
             await net.shape("a", (("n1", "n2"),), Shape(rate_kbps=2000))
@@ -258,7 +258,7 @@ def test_a_slow_link_and_a_rate_that_is_lowest(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_faults_may_come_and_go_under_traffic(lab, tmp_path) -> None:
+def test_faults_can_be_injected_and_healed_under_load(lab, tmp_path) -> None:
     names = ("n1", "n2", "n3", "client")
     links = [(a, b) for a in names for b in names if a != b]
     draw = random.Random(5)
@@ -303,7 +303,7 @@ def test_faults_may_come_and_go_under_traffic(lab, tmp_path) -> None:
     asyncio.run(body())
 
 
-def test_loss_without_a_queue(lab, tmp_path) -> None:
+def test_loss_works_without_a_packet_queue(lab, tmp_path) -> None:
     async def body() -> tuple[int, int]:
         async with lab.net(tmp_path, nodes=("n1", "n2"), heartbeat_ms=5) as net:
             agent, ip = lab.nodes["n1"].agent, lab.nodes["n2"].ip
@@ -322,14 +322,14 @@ def test_loss_without_a_queue(lab, tmp_path) -> None:
     assert within(received, sent, 0.6)
 
 
-def test_what_a_kernel_lacks_is_refused_by_name(lab, tmp_path, monkeypatch) -> None:
+def test_a_missing_kernel_feature_is_named_in_the_error(lab, tmp_path, monkeypatch) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
             lacking = {"missing": {"nfqueue": "the kernel has no nfnetlink"}}
             monkeypatch.setitem(net._hellos, "n2", lacking)
             with pytest.raises(Unsupported, match=r"on n2: delay.*no nfnetlink"):
                 await net.shape("a", both_ways("n1", "n2"), Shape(delay_ms=1))
-            await net.shape("b", both_ways("n1", "n2"), Shape(loss=0.5))  # needs none
+            await net.shape("b", both_ways("n1", "n2"), Shape(loss=0.5))  # loss needs no queue
 
     asyncio.run(body())
 
@@ -350,7 +350,9 @@ REQUESTS = {
 
 @pytest.mark.parametrize("who", ["parent", "agent"])
 @pytest.mark.parametrize("verb", REQUESTS)
-def test_nothing_is_left_when_it_is_killed(lab, who: str, verb: str) -> None:
+def test_no_rules_remain_after_the_agent_or_its_parent_is_killed(
+    lab, who: str, verb: str
+) -> None:
     space = lab.nodes["n1"].space
     request = json.dumps({"n": 1, "verb": verb, **REQUESTS[verb]})
     parent = subprocess.Popen(
@@ -365,7 +367,7 @@ def test_nothing_is_left_when_it_is_killed(lab, who: str, verb: str) -> None:
         assert ("NFQUEUE" if verb == "shape" else "DROP") in space.rules()
         assert bool(space.queues()) == (verb == "shape")
         os.kill(parent.pid if who == "parent" else pid, 9)
-        deadline = time.monotonic() + 3.0  # usually below 1 s; a busy machine takes longer
+        deadline = time.monotonic() + 3.0  # usually under 1 s, but longer on a busy machine
         while space.rules() + space.queues() and time.monotonic() < deadline:
             time.sleep(0.02)
         assert space.rules() + space.queues() == ""
@@ -374,7 +376,7 @@ def test_nothing_is_left_when_it_is_killed(lab, who: str, verb: str) -> None:
         parent.communicate()
 
 
-def test_one_agent_at_a_time_even_if_the_last_one_was_killed(lab) -> None:
+def test_only_one_agent_runs_at_a_time_even_after_a_kill(lab) -> None:
     space = lab.nodes["n1"].space
     argv = (*netns_prefix(space.pid), *AGENT_ARGV)
     cut = b'{"n": 1, "verb": "cut", "from": ["10.9.9.%d"]}\n'
@@ -398,7 +400,7 @@ def test_one_agent_at_a_time_even_if_the_last_one_was_killed(lab) -> None:
     third.stdin.write(cut % 3)
     third.stdin.flush()
     assert b"ok" in third.stdout.readline()
-    time.sleep(0.5)  # until the guard of the first one would have removed the rules
+    time.sleep(0.5)  # long enough for the first agent's guard to have removed rules
     rules = space.rules()
     assert "10.9.9.3" in rules
     assert "10.9.9.1" not in rules
@@ -406,7 +408,7 @@ def test_one_agent_at_a_time_even_if_the_last_one_was_killed(lab) -> None:
         process.communicate()
 
 
-def test_a_rate_is_seen_by_many_bytes_at_once(lab, tmp_path) -> None:
+def test_a_burst_of_echoes_detects_a_rate_limit(lab, tmp_path) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
             free_ms = await net.carry_ms("n1", "n2", 1200, timeout_s=5)

@@ -1,4 +1,4 @@
-"""Connections through a link, over real sockets in one event loop."""
+"""Proxied connections, tested with real sockets in one event loop."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HOLD_BACK = LinkState(backward=Flow(hold=True))
 
 
 class FarServer:
-    """The server behind the link: records what it receives, and may echo it."""
+    """The server behind the proxy, which records what it receives and can echo it."""
 
     def __init__(self, *, echo: bool) -> None:
         self.echo = echo
@@ -68,7 +68,7 @@ async def bench(*, echo: bool = True) -> AsyncIterator[Bench]:
 
 async def wait_until(condition, timeout_s: float = 2.0) -> None:
     async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 - conditions of many kinds
+        while not condition():  # noqa: ASYNC110 - polls an arbitrary condition
             await asyncio.sleep(0.005)
 
 
@@ -77,7 +77,7 @@ async def assert_nothing_arrives(reader: asyncio.StreamReader, timeout_s: float 
         await asyncio.wait_for(reader.read(1), timeout_s)
 
 
-def test_passes_and_counts() -> None:
+def test_bytes_are_forwarded_and_counted() -> None:
     async def main() -> None:
         async with bench() as b:
             reader, writer = await b.dial()
@@ -134,7 +134,7 @@ def test_holding_backward_leaves_forward_flowing() -> None:
     asyncio.run(main())
 
 
-def test_a_held_new_connection_is_unknown_to_the_far_side_until_the_heal() -> None:
+def test_a_held_new_connection_reaches_the_server_only_after_healing() -> None:
     async def main() -> None:
         async with bench() as b:
             b.link.set(HOLD)
@@ -173,7 +173,7 @@ def test_a_held_new_connection_that_is_reset_never_arrives() -> None:
     asyncio.run(main())
 
 
-def test_reset_ends_old_connections_and_refuses_new_ones() -> None:
+def test_a_reset_cut_resets_existing_and_new_connections() -> None:
     async def main() -> None:
         async with bench() as b:
             reader, writer = await b.dial()
@@ -199,7 +199,7 @@ def test_reset_ends_old_connections_and_refuses_new_ones() -> None:
     asyncio.run(main())
 
 
-def test_a_dead_far_side_resets_the_near_one() -> None:
+def test_a_dead_server_resets_the_client_connection() -> None:
     async def main() -> None:
         async with bench() as b:
             b.server.close()
@@ -213,7 +213,7 @@ def test_a_dead_far_side_resets_the_near_one() -> None:
     asyncio.run(main())
 
 
-def test_the_far_side_going_is_seen_unless_both_ways_are_held() -> None:
+def test_a_server_close_reaches_the_client_unless_both_directions_are_held() -> None:
     async def main() -> None:
         async with bench(echo=False) as b:
             reader, writer = await b.dial()
@@ -228,7 +228,7 @@ def test_the_far_side_going_is_seen_unless_both_ways_are_held() -> None:
     asyncio.run(main())
 
 
-def test_a_delay_makes_late_and_not_slow() -> None:
+def test_a_delay_adds_latency_without_limiting_throughput() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         async with bench() as b:
@@ -253,11 +253,11 @@ def test_a_delay_makes_late_and_not_slow() -> None:
     asyncio.run(main())
 
 
-def test_a_rate_limits() -> None:
+def test_a_rate_limits_throughput() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         async with bench() as b:
-            b.link.set(LinkState(forward=Flow(rate_kbps=800)))  # 100 kB a second
+            b.link.set(LinkState(forward=Flow(rate_kbps=800)))  # 100 kB/s
             reader, writer = await b.dial()
             start = loop.time()
             writer.write(bytes(50_000))
@@ -273,7 +273,7 @@ def test_held_bytes_are_bounded_and_all_arrive() -> None:
         async with bench(echo=False) as b:
             b.link.set(HOLD)
             _, writer = await b.dial()
-            data = bytes(range(256)) * (1 << 16)  # 16 MiB, more than the kernel's buffers take
+            data = bytes(range(256)) * (1 << 16)  # 16 MiB, more than the kernel can buffer
             sending = asyncio.ensure_future(_send(writer, data))
             await asyncio.sleep(0.3)
             assert not sending.done()
@@ -292,14 +292,14 @@ async def _send(writer: asyncio.StreamWriter, data: bytes) -> None:
     await writer.drain()
 
 
-def test_a_slow_reader_holds_up_the_writer() -> None:
+def test_a_slow_reader_applies_backpressure_to_the_writer() -> None:
     async def main() -> None:
         async with bench() as b:
             reader, writer = await b.dial()
             writer.transport.set_write_buffer_limits(high=1 << 16)
             data = bytes(range(256)) * (1 << 16)
             sending = asyncio.ensure_future(_send(writer, data))
-            await asyncio.sleep(0.2)  # nobody reads the echo
+            await asyncio.sleep(0.2)  # the echo is not being read yet
             echoed = await reader.readexactly(len(data))
             await sending
             assert echoed == data

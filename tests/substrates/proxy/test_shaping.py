@@ -1,4 +1,4 @@
-"""The part of the proxies without I/O: when each byte may pass."""
+"""The proxy's timing logic, without I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def pipe(**flow: object) -> Pipe:
     return pipe
 
 
-def test_a_clean_pipe_passes_at_once() -> None:
+def test_a_pipe_without_faults_forwards_immediately() -> None:
     clean = pipe()
     clean.put(b"a", 1.0)
     assert clean.queued_bytes == 1
@@ -32,10 +32,10 @@ def test_delayed_chunks_overlap() -> None:
         delayed.put(b"x", now)
     assert delayed.take(1.049) == []
     assert delayed.due(1.049) == pytest.approx(1.05)
-    assert delayed.take(1.0701) == [b"xxx"], "three chunks took 70 ms, not 150"
+    assert delayed.take(1.0701) == [b"xxx"], "three chunks must take 70 ms, not 150"
 
 
-def test_jitter_keeps_the_order_and_stays_in_its_bounds() -> None:
+def test_jitter_preserves_order_and_stays_within_its_bounds() -> None:
     jittery = pipe(delay_ms=10, jitter_ms=40)
     for number in range(100):
         jittery.put(bytes([number]), number / 1000)
@@ -54,7 +54,7 @@ def test_jitter_keeps_the_order_and_stays_in_its_bounds() -> None:
 
 
 def test_a_rate_spreads_bytes_evenly() -> None:
-    slow = pipe(rate_kbps=80)  # 10 kB a second
+    slow = pipe(rate_kbps=80)  # 10 kB/s
     slow.put(bytes(5000), 0.0)
     assert slow.queued_bytes == 5000
     assert sum(map(len, slow.take(0.1))) == pytest.approx(1000, abs=300)
@@ -62,10 +62,10 @@ def test_a_rate_spreads_bytes_evenly() -> None:
     slow.take(0.51)
     assert slow.queued_bytes == 0
     slow.put(b"x" * 100, 2.0)
-    assert slow.due(2.0) == pytest.approx(2.01), "an idle link saves up nothing"
+    assert slow.due(2.0) == pytest.approx(2.01), "an idle link must not accumulate credit"
 
 
-def test_what_is_held_passes_at_once_when_the_hold_ends() -> None:
+def test_held_data_is_forwarded_immediately_when_the_hold_ends() -> None:
     held = pipe(hold=True)
     held.put(b"ab", 1.0)
     held.put(b"c", 2.0)
@@ -76,7 +76,7 @@ def test_what_is_held_passes_at_once_when_the_hold_ends() -> None:
     assert held.take(100.0) == [b"abc", END]
 
 
-def test_healing_a_delay_lets_pass_what_it_kept() -> None:
+def test_healing_a_delay_releases_the_queued_data() -> None:
     delayed = pipe(delay_ms=10_000)
     delayed.put(b"a", 0.0)
     delayed.put(RESET, 0.0)
@@ -85,7 +85,7 @@ def test_healing_a_delay_lets_pass_what_it_kept() -> None:
     assert delayed.take(1.0) == [b"a", RESET, b"never before the end"]
 
 
-def test_dropping_forgets() -> None:
+def test_drop_discards_the_queued_data() -> None:
     held = pipe(hold=True)
     held.put(b"abc", 0.0)
     held.drop()
@@ -112,8 +112,8 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.integers(0, 9))
-def test_bytes_are_only_ever_late(steps: list, seed: int) -> None:
-    """Whatever its shape, a pipe never loses, duplicates, changes or reorders a byte."""
+def test_bytes_are_only_ever_delayed(steps: list, seed: int) -> None:
+    """Under any faults, a pipe never loses, duplicates, modifies or reorders a byte."""
     subject = Pipe(Random(seed).stream("jitter"))
     sent, received, now = b"", [], 0.0
     for step, argument in steps:
@@ -144,5 +144,5 @@ def test_connections_of_one_link_share_its_rate() -> None:
     def passed(now: float) -> int:
         return sum(len(chunk) for pipe in pipes for chunk in pipe.take(now) if chunk is not END)
 
-    assert passed(0.101) == pytest.approx(1000, abs=300), "and not 4000"
+    assert passed(0.101) == pytest.approx(1000, abs=300), "separate rates would allow 4000"
     assert passed(0.401) == pytest.approx(3000, abs=300)

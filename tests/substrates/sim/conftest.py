@@ -1,4 +1,4 @@
-"""Let tests of this directory import ``sim_toys``."""
+"""Allow the tests in this directory to import ``sim_toys``."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""A small test with many events, and the hash of them all; as a program it prints the hash.
+"""A small simulation with many events. Run as a program, it prints a hash of the events.
 
     python sim_story.py SEED MEGABYTES MISTAKE
 
-MISTAKE is ``none``, or what a plug-in could use by mistake so that its run is not deterministic:
-``id`` of an object, the order of a ``set``, or the real ``clock``.
+MISTAKE is ``none``, or a source of nondeterminism that a plugin might use by accident: an object's
+``id``, the order of a ``set``, or the real ``clock``.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
 class Gossip(Toy):
-    """Uses everything in Env: timers, messages to peers, a log on disk, answers to clients."""
+    """Exercises all of Env: timers, messages to peers, a log on disk, and responses to clients."""
 
     mistake = "none"
 

@@ -1,4 +1,4 @@
-"""Small shells for tests of the simulator, and a bench that opens a testbed and runs a test in it."""
+"""Small shells for testing the simulator, and a bench that runs a test in a new testbed."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ DEFAULTS = {"sim-order": "time", "sim-delay-ms": 1.0, "sim-jitter-ms": 0.0, "sim
 
 
 class Say(msgspec.Struct, frozen=True):
-    """The only message of these shells."""
+    """The only message type that these shells use."""
 
     word: str
 
 
 class Toy:
-    """A shell that does nothing; others override what they need."""
+    """A shell that does nothing. Subclasses override the methods that they need."""
 
     def __init__(self, env: Env) -> None:
         self.env = env
@@ -44,12 +44,12 @@ class Toy:
 
 
 class EchoShell(Toy):
-    """Echoes the words of clients; ``crash`` makes it fail, ``silence`` gets no answer."""
+    """Echoes each client's word. The word ``crash`` crashes it, and ``silence`` gets no response."""
 
     def on_message(self, sender: str, message: Say) -> None:
         self.env.event("heard", sender=sender, word=message.word)
         if message.word == "crash":
-            raise AssertionError("told to crash")
+            raise AssertionError("crashed on request")
         if message.word.startswith("tell "):
             _, to, word = message.word.split(" ", 2)
             self.env.transport.send(to, Say(word))
@@ -68,7 +68,7 @@ class EchoShell(Toy):
 
 
 class CounterShell(Toy):
-    """Counts on disk: ``add`` appends a byte and answers once it is durable, ``get`` counts them."""
+    """A counter on disk. ``add`` appends a byte and responds once it is durable. ``get`` reads it."""
 
     def start(self) -> None:
         self.count = len(self.env.disk.read("count"))
@@ -120,7 +120,7 @@ class Bench:
         self.events = events
 
     def received(self, node: str) -> list[str]:
-        """The words that the node's shell has received, in order."""
+        """Return the words that the node's shell has received, in order."""
         return [e["word"] for e in self.events if e["kind"] == "heard" and e["node"] == node]
 
     async def request(
@@ -151,7 +151,7 @@ def run_info_of(
 def on_bench(
     build: Callable[[Env], Shell], test: Callable[[Bench], Awaitable[Any]], **settings: Any
 ) -> Any:
-    """Run ``test`` against started nodes and return what it returns."""
+    """Start the nodes, run ``test``, and return its result."""
     substrate = SimSubstrate()
     events: list[Mapping[str, Any]] = []
 

@@ -1,4 +1,4 @@
-"""Clients: each request gets one answer, and each error says whether it may have been processed."""
+"""Each client request gets one response, or an error that shows whether it may have been processed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.contracts.fault import Shape
 from splitbrain.errors import HarnessError
 
 
-def test_answers_find_their_calls() -> None:
+def test_responses_are_matched_to_their_calls() -> None:
     async def test(bench: Bench) -> None:
         calls = [
             bench.request(node, f"{client}{number}", client=client)
@@ -32,7 +32,7 @@ def test_answers_find_their_calls() -> None:
     on_bench(EchoShell, test)
 
 
-def test_a_call_takes_two_delays() -> None:
+def test_a_call_takes_one_round_trip() -> None:
     async def test(bench: Bench) -> None:
         await bench.request("n1", "hi")
         assert bench.testbed.time_ns() == 2_000_000
@@ -40,10 +40,10 @@ def test_a_call_takes_two_delays() -> None:
     on_bench(EchoShell, test)
 
 
-def test_refused_by_a_dead_node_certainly_not_processed() -> None:
+def test_a_request_refused_by_a_dead_node_is_never_processed() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
-        call = asyncio.create_task(bench.request("n1", "under way"))
+        call = asyncio.create_task(bench.request("n1", "in flight"))
         await asyncio.sleep(0)
         await node.kill()
         with pytest.raises(ConnectionError, match="n1 is down"):
@@ -55,13 +55,13 @@ def test_refused_by_a_dead_node_certainly_not_processed() -> None:
     on_bench(EchoShell, test)
 
 
-def test_a_refused_request_is_not_taken_by_its_copy() -> None:
+def test_a_duplicate_of_a_refused_request_is_not_processed() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         await bench.testbed.net.shape("d", (("client", "n1"),), Shape(duplicate=1.0))
         await node.kill()
         call = asyncio.create_task(bench.request("n1", "x"))
-        await asyncio.sleep(0.0015)  # refused at 1 ms; the copy comes at 2 ms
+        await asyncio.sleep(0.0015)  # refused at 1 ms, and the duplicate arrives at 2 ms
         await node.restart()
         with pytest.raises(ConnectionError):
             await call
@@ -75,7 +75,7 @@ def test_a_refused_request_is_not_taken_by_its_copy() -> None:
     on_bench(EchoShell, test)
 
 
-def test_the_death_of_the_node_ends_open_calls() -> None:
+def test_killing_a_node_fails_its_pending_calls() -> None:
     async def test(bench: Bench) -> None:
         calls = [
             asyncio.create_task(bench.request("n1", "silence", timeout_s=60)) for _ in "ab"
@@ -83,7 +83,7 @@ def test_the_death_of_the_node_ends_open_calls() -> None:
         await asyncio.sleep(0.5)
         await bench.testbed.node("n1").kill()
         for call in calls:
-            with pytest.raises(EOFError, match="n1 ended"):
+            with pytest.raises(EOFError, match="n1 exited"):
                 await call
         assert bench.testbed.time_ns() < 510_000_000
         assert bench.received("n1") == ["silence"] * 2
@@ -92,7 +92,7 @@ def test_the_death_of_the_node_ends_open_calls() -> None:
 
 
 @pytest.mark.parametrize("in_flight", [False, True])
-def test_a_reset_does_not_pass_a_cut(in_flight: bool) -> None:
+def test_a_reset_does_not_cross_a_cut_link(in_flight: bool) -> None:
     async def test(bench: Bench) -> None:
         call = asyncio.create_task(bench.request("n1", "silence", timeout_s=5))
         await asyncio.sleep(0.5)
@@ -108,7 +108,7 @@ def test_a_reset_does_not_pass_a_cut(in_flight: bool) -> None:
     on_bench(EchoShell, test)
 
 
-def test_a_late_answer_is_dropped() -> None:
+def test_a_late_response_is_dropped() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         await node.pause()
@@ -116,12 +116,12 @@ def test_a_late_answer_is_dropped() -> None:
             await bench.request("n1", "first", timeout_s=0.2)
         await node.resume()
         assert await bench.request("n1", "second") == "n1: second"
-        assert bench.received("n1") == ["first", "second"]  # the first was processed, too
+        assert bench.received("n1") == ["first", "second"]  # the first was also processed
 
     on_bench(EchoShell, test)
 
 
-def test_an_answer_to_nobody_and_a_second_answer_are_dropped() -> None:
+def test_unsolicited_and_duplicate_responses_are_dropped() -> None:
     async def test(bench: Bench) -> None:
         assert await bench.request("n1", "hi") == "n1: hi"
         await bench.say("n1", ["client:c/1", "client:c/99", "client:zz/1"], ["again"])
@@ -131,7 +131,7 @@ def test_an_answer_to_nobody_and_a_second_answer_are_dropped() -> None:
     on_bench(EchoShell, test)
 
 
-def test_cancelled_and_closed_clients() -> None:
+def test_calls_fail_if_they_are_canceled_or_the_client_is_closed() -> None:
     async def test(bench: Bench) -> None:
         cancelled = asyncio.create_task(bench.request("n1", "silence"))
         open_call = asyncio.create_task(bench.request("n1", "silence"))
@@ -142,13 +142,13 @@ def test_cancelled_and_closed_clients() -> None:
             await open_call
         with pytest.raises(asyncio.CancelledError):
             await cancelled
-        with pytest.raises(HarnessError, match="no node 'n9'"):
+        with pytest.raises(HarnessError, match="unknown node 'n9'"):
             await bench.testbed.caller("c").call("n9", Say("x"), timeout_s=1)
 
     on_bench(EchoShell, test)
 
 
-def test_an_answer_in_flight_does_not_pass_a_cut() -> None:
+def test_a_response_in_flight_does_not_cross_a_cut_link() -> None:
     async def test(bench: Bench) -> None:
         call = asyncio.create_task(bench.request("n1", "hi", timeout_s=1))
         await asyncio.sleep(0.0015)

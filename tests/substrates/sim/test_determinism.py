@@ -1,4 +1,4 @@
-"""A run is the same in this process and in others, with other hash seeds and other heaps."""
+"""A run is identical across processes with different hash seeds and heap layouts."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ import sim_story
 
 STORY = Path(sim_story.__file__)
 PROCESSES = (("0", 1), ("1", 17), ("4242", 64))
-"""For each process: PYTHONHASHSEED, and the megabytes that it allocates before the run."""
+"""For each process, its PYTHONHASHSEED and the megabytes that it allocates before the run."""
 
 
 def in_other_processes(seed: int, mistake: str) -> list[str]:
-    """The hash of the run in each of several new processes."""
+    """Return the run's hash from each of several new processes."""
     outputs = []
     for hash_seed, megabytes in PROCESSES:
         result = subprocess.run(
@@ -38,21 +38,21 @@ def in_other_processes(seed: int, mistake: str) -> list[str]:
 @pytest.mark.parametrize("seed", [1, 6])
 def test_a_run_is_the_same_in_any_process(seed: int) -> None:
     expected = sim_story.run(seed)
-    assert int(expected.split()[0]) > 1000  # there were enough events to differ
+    assert int(expected.split()[0]) > 1000  # enough events for a difference to appear
     assert sim_story.run(seed) == expected
     assert set(in_other_processes(seed, "none")) == {expected}
 
 
-def test_another_seed_is_another_run() -> None:
+def test_different_seeds_produce_different_runs() -> None:
     assert len({sim_story.run(seed) for seed in range(6)}) == 6
 
 
 @pytest.mark.parametrize("mistake", ["id", "set", "clock"])
-def test_the_comparison_sees_what_breaks_determinism(mistake: str) -> None:
+def test_the_comparison_detects_sources_of_nondeterminism(mistake: str) -> None:
     assert len(set(in_other_processes(1, mistake))) > 1
 
 
-def test_the_knobs_are_drawn_from_the_seed_and_set_by_options() -> None:
+def test_the_sim_order_option_changes_the_run() -> None:
     shuffled = {
         sim_story.run(3, options={"sim-order": order}) for order in ("time", "shuffled")
     }

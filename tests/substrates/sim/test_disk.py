@@ -1,4 +1,4 @@
-"""The simulated disk: what survives kill and power, group commit, slow and failing disks."""
+"""The simulated disk: what survives kills and power loss, group commit, and disk faults."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Bench:
         return lambda error: self.completions.append((label, self.loop.now_ns, error))
 
     def run(self, until_ns: int | None = None) -> list[Any]:
-        """Let time pass until ``until_ns``, or until nothing is pending; returns the labels."""
+        """Run until ``until_ns`` or until nothing is pending, and return the completed labels."""
         if until_ns is not None:
             self.loop.post_ns(until_ns, lambda _: self.loop.stop(), None)
         try:
@@ -42,7 +42,7 @@ class Bench:
         return [label for label, _, _ in self.completions]
 
 
-def test_requests_that_wait_share_a_sync_and_end_in_order() -> None:
+def test_waiting_requests_share_a_sync_and_complete_in_order() -> None:
     bench = Bench()
     for number in range(5):
         bench.disk.append("log", b"x")
@@ -54,7 +54,7 @@ def test_requests_that_wait_share_a_sync_and_end_in_order() -> None:
     assert bench.disk.counts().fsyncs == 6
 
 
-def test_jitter_and_slowness_lengthen_syncs() -> None:
+def test_jitter_and_a_slow_disk_lengthen_syncs() -> None:
     bench = Bench(jitter_ns=MS)
     durations_ns = []
     for number in range(50):
@@ -89,7 +89,7 @@ def test_bytes_of_a_killed_node_are_not_durable_until_synced() -> None:
     assert bench.disk.read("log") == b"0123456789"
 
 
-def test_power_loses_nothing_that_was_synced_and_tears_the_rest() -> None:
+def test_power_loss_keeps_synced_data_and_tears_the_rest() -> None:
     sizes = set()
     for seed in range(60):
         bench = Bench(seed)
@@ -103,13 +103,13 @@ def test_power_loses_nothing_that_was_synced_and_tears_the_rest() -> None:
         assert b"abcdefghij".startswith(surviving)
         assert surviving.startswith(b"abc")
         sizes.add(len(surviving))
-        bench.disk.power()  # what is on the disk after a loss of power is durable
+        bench.disk.power()  # data that survived one power loss is durable
         assert bench.disk.read("log") == surviving
     assert {3, 10} < sizes
     assert len(sizes) >= 6
 
 
-def test_a_replace_is_there_in_whole_or_not_at_all() -> None:
+def test_a_replace_is_atomic() -> None:
     contents = set()
     for seed in range(40):
         bench = Bench(seed)
@@ -136,7 +136,7 @@ def test_a_removal_is_durable_with_the_next_sync() -> None:
     assert bench.disk.files() == ("b",)
     assert bench.disk.read("a") == b""
     bench.disk.power()
-    assert bench.disk.files() == ("a", "b")  # it had not been synced: the file is back
+    assert bench.disk.files() == ("a", "b")  # the unsynced removal was undone
     bench.disk.remove("a")
     bench.disk.fsync("b", bench.note("sync"))
     bench.run()
@@ -145,7 +145,7 @@ def test_a_removal_is_durable_with_the_next_sync() -> None:
     bench.disk.remove("nothing")
 
 
-def test_errors_are_told_and_nothing_of_them_is_durable() -> None:
+def test_failed_writes_are_reported_and_leave_no_data() -> None:
     bench = Bench()
     bench.disk.replace("meta", b"good", bench.note("first"))
     bench.run()
@@ -167,7 +167,7 @@ def test_errors_are_told_and_nothing_of_them_is_durable() -> None:
     assert bench.disk.read("meta") == b"good"
 
 
-def test_a_restarted_program_is_not_told_of_what_failed_before() -> None:
+def test_a_restarted_node_does_not_receive_earlier_errors() -> None:
     bench = Bench()
     bench.disk.error = errno.ENOSPC
     bench.disk.append("log", b"x")
@@ -178,8 +178,8 @@ def test_a_restarted_program_is_not_told_of_what_failed_before() -> None:
     assert bench.completions == [("restarted", MS, None)]
 
 
-def test_names_are_flat() -> None:
-    with pytest.raises(AssertionError, match="flat"):
+def test_a_file_name_with_a_directory_is_rejected() -> None:
+    with pytest.raises(AssertionError, match="invalid file name"):
         Bench().disk.append("a/b", b"")
 
 
@@ -197,9 +197,10 @@ STEPS = st.lists(
 
 
 class Story:
-    """A simple model: all contents that a file has had since the last that is certainly durable.
+    """A model that tracks each version of a file since the last one known to be durable.
 
-    After a loss of power a file must have one of them, or one with a part of the next append.
+    After a power loss, a file must match one of those versions, possibly with part of the next
+    append.
     """
 
     def __init__(self, bench: Bench) -> None:
@@ -213,12 +214,14 @@ class Story:
         self.versions[name].append((self.number, content))
 
     def durable(self, name: str) -> Any:
-        """A callback for when the current content is durable: then older ones cannot come back."""
+        """Return a sync callback that discards the versions older than the current one."""
         incarnation, newest = self.incarnation, self.versions[name][-1][0]
 
         def on_synced(error: Exception | None) -> None:
             assert error is None
-            assert incarnation == self.incarnation, "a killed node was told"
+            assert incarnation == self.incarnation, (
+                "a completion was delivered to a killed node"
+            )
             self.versions[name] = [each for each in self.versions[name] if each[0] >= newest]
 
         return on_synced
@@ -267,7 +270,7 @@ class Story:
 
 @settings(max_examples=300, deadline=None)
 @given(STEPS, st.integers(0, 1000))
-def test_after_power_a_file_is_as_at_some_time_since_its_last_sync(
+def test_after_power_loss_a_file_matches_a_version_since_its_last_sync(
     steps: list[tuple[str, str, Any]], seed: int
 ) -> None:
     story = Story(Bench(seed, jitter_ns=MS))
@@ -281,7 +284,7 @@ def test_after_power_a_file_is_as_at_some_time_since_its_last_sync(
     assert [story.disk.read(name) for name in "ab"] == contents
 
 
-def test_a_removal_behind_a_replace_that_did_not_happen_did_not_happen() -> None:
+def test_undoing_a_replace_also_undoes_a_later_removal() -> None:
     undone_count = 0
     for seed in range(20):
         bench = Bench(seed)

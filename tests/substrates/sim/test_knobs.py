@@ -1,4 +1,4 @@
-"""Knobs: mostly defaults, sometimes random values; options set them, and malformed ones are refused."""
+"""Knobs usually have their defaults, sometimes vary with the seed, and can be set by options."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim.knobs import KnobOptions, Knobs
 
 
-def test_most_seeds_are_plain_and_all_values_occur() -> None:
+def test_most_seeds_use_the_defaults_and_every_knob_varies() -> None:
     all_knobs = [Knobs.draw(Random(seed), {}) for seed in range(400)]
     for field in Knobs.__struct_fields__:
         values = Counter(getattr(knobs, field) for knobs in all_knobs)
@@ -26,7 +26,7 @@ def test_most_seeds_are_plain_and_all_values_occur() -> None:
         assert values[default] > 240
 
 
-def test_an_option_sets_one_and_leaves_the_other_draws() -> None:
+def test_setting_one_knob_does_not_change_the_others() -> None:
     for seed in range(50):
         drawn_knobs = Knobs.draw(Random(seed), {})
         set_knobs = Knobs.draw(Random(seed), {"sim-delay-ms": 7, "other": "x"})
@@ -46,13 +46,13 @@ def test_an_option_sets_one_and_leaves_the_other_draws() -> None:
         ("sim-order", "x"),
     ],
 )
-def test_a_malformed_one_is_refused_with_its_name(name: str, value: object) -> None:
+def test_an_invalid_knob_value_is_rejected_by_name(name: str, value: object) -> None:
     assert name in KnobOptions.declarations()
     with pytest.raises(RequestError, match=name):
         Knobs.draw(Random(1), {name: value})
 
 
-def test_links_and_clocks_can_be_wrong_all_the_time() -> None:
+def test_links_and_clocks_can_be_permanently_imperfect() -> None:
     options = {
         **DEFAULTS,
         "sim-duplicates": 0.8,
@@ -78,7 +78,7 @@ def test_links_and_clocks_can_be_wrong_all_the_time() -> None:
     on_bench(EchoShell, body, options=options)
 
 
-def test_clients_may_lose_messages_all_the_time() -> None:
+def test_client_links_can_be_permanently_lossy() -> None:
     async def body(bench: Bench) -> None:
         await bench.testbed.net.heal()
         caller = bench.testbed.caller("c")
@@ -89,7 +89,7 @@ def test_clients_may_lose_messages_all_the_time() -> None:
     on_bench(EchoShell, body, options={**DEFAULTS, "sim-client-loss": 0.5})
 
 
-def test_only_the_simulator_has_such_links_and_clocks() -> None:
+def test_permanent_imperfections_are_rejected_outside_the_simulator() -> None:
     spec = TestSpec(workload="register", options={"sim-duplicates": 0.1})
     with pytest.raises(Unsupported, match="sim-duplicates on local"):
         resolve(spec, builtin())

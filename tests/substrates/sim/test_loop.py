@@ -1,4 +1,4 @@
-"""The event loop with virtual time: what asyncio code may expect of it, and what it refuses."""
+"""The virtual-time event loop: what asyncio code can rely on, and what the loop rejects."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.substrates.sim.loop import Deadlock, SimLoop
 
 
-def test_time_jumps_and_nothing_sleeps() -> None:
+def test_time_jumps_instead_of_sleeping() -> None:
     async def main() -> float:
         await asyncio.sleep(7 * 24 * 3600)
         return asyncio.get_running_loop().time()
@@ -28,7 +28,7 @@ def test_time_jumps_and_nothing_sleeps() -> None:
 
 
 @given(st.lists(st.floats(0.0, 1e6), max_size=30))
-def test_a_timer_never_fires_early_and_in_order_of_time(delays: list[float]) -> None:
+def test_timers_fire_in_order_and_never_early(delays: list[float]) -> None:
     loop, fired = SimLoop(), []
     for number, delay in enumerate(delays):
         loop.call_at(delay, lambda n=number: fired.append((n, loop.time(), loop.now_ns)))
@@ -39,17 +39,17 @@ def test_a_timer_never_fires_early_and_in_order_of_time(delays: list[float]) -> 
     assert fired == sorted(fired, key=lambda each: (each[2], each[0]))
 
 
-def test_waiting_until_a_float_time_ends() -> None:
+def test_waiting_for_a_float_deadline_terminates() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + 0.1 + 0.2
-        while loop.time() < deadline:  # noqa: ASYNC110 - the float arithmetic is what is tested
+        while loop.time() < deadline:  # noqa: ASYNC110 - tests the float arithmetic
             await asyncio.sleep(deadline - loop.time())
 
     SimLoop().run(main)
 
 
-def test_simultaneous_events_run_in_the_order_of_asking() -> None:
+def test_simultaneous_events_run_in_scheduling_order() -> None:
     loop, order = SimLoop(), []
     loop.post_ns(10, order.append, "posted")
     loop.call_later(10e-9, order.append, "called")
@@ -60,7 +60,7 @@ def test_simultaneous_events_run_in_the_order_of_asking() -> None:
     assert order == ["posted", "called", "posted later", "soon"]
 
 
-def test_a_shuffle_permutes_simultaneous_events_but_not_one_lane() -> None:
+def test_shuffling_permutes_simultaneous_events_but_not_within_a_lane() -> None:
     def order(seed: int) -> list[tuple[str, int]]:
         loop, events = SimLoop(shuffle=random.Random(seed)), []
         lanes = {name: [name] for name in "abc"}
@@ -81,7 +81,7 @@ def test_a_shuffle_permutes_simultaneous_events_but_not_one_lane() -> None:
             assert [number for lane, number in each if lane == name] == [0, 1, 2, 3]
 
 
-def test_a_cancelled_timer_neither_runs_nor_moves_the_clock() -> None:
+def test_a_canceled_timer_neither_runs_nor_advances_the_clock() -> None:
     async def main() -> float:
         loop = asyncio.get_running_loop()
         handle = loop.call_later(100, pytest.fail, "ran")
@@ -103,7 +103,7 @@ def test_a_cancelled_timer_neither_runs_nor_moves_the_clock() -> None:
     assert loop.now_ns == 0
 
 
-def test_wait_for_timeout_queue_event_gather_and_groups() -> None:
+def test_common_asyncio_primitives_work() -> None:
     async def main() -> list[object]:
         queue: asyncio.Queue[int] = asyncio.Queue()
         ready = asyncio.Event()
@@ -131,7 +131,7 @@ def test_wait_for_timeout_queue_event_gather_and_groups() -> None:
     assert SimLoop().run(main) == [1, 2, 3, 10.0, "a", "b"]
 
 
-def test_a_deadlock_is_told_at_once_with_who_waits_where() -> None:
+def test_a_deadlock_is_reported_immediately_with_the_waiting_tasks() -> None:
     cleaned: list[str] = []
 
     async def stuck_worker() -> None:
@@ -153,7 +153,7 @@ def test_a_deadlock_is_told_at_once_with_who_waits_where() -> None:
     assert cleaned == ["worker"]
 
 
-def test_the_horizon_ends_what_ticks_for_ever() -> None:
+def test_the_horizon_stops_a_run_that_ticks_forever() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
 
@@ -163,21 +163,23 @@ def test_the_horizon_ends_what_ticks_for_ever() -> None:
         tick(None)
         await loop.create_future()
 
-    with pytest.raises(Deadlock, match="not done after 60 virtual seconds"):
+    with pytest.raises(Deadlock, match="did not finish within 60 virtual seconds"):
         SimLoop(horizon_ns=60 * 10**9).run(main)
 
 
-def test_an_instant_that_never_ends_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_infinite_loop_at_one_instant_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("splitbrain.substrates.sim.loop._INSTANT_MAX", 10_000)
 
     async def main() -> None:
         for _ in range(9_000):
             await asyncio.sleep(0)
         await asyncio.sleep(1)
-        while True:  # noqa: ASYNC110 - the mistake that is tested
+        while True:  # noqa: ASYNC110 - the mistake under test
             await asyncio.sleep(0)
 
-    with pytest.raises(Deadlock, match=r"10,000 callbacks at one instant.*task-1 in "):
+    with pytest.raises(
+        Deadlock, match=r"10,000 callbacks ran without time advancing.*task-1 in "
+    ):
         SimLoop().run(main)
 
 
@@ -192,15 +194,17 @@ def test_an_instant_that_never_ends_is_told(monkeypatch: pytest.MonkeyPatch) -> 
         (lambda loop: loop.add_reader(0, print), "file descriptor"),
     ],
 )
-def test_the_world_outside_is_refused(act, what) -> None:  # type: ignore[no-untyped-def]
+def test_operating_system_features_are_rejected(act, what) -> None:  # type: ignore[no-untyped-def]
     async def main() -> None:
         await act(asyncio.get_running_loop())
 
-    with pytest.raises(HarnessError, match=f"simulation: .*{what}.*--on local|signal.signal"):
+    with pytest.raises(
+        HarnessError, match=f"{what}.* in a simulation.*(--on local|signal.signal)"
+    ):
         SimLoop().run(main)
 
 
-def test_another_thread_is_refused() -> None:
+def test_calls_from_another_thread_are_rejected() -> None:
     loop, errors = SimLoop(), []
 
     def meddle() -> None:
@@ -218,7 +222,7 @@ def test_another_thread_is_refused() -> None:
     assert "another thread" in errors[0]
 
 
-def test_what_is_left_is_cancelled_in_order_and_generators_are_closed() -> None:
+def test_remaining_tasks_are_canceled_in_order_and_generators_are_closed() -> None:
     order: list[str] = []
 
     async def linger(name: str) -> None:
@@ -250,7 +254,7 @@ def test_what_is_left_is_cancelled_in_order_and_generators_are_closed() -> None:
     assert gc.isenabled() == gc_was_enabled
 
 
-def test_exceptions_of_main_of_tasks_and_of_callbacks() -> None:
+def test_task_exceptions_propagate_and_callback_exceptions_go_to_the_handler() -> None:
     async def fails() -> None:
         await asyncio.sleep(1)
         raise KeyError("main")
@@ -266,13 +270,13 @@ def test_exceptions_of_main_of_tasks_and_of_callbacks() -> None:
         loop.call_soon(lambda: 1 / 0)
         with pytest.raises(KeyError):
             await asyncio.create_task(fails())
-        return "went on"
+        return "continued"
 
-    assert SimLoop().run(main) == "went on"
+    assert SimLoop().run(main) == "continued"
     assert isinstance(contexts[0]["exception"], ZeroDivisionError)
 
 
-def test_the_order_of_a_set_of_tasks_is_that_of_their_numbers() -> None:
+def test_sets_of_tasks_are_ordered_by_task_number() -> None:
     async def main() -> list[int]:
         order: list[int] = []
 

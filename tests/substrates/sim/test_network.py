@@ -1,4 +1,4 @@
-"""Links: delays, faults by id, and what the receiver counts."""
+"""Simulated links: delays, faults by ID, and the receiver's counts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ONE_TWO = (("n1", "n2"),)
 
 
 class Wire:
-    """A network with one link and no nodes, and the arrivals on it."""
+    """A network with one link and no nodes, which records the arrivals on that link."""
 
     def __init__(self, seed: int = 1, **settings: int) -> None:
         self.loop = SimLoop()
@@ -64,7 +64,7 @@ class Wire:
         return [number for number, _ in self.arrivals]
 
 
-def test_a_quiet_link_delays_and_keeps_order() -> None:
+def test_a_link_without_faults_delays_messages_and_preserves_their_order() -> None:
     wire = Wire().send(500)
     assert wire.run() == list(range(1, 501))
     lateness = [when - (number - 1) * MS for number, when in wire.arrivals]
@@ -74,13 +74,13 @@ def test_a_quiet_link_delays_and_keeps_order() -> None:
     assert wire.count() == LinkCount(sent=500, received=500, lateness_ns=sum(lateness))
 
 
-def test_a_message_s_fate_depends_on_seed_link_and_number_alone() -> None:
+def test_the_fate_of_a_message_depends_only_on_seed_link_and_number() -> None:
     def run(seed: int = 1, **shape: float) -> dict[int, int]:
         wire = Wire(seed)
         if shape:
             wire.shape(f"id of {shape}", **shape)
         wire.send(600, every_ns=100 * MS).run()
-        return dict(reversed(wire.arrivals))  # the first copy's time
+        return dict(reversed(wire.arrivals))  # keeps the arrival time of the first copy
 
     quiet, lossy = run(), run(loss=0.3)
     assert sorted(quiet) == list(range(1, 601))
@@ -90,7 +90,7 @@ def test_a_message_s_fate_depends_on_seed_link_and_number_alone() -> None:
     assert run(2, loss=0.3).keys() != lossy.keys()
 
 
-def test_draws_are_numbered_in_any_order() -> None:
+def test_draws_do_not_depend_on_the_order_of_access() -> None:
     forward = [Draws(Random(1), "a").at(number) for number in range(1000)]
     draws = Draws(Random(1), "a")
     assert [draws.at(number) for number in reversed(range(1000))] == forward[::-1]
@@ -98,7 +98,7 @@ def test_draws_are_numbered_in_any_order() -> None:
     assert [Draws(Random(1), "b").at(number) for number in range(3)] != forward[:3]
 
 
-def test_loss_is_as_frequent_as_asked_and_shows_in_the_counts() -> None:
+def test_loss_occurs_at_the_requested_rate_and_is_counted() -> None:
     wire = Wire()
     wire.shape(loss=0.3)
     wire.send(2000).run()
@@ -108,7 +108,7 @@ def test_loss_is_as_frequent_as_asked_and_shows_in_the_counts() -> None:
     assert count.duplicates == count.reordered == 0
 
 
-def test_duplicates_and_reordering_are_seen_by_the_receiver() -> None:
+def test_the_receiver_counts_duplicates_and_reordering() -> None:
     wire = Wire()
     wire.shape(duplicate=0.2)
     numbers = wire.send(1000).run()
@@ -126,14 +126,14 @@ def test_duplicates_and_reordering_are_seen_by_the_receiver() -> None:
     assert wire.link.duplicates == 0
 
 
-def test_a_message_held_back_arrives_in_the_end() -> None:
+def test_a_held_back_message_eventually_arrives() -> None:
     wire = Wire()
     wire.shape(reorder=1.0)
     assert wire.send(1).run() == [1]
     assert wire.arrivals[0][1] == 200 * MS
 
 
-def test_a_corrupted_message_falls_to_its_checksum() -> None:
+def test_a_corrupted_message_is_counted_and_dropped() -> None:
     wire = Wire()
     wire.shape(corrupt=0.25)
     wire.send(1000).run()
@@ -141,9 +141,9 @@ def test_a_corrupted_message_falls_to_its_checksum() -> None:
     assert wire.link.received == 1000 - wire.link.damaged
 
 
-def test_a_rate_spaces_messages_and_a_long_queue_drops() -> None:
+def test_a_rate_spaces_out_messages_and_a_full_queue_drops_them() -> None:
     wire = Wire(jitter_ns=0)
-    wire.shape(rate_kbps=488)  # 61 bytes: one a millisecond
+    wire.shape(rate_kbps=488)  # one 61-byte message per millisecond
     wire.send(100, every_ns=0).run()
     gaps = {b - a for (_, a), (_, b) in zip(wire.arrivals, wire.arrivals[1:], strict=False)}
     assert gaps == {MS}
@@ -152,7 +152,7 @@ def test_a_rate_spaces_messages_and_a_long_queue_drops() -> None:
     assert slow.send(100, every_ns=0).run() == [1, 2, 3, 4, 5, 6]
 
 
-def test_a_cut_loses_what_is_sent_and_what_is_in_flight_and_cuts_stack() -> None:
+def test_overlapping_cuts_drop_new_and_in_flight_messages() -> None:
     wire = Wire(jitter_ns=0)
     wire.send(100)
     post = wire.loop.post_ns
@@ -160,12 +160,12 @@ def test_a_cut_loses_what_is_sent_and_what_is_in_flight_and_cuts_stack() -> None
     post(40 * MS, lambda _: wire.run_coroutine(wire.network.cut("p2", (("a", "b"),))), None)
     post(50 * MS, lambda _: wire.run_coroutine(wire.network.heal("p1")), None)
     post(60 * MS, lambda _: wire.run_coroutine(wire.network.heal("p2")), None)
-    # Message n is sent at n-1 ms and arrives 10 ms later; the cut holds from 30 to 60 ms.
+    # Message n is sent at n-1 ms and arrives 10 ms later. The link is cut from 30 to 60 ms.
     assert wire.run() == [*range(1, 21), *range(62, 101)]
     assert wire.count().sent == 100
 
 
-def test_shapes_of_several_ids_add_up() -> None:
+def test_shapes_with_different_ids_add_up() -> None:
     combined_shape = combined(
         [Shape(delay_ms=5, loss=0.5, rate_kbps=100), Shape(delay_ms=1, rate_kbps=10)]
     )
@@ -186,7 +186,7 @@ def test_shapes_of_several_ids_add_up() -> None:
     ]
 
 
-def test_a_cut_loses_messages_and_probes_that_are_in_flight() -> None:
+def test_a_cut_drops_messages_and_probes_in_flight() -> None:
     async def test(bench: Bench) -> None:
         net = bench.testbed.net
         await bench.say("n1", ["n2"], ["in flight"])
@@ -203,7 +203,7 @@ def test_a_cut_loses_messages_and_probes_that_are_in_flight() -> None:
     on_bench(EchoShell, test)
 
 
-def test_probes_pass_loss_and_say_none_for_dead_or_paused_ends() -> None:
+def test_probes_tolerate_loss_and_return_none_for_dead_or_paused_nodes() -> None:
     async def test(bench: Bench) -> None:
         net, node = bench.testbed.net, bench.testbed.node
         await net.shape("x", ONE_TWO, Shape(loss=0.4))
@@ -218,7 +218,7 @@ def test_probes_pass_loss_and_say_none_for_dead_or_paused_ends() -> None:
     on_bench(EchoShell, test)
 
 
-def test_client_links_are_faulted_only_when_named() -> None:
+def test_cutting_a_client_link_affects_all_clients_in_one_direction() -> None:
     async def test(bench: Bench) -> None:
         net = bench.testbed.net
         assert await bench.request("n1", "hi") == "n1: hi"
@@ -239,15 +239,18 @@ def test_client_links_are_faulted_only_when_named() -> None:
     on_bench(EchoShell, test)
 
 
-def test_a_link_to_nowhere_is_refused() -> None:
+def test_a_link_to_an_unknown_node_is_rejected() -> None:
     async def test(bench: Bench) -> None:
-        with pytest.raises(HarnessError, match=r"n1->n9: no 'n9'; known: client, n1, n2, n3"):
+        with pytest.raises(
+            HarnessError,
+            match=r"unknown node 'n9' in link n1->n9: expected one of client, n1, n2, n3",
+        ):
             await bench.testbed.net.cut("p", (("n1", "n9"),))
 
     on_bench(EchoShell, test)
 
 
-def test_shuffled_order_differs_from_the_order_of_sending_but_not_within_a_link() -> None:
+def test_shuffling_reorders_messages_across_links_but_not_within_a_link() -> None:
     async def test(bench: Bench) -> list[str]:
         everyone = ["n1", "n2", "n3"]
         words = [f"{n}" for n in range(20)]

@@ -1,4 +1,4 @@
-"""Nodes: starts, kills, pauses, crashes, clocks, disks and control requests."""
+"""Simulated nodes: starts, kills, pauses, crashes, clocks, disks and control requests."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from splitbrain.errors import HarnessError, NodeFailed, Unsupported
 from splitbrain.substrates.sim import SimSubstrate
 
 
-def test_a_program_without_build_is_refused() -> None:
+def test_an_external_program_is_rejected() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         await node.kill()
@@ -34,7 +34,7 @@ def test_a_program_without_build_is_refused() -> None:
     on_bench(Toy, test)
 
 
-def test_a_killed_node_keeps_what_it_wrote_and_a_powerless_one_what_it_synced() -> None:
+def test_a_kill_keeps_written_data_and_a_power_loss_keeps_synced_data() -> None:
     async def count(bench: Bench, fault: str) -> tuple[int, int]:
         node = bench.testbed.node("n1")
         for _ in range(3):
@@ -58,27 +58,27 @@ def test_a_killed_node_keeps_what_it_wrote_and_a_powerless_one_what_it_synced() 
     assert len(counts) > 2
 
 
-def test_messages_under_way_to_a_killed_node_are_lost() -> None:
+def test_messages_in_flight_to_a_killed_node_are_lost() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n2")
-        await bench.say("n1", ["n2"], ["under way"])
+        await bench.say("n1", ["n2"], ["in flight"])
         await node.kill()
-        await bench.say("n1", ["n2"], ["to the dead"])
+        await bench.say("n1", ["n2"], ["while down"])
         await asyncio.sleep(0.1)
         assert bench.testbed.crashes() == ()
-        await bench.say("n1", ["n2"], ["to one that is about to live"])
+        await bench.say("n1", ["n2"], ["just before the restart"])
         await node.restart()
         await asyncio.sleep(0.1)
-        await bench.say("n1", ["n2"], ["to the living"])
+        await bench.say("n1", ["n2"], ["after the restart"])
         await asyncio.sleep(0.1)
-        assert bench.received("n2") == ["to the living"]
+        assert bench.received("n2") == ["after the restart"]
         counts = await bench.testbed.net.counts()
         assert (counts["n1", "n2"].sent, counts["n1", "n2"].received) == (4, 1)
 
     on_bench(EchoShell, test)
 
 
-def test_messages_of_a_killed_node_still_arrive() -> None:
+def test_messages_from_a_killed_node_still_arrive() -> None:
     async def test(bench: Bench) -> None:
         await bench.say("n1", ["n2"], ["last words"])
         await bench.testbed.node("n1").kill()
@@ -88,7 +88,7 @@ def test_messages_of_a_killed_node_still_arrive() -> None:
     on_bench(EchoShell, test)
 
 
-def test_a_paused_node_holds_all_and_goes_on_in_order() -> None:
+def test_a_paused_node_holds_events_and_delivers_them_in_order() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n2")
         await node.pause()
@@ -101,7 +101,7 @@ def test_a_paused_node_holds_all_and_goes_on_in_order() -> None:
         assert not call.done()
         await bench.say("n1", ["n2"], ["fresh"])
         await asyncio.sleep(0.001)
-        # "fresh" arrives at the time of the resumption, and comes after the held ones.
+        # "fresh" arrives just as the node resumes, and must follow the held messages.
         await node.resume()
         assert node.state().status == "running"
         assert await call == "n2: request"
@@ -110,7 +110,7 @@ def test_a_paused_node_holds_all_and_goes_on_in_order() -> None:
     on_bench(EchoShell, test)
 
 
-def test_timers_and_disk_completions_wait_for_the_resumption() -> None:
+def test_timers_and_disk_completions_wait_until_the_node_resumes() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         await asyncio.sleep(1)
@@ -129,7 +129,8 @@ def test_timers_and_disk_completions_wait_for_the_resumption() -> None:
     async def disk_test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         call = asyncio.create_task(bench.request("n1", "add", timeout_s=60))
-        await asyncio.sleep(0.0015)  # it has arrived; its sync ends half a millisecond later
+        # The request has arrived, and its sync takes another 0.5 ms
+        await asyncio.sleep(0.0015)
         await node.pause()
         await asyncio.sleep(1)
         assert not call.done()
@@ -139,7 +140,7 @@ def test_timers_and_disk_completions_wait_for_the_resumption() -> None:
     on_bench(CounterShell, disk_test)
 
 
-def test_what_was_held_is_lost_with_a_kill() -> None:
+def test_a_kill_discards_held_events() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n2")
         await node.pause()
@@ -182,7 +183,7 @@ class StartCrash(Toy):
 @pytest.mark.parametrize(
     ("build", "reason"), [(TimerCrash, "SystemExit: 3"), (DiskCrash, "in a completion")]
 )
-def test_crashes_come_from_every_door(build: Any, reason: str) -> None:
+def test_exceptions_in_timers_and_disk_completions_are_crashes(build: Any, reason: str) -> None:
     async def test(bench: Bench) -> None:
         await asyncio.sleep(0.1)
         crashes = bench.testbed.crashes()
@@ -195,7 +196,7 @@ def test_crashes_come_from_every_door(build: Any, reason: str) -> None:
     on_bench(build, test)
 
 
-def test_a_start_that_fails_is_told_and_a_restart_that_fails_is_a_crash() -> None:
+def test_a_failed_start_raises_and_a_failed_restart_is_a_crash() -> None:
     def broken(env: Any) -> Any:
         raise ValueError("bad configuration")
 
@@ -214,7 +215,7 @@ def test_a_start_that_fails_is_told_and_a_restart_that_fails_is_a_crash() -> Non
     on_bench(StartCrash, test)
 
 
-def test_callbacks_of_the_dead_never_run() -> None:
+def test_callbacks_of_a_killed_node_never_run() -> None:
     async def test(bench: Bench) -> None:
         for _ in range(50):
             await asyncio.sleep(0.0123)
@@ -228,7 +229,7 @@ def test_callbacks_of_the_dead_never_run() -> None:
     on_bench(TickShell, test)
 
 
-def test_control_reaches_the_shell_and_says_why_it_cannot() -> None:
+def test_control_requests_reach_the_shell_or_fail_with_a_reason() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
         assert await node.control("say", {"to": ["n2"], "words": ["a"]}) == {"said": 1}
@@ -252,7 +253,7 @@ def test_control_reaches_the_shell_and_says_why_it_cannot() -> None:
     on_bench(EchoShell, test)
 
 
-def test_drift_bends_a_node_s_timers_and_both_clocks() -> None:
+def test_drift_affects_timers_and_both_clocks() -> None:
     async def test(bench: Bench) -> None:
         clock, node = bench.testbed.clock, bench.testbed.node("n1")
 
@@ -284,7 +285,7 @@ def test_drift_bends_a_node_s_timers_and_both_clocks() -> None:
     on_bench(TickShell, test)
 
 
-def test_jump_and_strobe_touch_the_wall_clock_alone() -> None:
+def test_jump_and_strobe_affect_only_the_wall_clock() -> None:
     async def test(bench: Bench) -> None:
         clock, node = bench.testbed.clock, bench.testbed.node("n1")
 
@@ -318,7 +319,7 @@ def test_jump_and_strobe_touch_the_wall_clock_alone() -> None:
     on_bench(Toy, test)
 
 
-def test_slow_and_failing_disks() -> None:
+def test_disk_faults_delay_and_fail_syncs() -> None:
     async def test(bench: Bench) -> None:
         loop = asyncio.get_running_loop()
         await bench.request("n1", "add")
@@ -335,7 +336,7 @@ def test_slow_and_failing_disks() -> None:
     on_bench(CounterShell, test)
 
 
-def test_logs_and_events_bear_the_test_s_time(tmp_path: Path) -> None:
+def test_logs_and_events_are_stamped_with_test_time(tmp_path: Path) -> None:
     class Talker(Toy):
         def on_message(self, sender: str, message: Say) -> None:
             self.env.log(f"{sender} said {message.word}")
@@ -356,6 +357,6 @@ def test_logs_and_events_bear_the_test_s_time(tmp_path: Path) -> None:
     assert (tmp_path / "logs" / "n1.log").read_text().splitlines()[-1].endswith("said hi")
 
 
-def test_a_testbed_is_opened_on_the_loop_of_virtual_time_only() -> None:
+def test_opening_a_testbed_requires_the_simulation_loop() -> None:
     with pytest.raises(HarnessError, match=r"SimSubstrate\.run"):
         asyncio.run(SimSubstrate().open(run_info_of()))

@@ -1,4 +1,4 @@
-"""Hosts for tests of ``ssh``: containers with an SSH server, which live for one test session."""
+"""Hosts for the ``ssh`` tests: containers with an SSH server that last for one test session."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ CMD ["/usr/sbin/sshd", "-D", "-e"]
 
 
 class Lab:
-    """Containers with the users root, ``tester`` (who may use sudo) and ``guest`` (who may not).
+    """Containers with three users: root, ``tester`` (with sudo) and ``guest`` (without sudo).
 
     Attributes:
-        home: a home directory for this machine's user, with the key and the known hosts.
+        home: a home directory for the local user, which contains the key and the known hosts.
         addresses: the addresses of the hosts.
     """
 
@@ -74,7 +74,7 @@ class Lab:
         )
 
     def _image(self) -> str:
-        """The image's tag.  The image is built once, and again when its base image changes."""
+        """Return the image's tag, building the image if it is missing or its base has changed."""
         import docker
         from splitbrain.substrates.docker.image import base
         from splitbrain.substrates.docker.image.base import Progress
@@ -94,9 +94,7 @@ class Lab:
             )
         for old in self.client.images.list("splitbrain-test-sshd"):
             if tag not in old.tags:
-                with contextlib.suppress(
-                    docker.errors.APIError
-                ):  # another session has it in use
+                with contextlib.suppress(docker.errors.APIError):  # another session is using it
                     self.client.images.remove(old.id)
         return tag
 
@@ -112,7 +110,7 @@ class Lab:
             security_opt=["apparmor=unconfined"],
             labels={LABEL: "ssh"},
         )
-        # It has the permissions of this machine, where perhaps only root may open it.
+        # The device inherits this machine's permissions, which may allow only root to open it.
         container.exec_run(["chmod", "666", "/dev/fuse"])
         return container
 
@@ -121,7 +119,7 @@ class Lab:
         return str(container.attrs["NetworkSettings"]["Networks"]["bridge"]["IPAddress"])
 
     def _authorize_key(self, container: Any) -> str:
-        """Let our key log in as each user; returns the host's own key."""
+        """Authorize the lab's key for each user, and return the host key."""
         public = self.key.with_suffix(".pub").read_text().strip()
         script = (
             f"set -e; for user in root {USER} guest; do place=$(eval echo ~$user)/.ssh; "
@@ -143,20 +141,20 @@ class Lab:
                 time.sleep(0.05)
 
     def hosts(self, count: int, *, settings: str = "sudo=yes own=yes") -> str:
-        """The value of the option ``hosts``: root on the first host, a user with sudo on the others."""
+        """Return a ``hosts`` option that uses root on the first host and sudo on the others."""
         users = ["root", *[USER] * 4]
         return "; ".join(
             f"n{n + 1}={users[n]}@{self.addresses[n]} {settings}" for n in range(count)
         )
 
     def run_on(self, index: int, script: str) -> str:
-        """The output of a shell script that root runs in a container."""
+        """Run a shell script as root in a container, and return its output."""
         code, out = self.containers[index].exec_run(["sh", "-c", script])
         assert code == 0, out
         return str(out.decode())
 
     def leftovers(self) -> list[str]:
-        """All that runs have left on the hosts: files, iptables rules, processes."""
+        """Return the files, iptables rules and processes that runs have left on the hosts."""
         script = (
             "ls -d /tmp/* 2>/dev/null; iptables -S | grep SPLITBRAIN; "
             "grep -lz '^SPLITBRAIN_RUN=' /proc/[0-9]*/environ 2>/dev/null | "

@@ -1,4 +1,4 @@
-"""The user's SSH configuration is respected: jump hosts, included files, proxy commands."""
+"""The user's SSH configuration is honored, including jump hosts, Include and proxy commands."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def run(*argv: object, **environment: str) -> str:
 
 
 class Server:
-    """An SSH server on loopback that accepts one key, for the user who runs this test."""
+    """A loopback SSH server that accepts one key for the current user."""
 
     def __init__(self, directory: Path, key: Path) -> None:
         directory.mkdir()
@@ -53,14 +53,14 @@ class Server:
             if self.log.exists() and "Server listening" in self.log.read_text():
                 return
             time.sleep(0.02)
-        raise AssertionError(f"{SSHD} does not start: {self.log.read_text()}")
+        raise AssertionError(f"{SSHD} did not start: {self.log.read_text()}")
 
     def logins(self) -> int:
         return self.log.read_text().count("Accepted publickey")
 
 
 class Lab:
-    """Three servers: a jump host whose key has a passphrase, a second one, and the destination."""
+    """Three servers: two jump hosts and the destination. The first one's key has a passphrase."""
 
     def __init__(self, directory: Path) -> None:
         self.encrypted_key, plain_key = directory / "locked", directory / "plain"
@@ -86,7 +86,7 @@ class Lab:
         )
 
     def reach(self, host: str) -> list[str]:
-        """Connect to a host; returns the names of the servers that this logged in to."""
+        """Connect to a host, and return the names of the servers that were logged in to."""
 
         async def connect() -> int:
             login = login_of(parse_entry(host, "test"), str(self.config))
@@ -107,7 +107,7 @@ class Lab:
 @pytest.fixture
 def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lab]:
     if not Path(SSHD).exists():
-        pytest.skip("no SSH server here: apt-get install openssh-server")
+        pytest.skip("no SSH server is installed (apt-get install openssh-server)")
     Path("/run/sshd").mkdir(exist_ok=True)
     variables = dict(re.findall(r"(\w+)=([^;]+);", run("ssh-agent", "-s")))
     monkeypatch.setenv("SSH_AUTH_SOCK", variables["SSH_AUTH_SOCK"])
@@ -117,9 +117,11 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lab]:
     os.kill(int(variables["SSH_AGENT_PID"]), signal.SIGTERM)
 
 
-def test_hosts_behind_others_are_reached(lab: Lab, tmp_path: Path) -> None:
+def test_hosts_are_reached_through_jump_hosts(lab: Lab, tmp_path: Path) -> None:
     assert lab.reach("straight") == ["behind"]
-    with pytest.raises(HostError, match=r"no way through first,second: .*denied.*ssh-add"):
+    with pytest.raises(
+        HostError, match=r"through the jump host first,second: .*denied.*ssh-add"
+    ):
         lab.reach("behind")
     (tmp_path / "ask").write_text("#!/bin/sh\necho secret\n")
     (tmp_path / "ask").chmod(0o700)
@@ -133,19 +135,19 @@ def test_hosts_behind_others_are_reached(lab: Lab, tmp_path: Path) -> None:
     assert lab.reach(f"127.0.0.1:{lab.servers['behind'].port}") == ["first", "behind"]
 
 
-def test_a_malformed_configuration_is_told(tmp_path: Path) -> None:
+def test_a_malformed_configuration_is_reported(tmp_path: Path) -> None:
     (tmp_path / "config").write_text("ProxyJumpp a\n")
     with pytest.raises(HostError, match="line 1: Bad configuration option: proxyjumpp"):
         login_of(parse_entry("n1", "test"), str(tmp_path / "config"))
 
 
-def test_tokens_of_a_proxy_command(tmp_path: Path) -> None:
+def test_proxy_command_tokens_are_expanded(tmp_path: Path) -> None:
     (tmp_path / "config").write_text("HostName %h.lab\nProxyCommand go %n %h %p %r %%h\n")
     login = login_of(parse_entry("me@n1:7", "test"), str(tmp_path / "config"))
     assert login.proxy == "go n1 n1.lab 7 me %h"
 
 
-def test_without_openssh_what_needs_it_is_refused(
+def test_include_and_proxyjump_are_rejected_without_openssh(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))

@@ -1,4 +1,4 @@
-"""Databases on hosts: a missing server program is reported before anything starts."""
+"""Databases on SSH hosts: a missing server program is reported before anything starts."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 pytestmark = [pytest.mark.ssh, pytest.mark.timeout(600)]
 
 
-def test_a_host_without_the_server_is_told_with_its_package(ssh_home, tmp_path) -> None:
+def test_a_missing_server_is_reported_with_its_package(ssh_home, tmp_path) -> None:
     (tmp_path / "hosts").write_text(ssh_home.hosts(1, settings="sudo=yes"))
     result = subprocess.run(
         [
@@ -25,5 +25,5 @@ def test_a_host_without_the_server_is_told_with_its_package(ssh_home, tmp_path) 
     assert result.returncode == 4, result.stdout
     line = result.stderr.splitlines()[0]
     assert line.startswith("splitbrain: host ")
-    assert line.endswith(" has no etcd: there, apt install etcd-server")
+    assert line.endswith(" is missing etcd. On that host, run: apt install etcd-server")
     assert ssh_home.leftovers() == []

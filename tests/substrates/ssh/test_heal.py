@@ -1,4 +1,4 @@
-"""Wherever the tool dies, ``heal`` removes everything that it left on the hosts."""
+"""No matter when splitbrain is killed, ``heal`` removes everything that it left on the hosts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Remote(Driven):
 
     @property
     def acts(self) -> list[Mapping[str, Any]]:
-        """The acts on hosts that are not undone, as the journal gives them to ``heal``."""
+        """The fields of the open actions on hosts, as ``heal`` reads them from the journal."""
         acts = read_acts(str(self.run / "journal.jsonl")).values()
         return [act.fields for act in acts if "login" in act.fields and not act.undone]
 
@@ -35,7 +35,7 @@ class Remote(Driven):
 
 @pytest.fixture
 def drive(ssh_home, tmp_path):
-    """Starts drivers, and cleans up after each."""
+    """Starts drivers, and cleans up after each of them."""
     started: list[Remote] = []
 
     def start(name: str, *arguments: str, **hooks: str) -> Remote:
@@ -48,7 +48,7 @@ def drive(ssh_home, tmp_path):
 
 
 def wait_until_rules_are_gone(lab, index: int) -> None:
-    """Wait for the agent, which removes its rules when its channel closes."""
+    """Wait until the agent has removed its rules, which it does when its channel closes."""
     for _ in range(100):
         if "SPLITBRAIN" not in lab.run_on(index, "iptables -S"):
             return
@@ -56,7 +56,7 @@ def wait_until_rules_are_gone(lab, index: int) -> None:
     raise AssertionError(lab.run_on(index, "iptables -S"))
 
 
-def test_heal_ends_a_paused_node_and_what_else_is_there(drive, ssh_home) -> None:
+def test_heal_kills_a_paused_node_and_removes_the_run_directories(drive, ssh_home) -> None:
     driven = drive("one", "wait")
     driven.wait_ready()
     assert "SPLITBRAIN-IN" in ssh_home.run_on(1, "iptables -S")
@@ -64,19 +64,19 @@ def test_heal_ends_a_paused_node_and_what_else_is_there(drive, ssh_home) -> None
     report = heal(driven.state)
     assert report.alive == (driven.label,)
     assert " T" in ssh_home.run_on(0, "ps -o comm,stat -C sleep"), (
-        "left alone while its tool lives"
+        "a run that is in progress must not be touched"
     )
     driven.kill()
     wait_until_rules_are_gone(ssh_home, 1)
     assert " T" in ssh_home.run_on(0, "ps -o comm,stat -C sleep")
-    # Not ``heal``: the containers' processes are visible here, so it would kill them locally.
+    # Do not use ``heal``, which can see the containers' processes and would kill them locally.
     reports, left = clean_hosts(driven.label, driven.acts)
     assert left == ()
     first, second = (
         reports[f"{user}@{address}"]
         for user, address in zip(("root", "tester"), ssh_home.addresses, strict=False)
     )
-    assert len(first.ended) == 1, "the program; its keeper ends with it"
+    assert len(first.ended) == 1, "only the program is killed, and its keeper then exits"
     assert len(first.removed) == len(second.removed) == 1
     assert ssh_home.leftovers() == []
     assert heal(driven.state).healed == (driven.label,)
@@ -98,7 +98,7 @@ def test_a_disk_whose_process_hangs_is_unmounted(drive, ssh_home) -> None:
 
 
 @pytest.mark.deep
-def test_rules_that_an_agent_could_not_remove_are_removed(drive, ssh_home) -> None:
+def test_heal_removes_rules_that_an_agent_left_behind(drive, ssh_home) -> None:
     driven = drive("one", "wait")
     driven.wait_ready()
     driven.kill()
@@ -108,7 +108,7 @@ def test_rules_that_an_agent_could_not_remove_are_removed(drive, ssh_home) -> No
     driven.assert_clean()
 
 
-def test_a_host_that_cannot_be_reached_stays_to_be_healed(drive, ssh_home) -> None:
+def test_an_unreachable_host_is_retried_by_the_next_heal(drive, ssh_home) -> None:
     driven = drive("one", "wait")
     driven.wait_ready()
     driven.kill()
@@ -127,7 +127,7 @@ def test_a_host_that_cannot_be_reached_stays_to_be_healed(drive, ssh_home) -> No
 
 
 @pytest.mark.deep
-def test_the_next_run_heals_quietly(drive, ssh_home) -> None:
+def test_the_next_run_heals_automatically(drive, ssh_home) -> None:
     first = drive("one", "wait")
     first.wait_ready()
     first.kill()
@@ -145,7 +145,7 @@ def die_at(drive, hook: str, number: int) -> None:
 
 
 @pytest.mark.deep
-def test_the_tool_dies_as_it_takes_hosts_and_starts_a_program(drive) -> None:
+def test_heal_cleans_up_a_run_killed_while_claiming_hosts_or_starting_a_node(drive) -> None:
     records = drive("whole").records()
     acts = {record["n"]: record["act"] for record in records if record["record"] == "intent"}
     assert set(acts.values()) >= {"use-host", "start-remote", "pause", "fault-links"}
@@ -166,6 +166,6 @@ def test_the_tool_dies_as_it_takes_hosts_and_starts_a_program(drive) -> None:
 
 
 @pytest.mark.deep
-def test_the_tool_dies_at_every_write_of_the_journal(drive) -> None:
+def test_heal_cleans_up_a_run_killed_at_any_journal_record(drive) -> None:
     for number in range(len(drive("whole").records()) + 1):
         die_at(drive, FAIL_AT, number)

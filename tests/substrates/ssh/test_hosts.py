@@ -1,4 +1,4 @@
-"""Which hosts a test uses: hosts files and options; and converting times of the hosts' clocks."""
+"""Selecting hosts with hosts files and options, and converting times from the hosts' clocks."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ entries = st.builds(
 @given(
     st.lists(entries, min_size=1, max_size=4, unique_by=(lambda e: e.name, lambda e: e.host))
 )
-def test_an_option_holds_all_that_hosts_are(hosts: list[Entry]) -> None:
+def test_host_entries_round_trip_through_the_option(hosts: list[Entry]) -> None:
     assert split_hosts(join_hosts(hosts)) == tuple(hosts)
 
 
-def test_hosts_of_a_file_are_the_users_own(tmp_path: Path) -> None:
+def test_hosts_listed_in_a_file_need_no_confirmation(tmp_path: Path) -> None:
     file = tmp_path / "hosts"
     file.write_text(FILE)
     first, second = split_hosts(choose_hosts((), str(file), own=False))
@@ -55,7 +55,7 @@ def test_hosts_of_a_file_are_the_users_own(tmp_path: Path) -> None:
     assert second.python == "/usr/bin/python3.12"
     selected = split_hosts(choose_hosts(("10.0.0.2", "a"), str(file), own=False))
     assert [entry.host for entry in selected] == ["10.0.0.2", "10.0.0.1"]
-    with pytest.raises(RequestError, match=r"10\.0\.0\.3 will not be used"):
+    with pytest.raises(RequestError, match=r"10\.0\.0\.3 requires confirmation"):
         choose_hosts(("a", "10.0.0.3"), str(file), own=False)
     assert len(split_hosts(choose_hosts(("a", "10.0.0.3"), str(file), own=True))) == 2
 
@@ -64,16 +64,18 @@ def test_hosts_of_a_file_are_the_users_own(tmp_path: Path) -> None:
     ("line", "message"),
     [
         ("a b", "unknown setting 'b'"),
-        ("x@y@z", "is not a host"),
+        ("x@y@z", "invalid host"),
         ("h:99999", "port 99999"),
-        ("[::1]", "is not a host"),
-        ("client=h", "is not a host"),
+        ("[::1]", "invalid host"),
+        ("client=h", "invalid host"),
         ("h sudo=maybe", "sudo=maybe"),
         ("h address=nowhere", "not an IPv4 address"),
         ("h key='", "No closing quotation"),
     ],
 )
-def test_nonsense_is_told_by_its_line(tmp_path: Path, line: str, message: str) -> None:
+def test_an_invalid_entry_is_reported_with_its_line_number(
+    tmp_path: Path, line: str, message: str
+) -> None:
     file = tmp_path / "hosts"
     file.write_text(f"good\n{line}\n")
     with pytest.raises(RequestError) as caught:
@@ -87,7 +89,7 @@ def test_nonsense_is_told_by_its_line(tmp_path: Path, line: str, message: str) -
     ("hosts", "message"),
     [("h; h", "the host h is listed twice"), ("a=h; a=i", "the name a is listed twice")],
 )
-def test_each_node_has_a_host_of_its_own(hosts: str, message: str) -> None:
+def test_duplicate_hosts_and_names_are_rejected(hosts: str, message: str) -> None:
     with pytest.raises(RequestError, match=message):
         split_hosts(hosts)
 
@@ -95,7 +97,7 @@ def test_each_node_has_a_host_of_its_own(hosts: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--on", "ssh"], "--on ssh needs hosts"),
+        (["--on", "ssh"], "--on ssh requires hosts"),
         (["--on", "ssh", "--node", "10.0.0.1"], "--yes-i-own-these-hosts"),
         (["--on", "ssh", "-o", "hosts=10.0.0.1"], "--yes-i-own-these-hosts"),
         (["--node", "10.0.0.1"], "go with --on ssh"),
@@ -104,11 +106,14 @@ def test_each_node_has_a_host_of_its_own(hosts: str, message: str) -> None:
             ["--on", "ssh", "--node", "h", "--yes-i-own-these-hosts", "--nodes", "3"],
             "--nodes 3, but 1 hosts",
         ),
-        (["--on", "ssh", "-o", "hosts=h own=yes", "-o", "port=0"], "option port=0"),
+        (
+            ["--on", "ssh", "-o", "hosts=h own=yes", "-o", "port=0"],
+            "invalid value 0 for option port",
+        ),
         (["--on", "ssh", "-o", "hosts=h own=yes", "-o", "remote-dir=x"], "absolute path"),
     ],
 )
-def test_the_command_line_refuses_before_it_touches_a_host(
+def test_invalid_arguments_are_rejected_before_connecting(
     arguments: list[str], message: str
 ) -> None:
     result = CliRunner().invoke(main, ["run", "register", *arguments, "--json"])
@@ -123,7 +128,7 @@ def test_the_command_line_refuses_before_it_touches_a_host(
         min_size=1,
     ),
 )
-def test_the_clocks_difference_is_known_within_its_doubt(
+def test_the_clock_offset_is_accurate_within_its_error_bound(
     ahead: int, trips: list[tuple[int, int, int]]
 ) -> None:
     readings = [
@@ -140,7 +145,7 @@ def test_the_clocks_difference_is_known_within_its_doubt(
 
 
 @pytest.mark.parametrize("faults", ["kill", "all"])
-def test_a_dry_run_connects_to_no_host(faults: str) -> None:
+def test_a_dry_run_does_not_connect_to_any_host(faults: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(0.2)
         host = f"127.0.0.1:{listener.getsockname()[1]}"
@@ -153,5 +158,5 @@ def test_a_dry_run_connects_to_no_host(faults: str) -> None:
 
 
 @pytest.mark.parametrize("line", [b"", b"{", b'{"kind":"x"}', b"[]", b"\xff"])
-def test_a_line_without_a_time_stays(line: bytes) -> None:
+def test_a_line_without_a_time_is_unchanged(line: bytes) -> None:
     assert with_local_time(line, 7) == line

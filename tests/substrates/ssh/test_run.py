@@ -1,4 +1,4 @@
-"""``splitbrain run --on ssh`` with minitikv, correct and with a bug; and a tool that is killed."""
+"""``splitbrain run --on ssh`` with a correct minitikv, with a seeded bug, and when it is killed."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def run(lab, store: Path, *options: str) -> dict:
     ids=["short", "long"],
 )
 def test_a_correct_cluster_is_valid_under_faults(ssh_home, tmp_path, options) -> None:
-    # A machine that runs other tests answers late.
+    # Nodes respond slowly while the machine is running other tests.
     answered_share = "--option", "answered-share=0.5"
     result = run(ssh_home, tmp_path / "store", *options, "--seed", "1", *answered_share)
     assert result["verdict"] == "valid", result["summary"]
@@ -69,7 +69,7 @@ def test_a_seeded_bug_is_found(ssh_home, tmp_path) -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("fault", ["partition", "pause"])
-def test_a_killed_tool_leaves_what_heal_removes(ssh_home, tmp_path, fault: str) -> None:
+def test_heal_cleans_up_after_a_killed_run(ssh_home, tmp_path, fault: str) -> None:
     options = ("--nemesis", fault, "--nemesis-interval", "1", "--time-limit", "200")
     store = tmp_path / "store"
     tool = subprocess.Popen(
@@ -81,7 +81,7 @@ def test_a_killed_tool_leaves_what_heal_removes(ssh_home, tmp_path, fault: str) 
         journal_text = {"partition": '"act":"fault-links"', "pause": '"act":"pause"'}[fault]
         deadline = time.monotonic() + 200
         while not any(journal_text in it.read_text() for it in store.glob("*/*/journal.jsonl")):
-            assert tool.poll() is None, "it ended before its first fault"
+            assert tool.poll() is None, "the run exited before its first fault"
             assert time.monotonic() < deadline
             time.sleep(0.1)
     finally:

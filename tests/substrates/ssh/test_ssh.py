@@ -1,4 +1,4 @@
-"""What only hosts reached by SSH have: logins, known hosts, installation, cleaning up."""
+"""Behavior specific to SSH hosts: logins, known hosts, installation and cleanup."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ USERS = ("root", "tester", "guest")
 
 
 def reach(destination: str, *, sudo: bool | None = None, python: str = "python3") -> Access:
-    """Log in and out again."""
+    """Log in to a host, and close the connection again."""
 
     async def once() -> Access:
         access = await Access.open(
@@ -50,19 +50,19 @@ def with_access(destination: str, action) -> None:
     asyncio.run(once())
 
 
-def test_a_host_says_what_it_is(ssh_home) -> None:
+def test_host_facts_are_gathered(ssh_home) -> None:
     root, sudoer, plain = (reach(f"{user}@{ssh_home.addresses[1]}") for user in USERS)
     assert (root.facts.uid, root.facts.sudo) == (0, ())
     assert (sudoer.facts.sudo, plain.facts.sudo) == (("sudo", "-n"), None)
     assert root.facts.address == ssh_home.addresses[1]
     assert (root.facts.ssh_port, root.facts.version[0]) == (22, 3)
-    with pytest.raises(HostError, match="sudo asks for a password"):
+    with pytest.raises(HostError, match="sudo requires a password"):
         reach(f"guest@{ssh_home.addresses[1]}", sudo=True)
-    with pytest.raises(HostError, match="must have Linux and python4"):
+    with pytest.raises(HostError, match="must run Linux and have python4"):
         reach(f"guest@{ssh_home.addresses[1]}", python="python4")
 
 
-def test_an_unknown_host_is_refused_and_added_only_if_told_to(
+def test_an_unknown_host_key_is_rejected_unless_accept_new_is_set(
     ssh_home, tmp_path, monkeypatch
 ) -> None:
     address = ssh_home.addresses[0]
@@ -82,19 +82,19 @@ def test_an_unknown_host_is_refused_and_added_only_if_told_to(
             reach(f"root@{address} {key} {setting}")
 
 
-def test_who_cannot_come_in_is_told_why(ssh_home, tmp_path) -> None:
+def test_connection_failures_report_their_cause(ssh_home, tmp_path) -> None:
     address = ssh_home.addresses[0]
-    with pytest.raises(HostError, match="rejects nobody"):
+    with pytest.raises(HostError, match="authentication failed for user nobody"):
         reach(f"nobody@{address}")
-    with pytest.raises(HostError, match=r"no SSH server at port 1 of .*Connection refused"):
+    with pytest.raises(HostError, match=r"cannot connect to port 1 on .*Connection refused"):
         reach(f"root@{address}:1")
-    with pytest.raises(HostError, match=r"the name 'no-such\.invalid' cannot be resolved"):
+    with pytest.raises(HostError, match=r"cannot resolve the host name 'no-such\.invalid'"):
         reach("no-such.invalid")
     with pytest.raises(HostError, match="no such file: /no/key"):
         reach(f"root@{address} key=/no/key")
 
 
-def test_the_ssh_configuration_is_obeyed(ssh_home, tmp_path, monkeypatch) -> None:
+def test_the_ssh_configuration_is_honored(ssh_home, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / ".ssh").mkdir()
     (tmp_path / ".ssh" / "config").write_text(
@@ -104,9 +104,7 @@ def test_the_ssh_configuration_is_obeyed(ssh_home, tmp_path, monkeypatch) -> Non
     assert reach("lab").facts.address == ssh_home.addresses[2]
 
 
-def test_a_host_behind_another_is_reached_by_a_proxy_command(
-    ssh_home, tmp_path, monkeypatch
-) -> None:
+def test_a_host_is_reached_through_a_proxy_command(ssh_home, tmp_path, monkeypatch) -> None:
     known_hosts = f"{ssh_home.home}/.ssh/known_hosts"
     inner, outer = ssh_home.addresses[1], ssh_home.addresses[0]
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -120,7 +118,7 @@ def test_a_host_behind_another_is_reached_by_a_proxy_command(
     assert (facts.address, facts.client) == (inner, outer)
 
 
-def test_a_shell_goes_on_whatever_a_command_does(ssh_home) -> None:
+def test_shells_remain_usable_after_misbehaving_commands(ssh_home) -> None:
     async def run_commands(access: Access) -> None:
         shells = Shells(access.connection, 1)
         long_output = await shells.run(
@@ -152,7 +150,7 @@ def test_a_shell_goes_on_whatever_a_command_does(ssh_home) -> None:
 
 
 @pytest.mark.deep
-def test_what_is_there_is_not_sent_again(ssh_home) -> None:
+def test_an_existing_installation_is_not_uploaded_again(ssh_home) -> None:
     ssh_home.run_on(4, "rm -rf /home/guest/.cache")
     sent_bytes = []
 
@@ -173,7 +171,7 @@ def test_what_is_there_is_not_sent_again(ssh_home) -> None:
 
 
 @pytest.mark.deep
-def test_no_links_are_faulted_where_we_are_not_root(ssh_case, ssh_home) -> None:
+def test_link_faults_are_unavailable_without_root(ssh_case, ssh_home) -> None:
     hosts = "; ".join(
         f"n{n + 1}=guest@{ssh_home.addresses[n]} own=yes" for n in range(len(ssh_case.nodes))
     )
@@ -184,7 +182,7 @@ def test_no_links_are_faulted_where_we_are_not_root(ssh_case, ssh_home) -> None:
     arguments = ["run", "register", "--on", "ssh", "-o", f"hosts={hosts}", "--json"]
     result = CliRunner().invoke(main, [*arguments, "--nemesis", "partition"])
     assert result.exit_code == 4
-    assert "without a password" in json.loads(result.stdout)["summary"]
+    assert "passwordless sudo" in json.loads(result.stdout)["summary"]
 
     async def body(testbed) -> None:
         node = testbed.node("n2")
@@ -198,7 +196,7 @@ def test_no_links_are_faulted_where_we_are_not_root(ssh_case, ssh_home) -> None:
     assert ssh_home.leftovers() == []
 
 
-def test_a_host_is_one_runs_at_a_time(ssh_case, ssh_home, tmp_path) -> None:
+def test_only_one_run_can_use_a_host_at_a_time(ssh_case, ssh_home, tmp_path) -> None:
     ssh_case.nodes = ("n1", "n2")
 
     async def body(testbed) -> None:
@@ -216,7 +214,7 @@ def _with_other_label(run):
 
 
 @pytest.mark.deep
-def test_data_is_kept_if_asked_for_and_nothing_else(ssh_case, ssh_home) -> None:
+def test_keep_data_copies_the_data_and_leaves_nothing_on_the_host(ssh_case, ssh_home) -> None:
     ssh_case.nodes = ("n1", "n2")
     ssh_case.options |= {"keep-data": True, "remote-dir": "/tmp/elsewhere", "port": 20999}
     listings = []
@@ -230,7 +228,7 @@ def test_data_is_kept_if_asked_for_and_nothing_else(ssh_case, ssh_home) -> None:
         await node.put(f"{node.data_dir}/deep/planted", b"kept")
         result = await node.exec(["sh", "-c", "exec sleep 0.01 & kill -9 $$"])
         assert result.code == -9
-        with pytest.raises(HostError, match="is it installed there"):
+        with pytest.raises(HostError, match="installed on the host"):
             await node.exec(["no-such-command"])
 
     ssh_case.run(body)
@@ -245,7 +243,7 @@ def test_data_is_kept_if_asked_for_and_nothing_else(ssh_case, ssh_home) -> None:
 
 
 @pytest.mark.deep
-def test_a_taken_port_is_told_and_nothing_is_left(ssh_case, ssh_home) -> None:
+def test_a_port_in_use_is_reported_and_nothing_is_left(ssh_case, ssh_home) -> None:
     ssh_case.nodes = ("n1",)
     ssh_case.options["port"] = 22
 
@@ -257,18 +255,19 @@ def test_a_taken_port_is_told_and_nothing_is_left(ssh_case, ssh_home) -> None:
     assert ssh_home.leftovers() == []
 
 
-def test_what_left_its_session_is_paused_and_killed_too(ssh_case, ssh_home) -> None:
+def test_processes_in_other_sessions_are_also_paused_and_killed(ssh_case, ssh_home) -> None:
     ssh_case.nodes = ("n1", "n2")
 
     def states(number: int) -> str:
         script = (
-            "ps -o stat=,args= -C sleep | sed -n 's/ .* 600[12]$//p'"  # only those of this test
+            # Only this test's processes
+            "ps -o stat=,args= -C sleep | sed -n 's/ .* 600[12]$//p'"
         )
         return "".join(ssh_home.run_on(number, script).split())
 
     async def body(testbed) -> None:
         argv = ("env", "-i", "sh", "-c", "setsid sleep 6001 & exec sleep 6002")
-        for number, node in enumerate(testbed.nodes.values()):  # root's, and a user's
+        for number, node in enumerate(testbed.nodes.values()):  # as root and as a normal user
             await node.start(Program(name="forks", argv=argv))
             assert states(number).count("S") == 2
             await node.pause()
@@ -284,7 +283,7 @@ def test_what_left_its_session_is_paused_and_killed_too(ssh_case, ssh_home) -> N
     assert ssh_home.leftovers() == []
 
 
-def test_hosts_clocks_are_compared_at_both_ends(ssh_case) -> None:
+def test_host_clocks_are_compared_at_the_start_and_the_end(ssh_case) -> None:
     ssh_case.nodes = ("n1", "n2")
 
     async def body(testbed) -> None:
@@ -293,5 +292,5 @@ def test_hosts_clocks_are_compared_at_both_ends(ssh_case) -> None:
     ssh_case.run(body)
     comparisons = [event for event in ssh_case.events if event["kind"] == "host-clock"]
     assert [event["node"] for event in comparisons] == ["n1", "n2"] * 2
-    for event in comparisons:  # one machine, one clock
+    for event in comparisons:  # the hosts share this machine's clock
         assert abs(event["ahead_ns"]) <= event["doubt_ns"] + 1_000

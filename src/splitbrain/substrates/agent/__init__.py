@@ -1,26 +1,26 @@
-"""The agent: one small process in a node's network namespace that cuts, shapes and probes links.
+"""The agent, a small process in a node's network namespace that cuts, shapes and probes links.
 
-It needs root there (CAP_NET_ADMIN, CAP_NET_RAW) and Python 3.9 or newer.  It uses only the standard
-library, and imports only this package, so it can run on other machines as a single file
-(``splitbrain.substrates.package_tree``).
+It requires root in that namespace (CAP_NET_ADMIN and CAP_NET_RAW) and Python 3.9 or newer. It
+imports only the standard library and this package, so it can be copied to other machines as a
+single file (see ``splitbrain.substrates.package_tree``).
 
-Its protocol has one JSON object in each line::
+The protocol uses one JSON object per line::
 
     > {"n": 1, "verb": "cut", "from": ["10.0.0.2"], "to": []}
     < {"n": 1, "ok": {}}
     > {"n": 2, "verb": "cut", "from": "all"}
     < {"n": 2, "error": "cut: from must be a list of IPv4 addresses, not 'all'"}
 
-Requests may overlap: some answers take time (``seen``, ``echo``).  When standard input closes,
-because the tool has died, the agent removes all of its rules and queues, and ends.  If the agent
-itself is killed, its guard does that.
+Requests can overlap, because some of them (``seen``, ``echo``) take time to complete. If splitbrain
+dies, the agent's standard input closes, and the agent removes its rules and queues and exits. If
+the agent itself is killed, its guard process removes the rules.
 
-- ``__main__``   the verbs, and the protocol
-- ``endpoint``   the UDP socket: heartbeats, probes and echoes
+- ``__main__``   the protocol and its verbs
+- ``endpoint``   the UDP socket for heartbeats, probes and echoes
 - ``firewall``   iptables rules that drop or queue packets
-- ``shaper``     the kernel's packet queue, and when each queued packet may pass
+- ``shaper``     the kernel's packet queue, and the release time of each queued packet
 - ``loop``       an event loop for files and timers
-- ``arguments``  validation of the arguments of requests
+- ``arguments``  validation of request arguments
 """
 
 VERSION = 1

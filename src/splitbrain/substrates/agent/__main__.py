@@ -1,4 +1,4 @@
-"""The agent's verbs, its protocol, and its main function."""
+"""The agent's entry point, protocol and request handlers."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ Verb = Callable[[Arguments, Answer], None]
 _CLAIM_NAME = "\0splitbrain-agent"
 _CLAIM_TIMEOUT_S = 5.0
 _NAMESPACE_IN_USE = (
-    "another splitbrain agent works in this network namespace; "
-    "let its run end, or use another host"
+    "another splitbrain agent is already running in this network namespace. Wait for its "
+    "run to finish, or use another host"
 )
 
 
@@ -53,7 +53,7 @@ def _link_shape(fields: Any, ip: str) -> LinkShape:
     for name in fields:
         if name not in known_fields:
             raise Refused(
-                f"unknown field {name!r} of a shape; known: {', '.join(known_fields)}"
+                f"unknown field {name!r} in a shape: expected one of {', '.join(known_fields)}"
             )
     probabilities = {name: number(fields, name, 0, high=1) for name in _PROBABILITIES}
     return LinkShape(
@@ -78,10 +78,10 @@ def _ports(arguments: Mapping[str, Any], name: str) -> tuple[int, ...]:
 
 
 class Traffic:
-    """The faults of the packets in this network namespace.
+    """The packet faults in this network namespace.
 
-    The queue is bound before the first rule that uses it, and unbound after the last one, so that the
-    change itself loses no packet, and lets none pass unshaped.
+    The queue is bound before the first rule that uses it is added, and unbound after the last one
+    is removed. Changing the faults therefore never drops a packet or lets one through unshaped.
     """
 
     def __init__(self, loop: Loop, claim: socket.socket) -> None:
@@ -90,7 +90,7 @@ class Traffic:
         self._queue_problem = self._try_queue()
 
     def abilities(self) -> Mapping[str, Any]:
-        """The iptables command, and the features that are missing here, with reasons."""
+        """Return the iptables command in use, and the reason for each unavailable feature."""
         missing = dict(self._firewall.missing)
         if self._queue_problem:
             missing["nfqueue"] = self._queue_problem
@@ -102,7 +102,7 @@ class Traffic:
         }
 
     def cut(self, arguments: Mapping[str, Any]) -> None:
-        """Drop packets ``from`` and ``to`` these addresses; replaces the last cut."""
+        """Drop packets ``from`` and ``to`` the given addresses, replacing the previous cut."""
         state = self._firewall.state._replace(
             cut_from=addresses(arguments, "from"),
             cut_to=addresses(arguments, "to"),
@@ -111,7 +111,7 @@ class Traffic:
         self._firewall.apply(state)
 
     def shape(self, arguments: Mapping[str, Any]) -> None:
-        """Shape packets ``from`` and ``to`` these addresses; replaces the last shape."""
+        """Shape packets ``from`` and ``to`` the given addresses, replacing the previous shape."""
         by_source, by_target = _link_shapes(arguments, "from"), _link_shapes(arguments, "to")
         seed = integer(arguments, "seed", 0, low=0, high=2**64 - 1)
         without_queue = bool(arguments.get("without_queue", False))
@@ -128,7 +128,7 @@ class Traffic:
             return
         queue_problem = self._firewall.missing.get("queue-rule") or self._queue_problem
         if without_queue:
-            queue_problem = "not to be used"
+            queue_problem = "the request disabled the queue"
         if not queue_problem:
             shapes: dict[LinkKey, LinkShape] = {
                 (INPUT, ip): form for ip, form in by_source.items()
@@ -143,11 +143,13 @@ class Traffic:
         for form in (*by_source.values(), *by_target.values()):
             if form != LinkShape(loss=form.loss):
                 raise Refused(
-                    f"only loss is possible without a packet queue (NFQUEUE): {queue_problem}"
+                    "only packet loss can be injected, because the packet queue (NFQUEUE) "
+                    f"is unavailable: {queue_problem}"
                 )
         if loss_problem := self._firewall.missing.get("statistic"):
             raise Refused(
-                f"no packet queue (NFQUEUE): {queue_problem}; and no random loss: {loss_problem}"
+                "cannot inject packet loss: both the packet queue (NFQUEUE) and the "
+                f"iptables statistic match are unavailable ({queue_problem}; {loss_problem})"
             )
         lose_from = tuple((ip, form.loss) for ip, form in by_source.items())
         lose_to = tuple((ip, form.loss) for ip, form in by_target.items())
@@ -155,13 +157,13 @@ class Traffic:
         self._shaper.close()
 
     def close(self) -> None:
-        """Remove all rules, let queued packets pass, and unbind the queue."""
+        """Remove all rules, release queued packets, and unbind the queue."""
         self._firewall.close()
         self._shaper.close()
 
     @staticmethod
     def _try_queue() -> str:
-        """Why no queue can be bound; empty if one can."""
+        """Return the reason why the queue cannot be bound, or "" if it can."""
         try:
             Queue(QUEUE).close()
         except Refused as refused:
@@ -180,7 +182,7 @@ def _has_module(name: str) -> bool:
 
 
 class Agent:
-    """The state of an agent, and its verbs."""
+    """The agent's state and request handlers."""
 
     def __init__(self, loop: Loop, claim: socket.socket) -> None:
         self.loop = loop
@@ -271,10 +273,10 @@ class Agent:
 
 
 class StdioServer:
-    """Reads requests from standard input and writes answers to standard output, without blocking.
+    """Reads requests from standard input and writes responses to standard output, without blocking.
 
     Args:
-        verbs: the verbs; None refuses all requests.
+        verbs: the request handlers by verb. If None, every request is rejected.
     """
 
     def __init__(self, loop: Loop, verbs: Mapping[str, Verb] | None) -> None:
@@ -294,7 +296,7 @@ class StdioServer:
             return
         except OSError:
             data = b""
-        if not data:  # the tool is gone
+        if not data:  # splitbrain has exited
             self._loop.stop()
             return
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
@@ -303,7 +305,9 @@ class StdioServer:
                 self._handle(line)
         if len(self._partial_line) > _LINE_BYTES_MAX:
             self._partial_line = b""
-            self._write({"n": None, "error": f"a line of more than {_LINE_BYTES_MAX} bytes"})
+            self._write(
+                {"n": None, "error": f"the request is longer than {_LINE_BYTES_MAX} bytes"}
+            )
 
     def _handle(self, line: bytes) -> None:
         request: Any = None
@@ -317,13 +321,13 @@ class StdioServer:
             handler = self._verbs.get(string(request, "verb"))
             if handler is None:
                 verbs = ", ".join(self._verbs)
-                raise Refused(f"unknown verb {request['verb']!r}; known: {verbs}")
+                raise Refused(f"unknown verb {request['verb']!r}: expected one of {verbs}")
             handler(request, lambda ok: self._write({"n": n, "ok": ok}))
         except Refused as refused:
             self._refuse(request, str(refused))
         except ValueError as error:
             self._refuse(request, f"a request must be a JSON object: {error}")
-        except Exception as error:  # noqa: BLE001 - no request may end the agent
+        except Exception as error:  # noqa: BLE001 - a request must never crash the agent
             self._refuse(request, f"{type(error).__name__}: {error}")
 
     def _refuse(self, request: Any, reason: str) -> None:
@@ -338,7 +342,7 @@ class StdioServer:
             self._flush()
             if self._unsent:
                 self._loop.watch_writable(self._stdout, self._flush_later)
-        if len(self._unsent) > _UNSENT_BYTES_MAX:  # the tool does not read any more
+        if len(self._unsent) > _UNSENT_BYTES_MAX:  # splitbrain has stopped reading
             self._loop.stop()
 
     def _flush(self) -> None:
@@ -357,7 +361,7 @@ class StdioServer:
 
 
 def _stop_on_signals(loop: Loop) -> tuple[socket.socket, socket.socket]:
-    """Let signals end the loop; the sockets must stay open while it runs."""
+    """Stop the loop on a signal. The returned sockets must stay open while the loop runs."""
     reader, writer = socket.socketpair()
     writer.setblocking(False)
     signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
@@ -368,10 +372,10 @@ def _stop_on_signals(loop: Loop) -> tuple[socket.socket, socket.socket]:
 
 
 def _claim() -> socket.socket | None:
-    """Claim this network namespace; None if another agent keeps it.
+    """Claim this network namespace, or return None if another agent does not release it.
 
-    The claim is a socket with an abstract name, which exists once in each network namespace.  The
-    guard has the socket, too, so a new agent waits until the rules of a dead one are gone.
+    The claim is a socket bound to an abstract name, which is unique within a network namespace. The
+    guard inherits the socket, so a new agent waits until a dead agent's rules have been removed.
     """
     claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     deadline = time.monotonic() + _CLAIM_TIMEOUT_S
@@ -392,7 +396,7 @@ def _try_bind(claim: socket.socket) -> bool:
 
 
 def main() -> None:
-    """Serve until standard input closes, a signal or ``exit``; then remove every rule and queue."""
+    """Serve until end of input, a signal or ``exit``, then remove all rules and queues."""
     loop = Loop()
     sockets = _stop_on_signals(loop)
     claim = _claim()

@@ -1,4 +1,4 @@
-"""Reads and checks the arguments of requests to the agent."""
+"""Validation of the arguments in requests to the agent."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _REQUIRED = object()
 
 
 class Refused(Exception):
-    """The request is refused; the message is the answer."""
+    """The agent rejects a request. The message is sent as the error response."""
 
 
 def _argument(arguments: Mapping[str, Any], name: str, default: Any) -> Any:
@@ -24,7 +24,7 @@ def _argument(arguments: Mapping[str, Any], name: str, default: Any) -> Any:
 def string(arguments: Mapping[str, Any], name: str) -> str:
     value = _argument(arguments, name, _REQUIRED)
     if not isinstance(value, str):
-        raise Refused(f"{name} must be a text, not {value!r}")
+        raise Refused(f"{name} must be a string, not {value!r}")
     return value
 
 
@@ -47,17 +47,17 @@ def number(
 def integer(
     arguments: Mapping[str, Any], name: str, default: Any = _REQUIRED, *, low: int, high: int
 ) -> int:
-    """A whole number in [low, high]."""
+    """Return an integer argument in the range [low, high]."""
     value = _argument(arguments, name, default)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise Refused(f"{name} must be a whole number, not {value!r}")
+        raise Refused(f"{name} must be an integer, not {value!r}")
     if not low <= value <= high:
         raise Refused(f"{name} must be in [{low}, {high}], not {value!r}")
     return value
 
 
 def address(value: Any, name: str) -> str:
-    """An IPv4 address in its normal form."""
+    """Validate and normalize an IPv4 address."""
     try:
         if not isinstance(value, str):
             raise ValueError
@@ -67,7 +67,7 @@ def address(value: Any, name: str) -> str:
 
 
 def addresses(arguments: Mapping[str, Any], name: str) -> tuple[str, ...]:
-    """Distinct IPv4 addresses, sorted."""
+    """Return a list argument of IPv4 addresses, sorted and without duplicates."""
     value = _argument(arguments, name, [])
     if not isinstance(value, list):
         raise Refused(f"{name} must be a list of IPv4 addresses, not {value!r}")

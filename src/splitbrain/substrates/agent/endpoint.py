@@ -1,13 +1,13 @@
-"""The agent's UDP socket, and the heartbeats, probes and echoes that it exchanges with its peers.
+"""The agent's UDP socket, over which it exchanges heartbeats, probes and echoes with its peers.
 
-Rules and queues treat its datagrams like all other packets between the nodes, so they prove what
-the rules do.  Whether a probe has arrived depends only on what this socket has received, never on
-the rules.
+Firewall rules and queues treat these datagrams like any other packet between the nodes, so the
+datagrams show the real effect of a fault. A probe counts as delivered only if this socket received
+it. The rules are never consulted.
 
-Every datagram to a peer has a sequence number and the time at which it was sent.  So the receiver
-can count duplicates and reordered datagrams, and measure their latency.  The number of lost datagrams
-is the sender's count minus the receiver's.  A datagram has its own checksum, and no UDP checksum,
-because the kernel would drop damaged ones.
+Each datagram carries a sequence number and its send time, which let the receiver count duplicate
+and reordered datagrams and measure latency. The number lost is the sender's count minus the
+receiver's. Datagrams carry their own checksum instead of a UDP checksum, because the kernel would
+otherwise drop corrupted ones before they could be counted.
 
     >>> heartbeat = Datagram(HEARTBEAT, "n1", epoch=7, sequence=1, sent_ns=1000, nonce=0)
     >>> data = encode(heartbeat, "s3cret")
@@ -16,7 +16,7 @@ because the kernel would drop damaged ones.
     >>> is_damaged(data), is_damaged(data[:-1] + b"?")
     (False, True)
 
-The secret is not for security: it separates the datagrams of two runs on one machine.
+The secret provides no security. It only separates the datagrams of two runs on one machine.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from .arguments import Refused
 from .loop import Loop, Timer
 
 NO_CHECKSUM = 11
-"""Linux's SO_NO_CHECK: send datagrams without a UDP checksum."""
+"""Linux's SO_NO_CHECK option, which disables UDP checksums on outgoing datagrams."""
 
 HEARTBEAT, PROBE, ECHO, ECHO_REPLY = 1, 2, 3, 4
 
@@ -46,7 +46,9 @@ _PAST_EPOCHS_MAX = 64
 
 
 CLIENT = "client"
-"""The sender name of our clients: not a peer, and not counted; answers go to the source address."""
+"""The sender name used by clients. Their datagrams are not counted, and replies go to the source
+address.
+"""
 _PROBES_MAX = 65_536
 _PROBE_INTERVAL_NS = 40_000_000
 _ECHO_INTERVAL_NS = 250_000_000
@@ -56,15 +58,15 @@ SocketAddress = tuple[str, int]
 
 
 class Datagram(NamedTuple):
-    """One datagram.
+    """A datagram exchanged between agents.
 
     Attributes:
-        kind: ``HEARTBEAT``, ``PROBE``, ``ECHO`` or its ``ECHO_REPLY``.
+        kind: ``HEARTBEAT``, ``PROBE``, ``ECHO`` or ``ECHO_REPLY``.
         sender: the node's name, or ``client``.
-        epoch: identifies the sending process, whose sequence numbers start at 1.
-        sequence: counts the datagrams from this sender to this receiver.
-        sent_ns: the sender's monotonic clock.
-        nonce: of a probe or an echo.
+        epoch: identifies the sending process. Each process starts its sequence numbers at 1.
+        sequence: the datagram's number among those from this sender to this receiver.
+        sent_ns: the send time on the sender's monotonic clock.
+        nonce: identifies a probe or an echo.
     """
 
     kind: int
@@ -87,12 +89,12 @@ def encode(datagram: Datagram, secret: str) -> bytes:
 
 
 def is_damaged(data: bytes) -> bool:
-    """Whether the checksum is wrong."""
+    """Return whether the datagram's checksum is wrong."""
     return data[: _CHECKSUM.size] != _CHECKSUM.pack(zlib.crc32(data[_CHECKSUM.size :]))
 
 
 def decode(data: bytes, secret: str) -> Datagram | None:
-    """The datagram of these bytes; None if it is damaged, or from another run."""
+    """Decode a datagram. Return None if it is corrupted or belongs to another run."""
     if len(data) < _CHECKSUM.size + _HEADER.size or is_damaged(data):
         return None
     magic, tag, kind, epoch, sequence, sent_ns, nonce = _HEADER.unpack_from(
@@ -108,14 +110,14 @@ def decode(data: bytes, secret: str) -> Datagram | None:
 
 
 class Tally:
-    """The counts of one receiver for one sender.
+    """Statistics for the datagrams received from one sender.
 
     Attributes:
         received: datagrams that arrived, including duplicates.
-        duplicates: those whose sequence number had arrived before.
-        reordered: those that arrived after one with a higher sequence number.
-        lateness_ns: the sum of all latencies; 0 if sender and receiver do not share a clock.
-        damaged: datagrams with a wrong checksum; not included in ``received``.
+        duplicates: datagrams whose sequence number had already arrived.
+        reordered: datagrams that arrived after one with a higher sequence number.
+        lateness_ns: the total latency, or 0 if the sender and receiver do not share a clock.
+        damaged: datagrams with a wrong checksum. They are not included in ``received``.
     """
 
     def __init__(self, *, same_clock: bool) -> None:
@@ -127,7 +129,7 @@ class Tally:
         self._recent: set[int] = set()
 
     def count(self, datagram: Datagram, now_ns: int) -> None:
-        """Count a datagram; late ones from a process that was replaced are ignored."""
+        """Count a datagram, unless it is a late one from the sender's previous process."""
         if datagram.epoch != self._epoch and not self._start_epoch(datagram.epoch):
             return
         sequence = datagram.sequence
@@ -163,7 +165,7 @@ class Tally:
 
 
 class Endpoint:
-    """The socket, and everything that it has received."""
+    """The UDP socket and the record of what it has sent and received."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -192,7 +194,7 @@ class Endpoint:
         heartbeat_ms: float,
         same_clock: bool,
     ) -> None:
-        """Set the name, the port and the peers; the counts of peers that stay are kept."""
+        """Set the name, port and peers. Existing peers keep their counts."""
         if self._socket is None or port != self._port:
             self._open(port)
         self._name, self._secret, self._same_clock = name, secret, same_clock
@@ -203,7 +205,7 @@ class Endpoint:
         self._send_heartbeats(self._loop.now_ns())
 
     def close(self) -> None:
-        """Close the socket, and send no more heartbeats."""
+        """Stop sending heartbeats and close the socket."""
         if self._heartbeat_timer is not None:
             self._heartbeat_timer.cancel()
         if self._socket is not None:
@@ -230,7 +232,7 @@ class Endpoint:
     def _send_heartbeats(self, due_ns: int) -> None:
         for peer in self._peers:
             self._send(HEARTBEAT, peer, 0)
-        # After a stall, missed heartbeats are not sent later: the burst would be a load of its own.
+        # Skip the heartbeats missed during a stall, because a burst would add load.
         due_ns = max(due_ns + self._heartbeat_ns, self._loop.now_ns())
         self._heartbeat_timer = self._loop.call_at(
             due_ns, lambda: self._send_heartbeats(due_ns)
@@ -249,17 +251,20 @@ class Endpoint:
         )
         assert self._socket is not None
         assert address is not None
-        with contextlib.suppress(OSError):  # a rule, or no route: it counts as sent and lost
+        # If blocked or unroutable, it counts as sent and lost
+        with contextlib.suppress(OSError):
             self._socket.sendto(data, address)
 
     def _check_peer(self, peer: str, address: SocketAddress | None) -> None:
         if self._socket is None:
-            raise Refused("no peers yet: ask for peers first")
+            raise Refused("no peers are configured. Send a peers request first")
         if address is None and peer not in self._peers:
-            raise Refused(f"unknown peer {peer!r}; known: {', '.join(sorted(self._peers))}")
+            raise Refused(
+                f"unknown peer {peer!r}: expected one of {', '.join(sorted(self._peers))}"
+            )
 
     def probe(self, peer: str, nonce: int, for_s: float, address: SocketAddress | None) -> None:
-        """Send the nonce now, and repeat it for ``for_s`` seconds."""
+        """Send the nonce now, and keep resending it for ``for_s`` seconds."""
         self._check_peer(peer, address)
         deadline_ns = self._loop.now_ns() + int(for_s * 1e9)
 
@@ -272,7 +277,7 @@ class Endpoint:
         send()
 
     def echo(self, peer: str, wait_s: float, answer: Answer) -> None:
-        """Answer {"round_trip_ms": time of the first echo that came back, or null}."""
+        """Respond with ``round_trip_ms`` for the first echo to return, or null on a timeout."""
         self._check_peer(peer, None)
         deadline_ns = self._loop.now_ns() + int(wait_s * 1e9)
         nonces: list[int] = []
@@ -300,7 +305,7 @@ class Endpoint:
         send()
 
     def burst(self, peer: str, count: int, wait_s: float, answer: Answer) -> None:
-        """Send ``count`` echoes at once; answer {"took_ms": time until all are back, or null}."""
+        """Send ``count`` echoes, and respond with the total ``took_ms``, or null on a timeout."""
         self._check_peer(peer, None)
         sent_ns = self._loop.now_ns()
         nonces = range(self._last_echo_nonce + 1, self._last_echo_nonce + count + 1)
@@ -332,7 +337,7 @@ class Endpoint:
                 return
             try:
                 data, address = self._socket.recvfrom(2048)
-            except OSError:  # no more data, or an ICMP error of an earlier datagram
+            except OSError:  # no more data, or an ICMP error for an earlier datagram
                 return
             datagram = decode(data, self._secret)
             if datagram is not None:
@@ -355,7 +360,7 @@ class Endpoint:
             self._echo_callbacks[datagram.nonce](now_ns)
 
     def _count_damaged(self, address: SocketAddress) -> None:
-        """Count a damaged datagram for the peer with its source address."""
+        """Attribute a corrupted datagram to a peer by its source address."""
         for peer, peer_address in self._peers.items():
             if peer_address == address:
                 self._tally(peer).damaged += 1
@@ -374,7 +379,7 @@ class Endpoint:
             notify()
 
     def await_probe(self, nonce: int, wait_s: float, answer: Answer) -> None:
-        """Answer {"seen": whether that probe arrives within ``wait_s`` seconds}."""
+        """Respond with ``seen``, which is true if the probe arrives within ``wait_s`` seconds."""
         if nonce in self._arrived_probes or wait_s <= 0:
             answer({"seen": nonce in self._arrived_probes})
             return

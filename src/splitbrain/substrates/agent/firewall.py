@@ -1,9 +1,11 @@
-"""iptables rules in our own chains, which drop or queue packets, and are removed when the agent ends.
+"""The iptables rules that drop or queue packets. They are removed when the agent exits.
 
-All rules of a state are applied by one ``iptables-restore --noflush``, so they take effect
-together, and within a few milliseconds.  A chain with rules has a jump at the top of INPUT or
-OUTPUT.  A chain without rules is removed together with its jump, so a healed namespace has no trace
-of us.
+The rules are kept in splitbrain's own chains. Each state is applied with a single
+``iptables-restore --noflush``, so its rules take effect atomically, within a few milliseconds. A
+chain that has rules gets a jump at the top of INPUT or OUTPUT. An empty chain is removed along with
+its jump, so healing leaves no trace in the namespace.
+
+Only IPv4 is supported. IPv6 traffic between nodes is not affected.
 
     >>> print(restore_text(chains_of(State(cut_from=("10.0.0.2",))), frozenset()), end="")
     *filter
@@ -38,29 +40,29 @@ CHAINS = {
     "SPLITBRAIN-SHAPE-IN": "INPUT",
     "SPLITBRAIN-SHAPE-OUT": "OUTPUT",
 }
-"""Our chains, each with the chain that jumps to it."""
+"""Each splitbrain chain, and the built-in chain that jumps to it."""
 
 QUEUE = 5151
-"""The number of the packet queue; each network namespace has its own queues."""
+"""The packet queue's number. Each network namespace has its own queues."""
 
 MARK = 0x5B1A05
-"""Marks packets that have passed the queue, so that they are not queued again."""
+"""Marks packets that have been through the queue, so that they are not queued again."""
 
 TRIAL_CHAIN = "SPLITBRAIN-TRY"
-"""A chain that nothing jumps to, in which the kernel is asked to accept rules."""
+"""An unreferenced chain, used to test whether the kernel accepts a rule."""
 
 
 class State(NamedTuple):
-    """What all our rules do together; addresses are IPv4, and each tuple is sorted.
+    """The combined effect of all rules. Addresses are IPv4, and each tuple is sorted.
 
     Attributes:
-        cut_from: sources whose packets are dropped on arrival.
-        cut_to: destinations to which packets are dropped on leaving.
-        queue_from: sources whose packets go through the queue on arrival.
-        queue_to: destinations to which packets go through the queue on leaving.
-        lose_from: probability of loss by source, if there is no queue.
-        lose_to: probability of loss by destination, if there is no queue.
-        exempt_ports: local TCP ports without faults, such as that of an SSH server.
+        cut_from: sources whose incoming packets are dropped.
+        cut_to: destinations whose outgoing packets are dropped.
+        queue_from: sources whose incoming packets are queued.
+        queue_to: destinations whose outgoing packets are queued.
+        lose_from: the loss probability for each source, used if there is no queue.
+        lose_to: the loss probability for each destination, used if there is no queue.
+        exempt_ports: local TCP ports that are exempt from faults, such as the SSH server's.
     """
 
     cut_from: tuple[str, ...] = ()
@@ -100,14 +102,14 @@ def _loss_rule(probability: float) -> str:
 
 
 def restore_text(chains: Mapping[str, Sequence[str]], installed: frozenset[str]) -> str:
-    """Input for ``iptables-restore --noflush`` that replaces the installed chains with these."""
+    """Return ``iptables-restore --noflush`` input that replaces ``installed`` with ``chains``."""
     lines = ["*filter"]
     # Naming a chain creates it, or empties an existing one.
     lines += [f":{name} - [0:0]" for name in CHAINS if name in chains]
     for name, parent in CHAINS.items():
         lines += [f"-A {name} {rule}" for rule in chains.get(name, ())]
-        # Jumps are replaced each time: ours must come first, and if it was removed by others, the
-        # whole command must fail instead of having no effect.
+        # Replace the jump every time. This keeps it first in the parent chain, and if another
+        # program has removed it, the command fails instead of silently having no effect.
         if name in installed:
             lines.append(f"-D {parent} -j {name}")
         if name in chains:
@@ -118,7 +120,7 @@ def restore_text(chains: Mapping[str, Sequence[str]], installed: frozenset[str])
 
 
 def leftovers_text(listing: str) -> str:
-    """Input that removes all our chains from a table listed by ``iptables -S``; "" if it has none."""
+    """Return input that removes splitbrain's chains in an ``iptables -S`` listing, if any."""
     our_chains = {*CHAINS, TRIAL_CHAIN}
     jumps, chains = [], []
     for line in listing.splitlines():
@@ -134,7 +136,7 @@ def leftovers_text(listing: str) -> str:
 
 
 def trial_text(*rules: str) -> str:
-    """Input that adds rules to an unused chain, and removes them again."""
+    """Return input that adds the rules to an unused chain and then removes the chain."""
     lines = ["*filter", f":{TRIAL_CHAIN} - [0:0]"]
     lines += [f"-A {TRIAL_CHAIN} -s 192.0.2.1/32 {rule}" for rule in rules]
     return "\n".join([*lines, f"-F {TRIAL_CHAIN}", f"-X {TRIAL_CHAIN}", "COMMIT", ""])
@@ -145,7 +147,7 @@ FEATURE_RULES = {
     "statistic": _loss_rule(0.5),
     "queue-rule": f"-m mark ! --mark {MARK:#x} -j NFQUEUE --queue-num {QUEUE} --queue-bypass",
 }
-"""A harmless rule for each feature that both the kernel and iptables must support."""
+"""A harmless test rule for each feature that requires support in both the kernel and iptables."""
 
 
 _COMMANDS = ("iptables", "iptables-legacy", "iptables-nft")
@@ -161,14 +163,14 @@ for pair in $2; do
     "$1" -w 5 -X "${pair##*:}"
 done
 """
-"""Waits until its input closes, which happens at every end of the agent."""
+"""A script that removes the chains once its input closes, which happens however the agent exits."""
 
 
 def _run(argv: list[str], text: str = "") -> str:
-    """Run a command, and return its output.
+    """Run a command and return its output.
 
     Raises:
-        Refused: it failed; has the first line of its errors.
+        Refused: the command failed. The message is the first line of its error output.
     """
     try:
         result = subprocess.run(
@@ -181,15 +183,15 @@ def _run(argv: list[str], text: str = "") -> str:
             env={"PATH": _PATH, "LC_ALL": "C"},
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Refused(f"{argv[0]} cannot be run: {error}") from None
+        raise Refused(f"cannot run {argv[0]}: {error}") from None
     if result.returncode:
         errors = [line.strip() for line in result.stderr.splitlines() if line.strip()]
-        raise Refused(errors[0] if errors else f"{argv[0]} failed and did not say why")
+        raise Refused(errors[0] if errors else f"{argv[0]} failed without an error message")
     return result.stdout
 
 
 def _why_rejected(path: str, *rules: str) -> str:
-    """Why the kernel rejects these rules; empty if it accepts them."""
+    """Return the reason why the kernel rejects the rules, or "" if it accepts them."""
     try:
         _run([f"{path}-restore", *_WAIT_FOR_LOCK, "-n"], trial_text(*rules))
     except Refused as refused:
@@ -198,14 +200,14 @@ def _why_rejected(path: str, *rules: str) -> str:
 
 
 class Firewall:
-    """Our part of this namespace's filter table.
+    """Manages splitbrain's chains in this namespace's filter table.
 
     Args:
-        claim: the socket that claims the namespace; kept open until the last rule is gone.
+        claim: the socket that claims the namespace. It stays open until the last rule is removed.
 
     Attributes:
-        path: the iptables command that works here; None if there is none.
-        missing: the features (keys of ``FEATURE_RULES``) that do not work here, and why.
+        path: the path of a working iptables command, or None if there is none.
+        missing: the reason for each unavailable feature, keyed like ``FEATURE_RULES``.
     """
 
     def __init__(self, claim: socket.socket) -> None:
@@ -223,30 +225,30 @@ class Firewall:
         return self._state
 
     def apply(self, state: State) -> None:
-        """Replace the last state with this one.
+        """Replace the current rules with those for ``state``.
 
         Raises:
-            Refused: that failed, and none of our rules is in force any more.
+            Refused: the rules could not be applied. None of splitbrain's rules remain active.
         """
         chains = chains_of(state)
         if chains == chains_of(self._state):
             self._state = state
             return
         if self.path is None:
-            raise Refused(f"no rules are possible here: {self.missing['iptables']}")
+            raise Refused(f"cannot add firewall rules: {self.missing['iptables']}")
         if chains and self._guard is None:
             self._guard = self._start_guard(self.path)
         try:
             self._restore(restore_text(chains, self._installed_chains))
         except Refused:
-            # The table may have been flushed by others: remove what is left, and try again.
+            # Another program may have flushed the table, so remove any remaining chains and retry.
             self._remove_leftovers()
             self._state = State()
             self._restore(restore_text(chains, self._installed_chains))
         self._state, self._installed_chains = state, frozenset(chains)
 
     def close(self) -> None:
-        """Remove all our rules; never raises."""
+        """Remove all of splitbrain's rules. This never raises."""
         try:
             self.apply(State())
             if self._guard is not None:
@@ -258,7 +260,7 @@ class Firewall:
             self._guard.wait()
 
     def _choose_command(self) -> None:
-        """Choose the first command whose rules the kernel accepts, and test all features."""
+        """Choose the first iptables command that works with this kernel, and test each feature."""
         reasons = []
         for name in _COMMANDS:
             path = shutil.which(name, path=_PATH)
@@ -272,9 +274,15 @@ class Firewall:
                 break
             reasons.append(reason)
         if self.path is None:
-            reason = reasons[0] if reasons else "install iptables"
+            reason = (
+                reasons[0]
+                if reasons
+                else "iptables was not found. Install it with: apt install iptables"
+            )
             if reasons and os.geteuid() != 0:
-                reason = f"run the agent as root: {reason}"
+                reason = (
+                    f"iptables requires root privileges, so run the agent as root ({reason})"
+                )
             self.missing = dict.fromkeys(FEATURE_RULES, reason)
         elif _why_rejected(self.path, *FEATURE_RULES.values()):
             rejections = {
@@ -295,13 +303,13 @@ class Firewall:
             if text:
                 self._restore(text)
         except Refused:
-            return  # ``apply`` will fail, too, if it matters
+            return  # if this matters, ``apply`` will fail and report it
         self._installed_chains = frozenset()
 
     def _start_guard(self, path: str) -> subprocess.Popen[bytes]:
         pairs = " ".join(f"{parent}:{name}" for name, parent in CHAINS.items())
-        # Its own session and environment keep it alive when we are killed by process group or by the
-        # run's label.
+        # A separate session and a clean environment let the guard survive when the agent is killed
+        # by process group or by the run's label.
         return subprocess.Popen(
             ["sh", "-c", _GUARD, "sh", path, pairs],
             stdin=subprocess.PIPE,

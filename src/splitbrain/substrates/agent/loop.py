@@ -9,7 +9,7 @@ from typing import Any, Callable
 
 
 class Timer:
-    """A pending callback; see ``Loop.call_at``."""
+    """A pending callback from ``Loop.call_at``."""
 
     __slots__ = ("callback",)
 
@@ -17,7 +17,7 @@ class Timer:
         self.callback: Callable[[], None] | None = callback
 
     def cancel(self) -> None:
-        """Cancel the callback, unless it has run."""
+        """Cancel the callback if it has not run yet."""
         self.callback = None
 
 
@@ -32,7 +32,7 @@ class Loop:
 
     @staticmethod
     def now_ns() -> int:
-        """The machine's monotonic clock."""
+        """Return the machine's monotonic time."""
         return time.monotonic_ns()
 
     def watch(self, file: Any, callback: Callable[[], None]) -> None:
@@ -47,7 +47,7 @@ class Loop:
         self._selector.unregister(file)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Timer:
-        """Call ``callback`` once, when ``now_ns`` reaches that time."""
+        """Call ``callback`` once, when ``now_ns`` reaches ``when_ns``."""
         timer = Timer(callback)
         self._sequence += 1
         heapq.heappush(self._timers, (when_ns, self._sequence, timer))
@@ -57,7 +57,7 @@ class Loop:
         self._stopped = True
 
     def run(self) -> None:
-        """Run until ``stop``."""
+        """Run until ``stop`` is called."""
         while not self._stopped:
             for key, _ in self._selector.select(self._wait_s()):
                 # An earlier callback may have unregistered this file.

@@ -1,33 +1,35 @@
-"""Decides when each packet of a directed link may pass, and what happens to it.
+"""Traffic shaping, which decides whether and when each packet on a directed link is delivered.
 
-- **loss**: the packet is dropped, and uses no bandwidth.
-- **rate**: packets pass one after another, each taking size / rate.  A packet that would wait
-  longer than half a second is lost, as in a router with a full queue.
-- **delay** and **jitter**: then it waits for the delay, plus a uniform random time up to the
-  jitter.  Packets keep their order.  (netem reorders packets by jitter; TCP mistakes that for loss
-  and becomes very slow, which would be another fault.)
-- **reorder**: the packet waits until the next packet of its flow (addresses, protocol, ports) has
-  passed, at most 200 ms.
-- **duplicate**: a copy follows at once.
-- **corrupt**: one bit of its payload is flipped (or of its checksum, if it has no payload).  The
-  checksum is not corrected, so the receiver's kernel drops the packet.
+- **loss**: The packet is dropped and uses no bandwidth.
+- **rate**: Packets are sent one at a time, each taking size / rate. A packet that would wait longer
+  than half a second is dropped, as in a router with a full queue.
+- **delay** and **jitter**: The packet then waits for the delay, plus a uniformly random time up to
+  the jitter. Packets stay in order. (netem's jitter reorders packets, which TCP mistakes for loss.
+  The resulting slowdown would amount to a different fault.)
+- **reorder**: The packet is held for up to 200 ms, until the next packet of its flow (same
+  addresses, protocol and ports) has been sent.
+- **duplicate**: A copy is sent immediately after the packet.
+- **corrupt**: One bit is flipped in the payload, or in the checksum if there is no payload. The
+  checksum is not recomputed, so the receiver's kernel drops the packet.
 
-Every packet uses the same number of random draws, whatever the faults.  So the fate of the n-th packet
-of a link depends only on the seed, the link and n.
+Every packet consumes the same number of random draws, whichever faults are active. The fate of the
+nth packet on a link therefore depends only on the seed, the link and n.
 
     >>> link = ShapedLink(LinkShape(delay_ns=50_000_000), "seed 7 to 10.0.0.2")
     >>> link.next_fate(1000, 1500).at_ns
     50001000
 
-A ``Shaper`` delays the packets of the queue.  A packet waits in one of two ways:
+``Shaper`` delays a queued packet in one of two ways:
 
-- In the kernel, without a verdict, until it passes the rules again with our mark.
-- An outgoing TCP packet is dropped at once, kept here, and later sent through a raw socket.  The
-  reason is that the kernel limits the packets of a connection that are queued.  With a delay of 50
-  ms only a few of them would pass every 50 ms, so the link would be slow, not only late.
+- Most packets stay in the kernel without a verdict. When they are due, they are marked and sent
+  through the rules again.
+- An outgoing TCP packet is dropped from the queue immediately, kept in this process, and later sent
+  through a raw socket. This is necessary because the kernel limits the number of queued packets per
+  connection. With a 50 ms delay, only a few packets would get through every 50 ms, so the fault
+  would reduce bandwidth as well as add latency.
 
-Copies for duplication also go through the raw socket, those of incoming packets through the
-loopback.  A copy that is larger than the link's packet size cannot be sent, and is left out.
+Duplicates are also sent through the raw socket, over the loopback interface in the case of incoming
+packets. A duplicate that exceeds the link's MTU cannot be sent and is skipped.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ from .loop import Loop, Timer
 _NF_DROP = 0
 _NF_REPEAT = 4
 INPUT, OUTPUT = 1, 3
-"""Hooks of the kernel."""
+"""The kernel's netfilter hook numbers."""
 
 _NETLINK_NETFILTER = 12
 _SUBSYSTEM = 3 << 8
@@ -71,7 +73,7 @@ _BATCH = 64
 
 
 HELD_BACK_NS = 200_000_000
-"""How long a packet that is to be reordered waits for another one of its flow."""
+"""How long a reordered packet waits for a later packet in its flow."""
 _BACKLOG_NS = 500_000_000
 _TCP, _UDP = 6, 17
 
@@ -84,12 +86,12 @@ _SO_SNDBUFFORCE = 32
 
 
 class Packet(NamedTuple):
-    """A packet that waits for its verdict.
+    """A queued packet that is waiting for a verdict.
 
     Attributes:
-        number: its id in the kernel.
+        number: the kernel's ID for the packet.
         hook: ``INPUT`` or ``OUTPUT``.
-        data: from its IPv4 header on.
+        data: the packet's bytes, starting with the IPv4 header.
     """
 
     number: int
@@ -109,15 +111,15 @@ def _message(kind: int, queue: int, body: bytes, *, flags: int, sequence: int = 
 
 
 class Queue:
-    """One of the kernel's packet queues (nfnetlink_queue), bound over a netlink socket.
+    """A kernel packet queue (nfnetlink_queue), bound over a netlink socket.
 
-    Without the flag NFQA_CFG_F_GSO the kernel splits packets as a network card would, and completes
+    NFQA_CFG_F_GSO is not set, so the kernel segments packets as a network card would and computes
     every checksum. Packets without a verdict are dropped when the socket closes.
 
-    Message formats: Linux's include/uapi/linux/netfilter/nfnetlink_queue.h.
+    The message formats are defined in Linux's include/uapi/linux/netfilter/nfnetlink_queue.h.
 
     Raises:
-        Refused: the kernel has no such queues, or another process has bound this one.
+        Refused: the kernel does not support packet queues, or another process has bound this queue.
     """
 
     def __init__(self, number: int) -> None:
@@ -127,7 +129,7 @@ class Queue:
         try:
             self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
         except OSError as error:
-            raise Refused(f"the kernel has no nfnetlink: {error.strerror}") from None
+            raise Refused(f"the kernel does not support nfnetlink: {error.strerror}") from None
         try:
             self._socket.settimeout(2.0)
             self._configure(_attribute(_NFQA_CFG_CMD, struct.pack("!BBH", _CFG_CMD_BIND, 0, 0)))
@@ -139,7 +141,7 @@ class Queue:
             self._socket.setblocking(False)
         except OSError as error:
             self._socket.close()
-            raise Refused(f"packet queue {number} cannot be bound: {error.strerror}") from None
+            raise Refused(f"cannot bind packet queue {number}: {error.strerror}") from None
 
     def _configure(self, attributes: bytes) -> None:
         self._socket.send(_message(_MSG_CONFIG, self._number, attributes, flags=_NLM_F_ACK))
@@ -156,7 +158,7 @@ class Queue:
         self._socket.close()
 
     def packets(self) -> Iterator[Packet]:
-        """Some of the packets that are there now."""
+        """Yield a batch of the packets that are currently queued."""
         view = memoryview(self._buffer)
         for _ in range(_BATCH):
             try:
@@ -174,7 +176,7 @@ class Queue:
         self._send_verdict(packet.number, _NF_DROP, b"")
 
     def let_pass(self, packet: Packet, mark: int, data: bytes | None = None) -> None:
-        """Let it pass the rules again with this mark; ``data`` replaces its bytes."""
+        """Mark the packet and send it through the rules again. ``data`` replaces its contents."""
         attributes = _attribute(_NFQA_MARK, struct.pack("!I", mark))
         if data is not None:
             attributes += _attribute(_NFQA_PAYLOAD, data)
@@ -186,7 +188,7 @@ class Queue:
         )
         try:
             self._socket.send(_message(_MSG_VERDICT, self._number, body, flags=0))
-        except OSError:  # the packet is gone with its device
+        except OSError:  # the packet was discarded along with its device
             return
 
 
@@ -208,7 +210,7 @@ def _parse(view: memoryview) -> Packet | None:
 
 
 class LinkShape(NamedTuple):
-    """The faults of one directed link; see ``contracts.fault.Shape``."""
+    """The faults on one directed link. See ``contracts.fault.Shape``."""
 
     delay_ns: int = 0
     jitter_ns: int = 0
@@ -220,13 +222,14 @@ class LinkShape(NamedTuple):
 
 
 class Fate(NamedTuple):
-    """What happens to a packet that is not lost.
+    """What happens to a packet that is not dropped.
 
     Attributes:
-        at_ns: when it may pass.
-        copy: a copy follows it.
-        held_back: it passes only after the next of its flow, or ``HELD_BACK_NS`` after ``at_ns``.
-        flip: which bit is flipped, as a fraction of all bits; None for none.
+        at_ns: the earliest time at which the packet is sent.
+        copy: whether a duplicate follows it.
+        held_back: whether it is held until the next packet in its flow has been sent, for at most
+            ``HELD_BACK_NS`` after ``at_ns``.
+        flip: the position of the bit to flip, as a fraction of all bits, or None.
     """
 
     at_ns: int
@@ -236,7 +239,7 @@ class Fate(NamedTuple):
 
 
 class ShapedLink:
-    """One directed link: its faults, and when the next packet may pass."""
+    """A directed link with its faults and its timing state."""
 
     def __init__(self, shape: LinkShape, seed: str) -> None:
         self.shape = shape
@@ -245,7 +248,7 @@ class ShapedLink:
         self._last_ns = 0
 
     def next_fate(self, now_ns: int, size: int) -> Fate | None:
-        """The fate of the next packet, of ``size`` bytes; None if it is lost."""
+        """Return the fate of the next packet, which has ``size`` bytes, or None to drop it."""
         shape, draw = self.shape, self._draw
         loss, jitter, copy, reorder, flip, bit = draw(), draw(), draw(), draw(), draw(), draw()
         if loss < shape.loss:
@@ -267,19 +270,19 @@ class ShapedLink:
 
 
 def _transport(packet: bytes) -> tuple[int, int]:
-    """The offset of an IPv4 packet's transport header, and the transport protocol."""
+    """Return the offset of an IPv4 packet's transport header, and the transport protocol."""
     return (packet[0] & 15) * 4, packet[9]
 
 
 def flow_of(packet: bytes) -> bytes:
-    """Identifies the flow of an IPv4 packet."""
+    """Return a key that identifies an IPv4 packet's flow."""
     offset, protocol = _transport(packet)
     ports = packet[offset : offset + 4] if protocol in _CHECKSUM_OFFSET else b""
     return packet[9:10] + packet[12:20] + ports
 
 
 def flip_bit(packet: bytes, position: float) -> bytes:
-    """The IPv4 packet with one bit flipped, so that its transport checksum is wrong."""
+    """Flip one bit of an IPv4 packet, so that its transport checksum is wrong."""
     offset, protocol = _transport(packet)
     header_bytes = (packet[offset + 12] >> 4) * 4 if protocol == _TCP else 8
     low, high = offset + header_bytes, len(packet)
@@ -293,12 +296,12 @@ def flip_bit(packet: bytes, position: float) -> bytes:
 
 
 class _WaitingPacket(NamedTuple):
-    """A waiting packet.
+    """A delayed packet.
 
     Attributes:
-        number: counts the packets of its link.
-        raw: it waits here, not in the kernel, and will leave through the raw socket.
-        data: its bytes, if they were changed.
+        number: the packet's sequence number on its link.
+        raw: whether the packet is held in this process and will be sent through the raw socket.
+        data: the modified contents, or None if the packet is unchanged.
     """
 
     number: int
@@ -310,14 +313,14 @@ class _WaitingPacket(NamedTuple):
 
 
 class _LinkBuffer:
-    """One directed link, with its waiting packets."""
+    """A directed link and its delayed packets."""
 
     def __init__(self, link: ShapedLink) -> None:
         self.link = link
         self.packet_count = 0
         self.waiting: dict[int, tuple[_WaitingPacket, Timer]] = {}
         self.held_by_flow: dict[bytes, list[int]] = {}
-        """Numbers of packets held back, by flow."""
+        """The numbers of the packets held back for reordering, by flow."""
         self.held_count = 0
 
 
@@ -331,10 +334,10 @@ class Shaper:
         self._raw_socket: socket.socket | None = None
 
     def open(self) -> None:
-        """Bind the queue, unless it is bound; call this before the rules that use it.
+        """Bind the queue if necessary. Call this before adding rules that use it.
 
         Raises:
-            Refused: that failed.
+            Refused: the queue cannot be bound.
         """
         if self._queue is not None:
             return
@@ -346,10 +349,10 @@ class Shaper:
         self._loop.watch(self._queue, self._readable)
 
     def apply(self, shapes: Mapping[LinkKey, LinkShape], seed: int) -> None:
-        """Set the faults of all links; call ``open`` before.
+        """Set the faults for all links. ``open`` must have been called.
 
-        Links that keep faults continue their sequence of random numbers.  Packets on links without
-        faults pass at once.
+        A link that remains shaped continues its random sequence. Packets waiting on a link that is
+        no longer shaped are released immediately.
         """
         buffers: dict[LinkKey, _LinkBuffer] = {}
         for key, shape in shapes.items():
@@ -364,7 +367,7 @@ class Shaper:
         self._buffers = buffers
 
     def close(self) -> None:
-        """Let waiting packets pass, and unbind the queue; call this after the rules are gone."""
+        """Release waiting packets and unbind the queue. Call this after removing the rules."""
         if self._queue is None or self._raw_socket is None:
             return
         for _ in range(_DRAIN_MAX):
@@ -403,7 +406,7 @@ class Shaper:
             return
         data = flip_bit(packet.data, fate.flip) if fate.flip is not None else None
         at_ns = fate.at_ns + (HELD_BACK_NS if fate.held_back else 0)
-        # A packet that is due at once must not overtake those whose timers are late.
+        # A packet that is due now must not overtake earlier packets whose timers are late.
         must_wait = at_ns > now_ns or len(buffer.waiting) > buffer.held_count
         raw = must_wait and packet.hook == OUTPUT and packet.data[9] == _TCP
         flow = flow_of(packet.data)
@@ -447,5 +450,5 @@ class Shaper:
         assert self._raw_socket is not None
         try:
             self._raw_socket.sendto(data, (socket.inet_ntoa(data[16:20]), 0))
-        except OSError:  # the link is cut, or the packet too large: lost
+        except OSError:  # the link is cut or the packet is too large, so the packet is lost
             return

@@ -1,4 +1,4 @@
-"""The substrate of containers: each node of a testbed is a container of one Docker engine."""
+"""The ``docker`` substrate, which runs each node in a container on one Docker engine."""
 
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.substrate import DockerSubstrate

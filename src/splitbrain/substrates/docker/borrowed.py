@@ -1,27 +1,28 @@
-"""Nodes that are existing containers; the run borrows them, and gives them back as they were.
+"""Existing containers as nodes. The run borrows them and restores their state afterward.
 
-Nothing is created and nothing is removed.  A node's program is what its container runs: ``start``
-uses the running container, a kill is the engine's kill, a restart the engine's start, and links
-are cut in the container's network namespace.  After a restart that namespace is new, and the
-container's own entry point runs at once.  So for a fraction of a second, until the packet rules are
-restored, packets may pass a cut.
+No container is created or removed, and each node runs its container's own program. ``start`` uses
+the running container, a kill is ``docker kill``, and a restart is ``docker start``. Links are cut
+inside the container's network namespace. A restart creates a new namespace and runs the entry point
+immediately, so packets can cross a partition for a fraction of a second until the firewall rules
+are restored.
 
-The container's settings do not change: image, labels, networks, limits, restart policy.  The engine
-does not restart a container that was killed through its API, whatever the policy.  If a container
-ends by *itself* and its policy restarts it, that is still a crash for the test.
+The container's image, labels, networks, limits and restart policy are never changed. Docker does
+not restart a container that was killed through its API, regardless of the restart policy. If a
+container exits by itself and its policy restarts it, the test still counts that as a crash.
 
-At the end each container has its former state: running, paused or stopped.  The journal has for each::
+At the end of the run, each container is restored to its original state. The journal has these
+records for each container::
 
-    borrow-container   the state before: running, paused or stopped
-    kill-container     undone once it runs again; ``finished``: the time of its end
-    start-container    ``started``: the time of its start
-    pause              as for every node
+    borrow-container   the original state: running, paused or stopped
+    kill-container     undone once the container runs again; ``finished`` is its exit time
+    start-container    ``started`` is its start time
+    pause              the same record as for any other node
 
-So a heal after the death of the tool does exactly the same.  A container that was stopped or started by
-others since then is left alone.
+From these records, ``heal`` can do the same after splitbrain has been killed. It does not touch a
+container that has since been stopped or started outside splitbrain.
 
-A node has the name of its compose service if that has one container, else ``SERVICE-NUMBER``; a
-container that was given by name has that name.
+A node is named after its Compose service, or ``SERVICE-NUMBER`` if the service has several
+containers. A container that was selected by name keeps that name.
 """
 
 from __future__ import annotations
@@ -46,17 +47,20 @@ from splitbrain.substrates.journal import Act
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import gather_all
 
-_LIMITS_KEPT = "the limits of an existing container are not changed; leave this fault out"
+_LIMITS_KEPT = (
+    "splitbrain does not change the resource limits of an existing container. Remove this "
+    "fault from --nemesis"
+)
 BORROW, KILL, START = "borrow-container", "kill-container", "start-container"
 PAUSE = "pause"
-"""Acts of the journal; all nodes have the last one."""
+"""The names of journal actions. ``PAUSE`` is recorded for every kind of node."""
 _STOP_S = 10
 
 PROJECT = "com.docker.compose.project"
 SERVICE = "com.docker.compose.service"
 NUMBER = "com.docker.compose.container-number"
 ONE_OFF = "com.docker.compose.oneoff"
-"""Labels of containers that ``docker compose``, or the older ``docker-compose``, has created."""
+"""Labels that ``docker compose`` and the older ``docker-compose`` put on their containers."""
 
 RUNNING, PAUSED, STOPPED = "running", "paused", "stopped"
 _STATES = {"running": RUNNING, "paused": PAUSED, "exited": STOPPED, "created": STOPPED}
@@ -68,15 +72,15 @@ Details = Mapping[str, Any]
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """An existing container that becomes a node of a test.
+    """An existing container that becomes a node in a test.
 
     Attributes:
-        container: the container's id.
-        network: the network that it shares with the others.
-        ip: its address there; empty while it is stopped.
-        port: the port of its program.
+        container: the container's ID.
+        network: the network that all the nodes share.
+        ip: the container's address on that network, or empty while it is stopped.
+        port: the port that its program listens on.
         state: ``running``, ``paused`` or ``stopped``.
-        restart_policy: its restart policy, such as ``always``; empty for none.
+        restart_policy: the restart policy, such as ``always``, or empty if there is none.
     """
 
     node: str
@@ -90,14 +94,16 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def find_targets(client: DockerClient, options: DockerOptions) -> tuple[Target, ...]:
-    """The containers that the options name: those of a project by service, others in the given order.
+    """Find the containers that the options select.
+
+    A Compose project's containers are sorted by service. Named containers keep the given order.
 
     Raises:
         UnknownName: there is no such container or project.
-        RequestError: a container is listed twice, or its port is unknown.
-        HostError: the project has no containers, or one of them cannot be a node.
+        RequestError: a container is listed twice, or its port cannot be determined.
+        HostError: the project has no containers, or a container cannot be used as a node.
     """
-    with engine_errors("cannot look for containers"):
+    with engine_errors("cannot list the Docker containers"):
         containers = client.api.containers(all=True)
         by_node = (
             _project_containers(containers, options.compose)
@@ -127,9 +133,9 @@ def _project_containers(containers: Sequence[Details], project: str) -> dict[str
         if error.near:
             raise error
         raise HostError(
-            f"the compose project {project!r} has no containers here: start them in the directory "
-            "of its "
-            f"file with docker compose -p {project} up -d (or docker-compose)"
+            f"the compose project {project!r} has no containers on this machine. Start them "
+            f"from the directory of the Compose file with: docker compose -p {project} up -d "
+            "(or docker-compose)"
         )
     nodes = {}
     for service in sorted(by_service):
@@ -164,13 +170,13 @@ def _named_containers(
                 raise UnknownName("container", name, by_name)
             entry = matches[0]
         if any(entry["Id"] == other["Id"] for other in nodes.values()):
-            raise RequestError(f"--container {name}: this container is listed twice")
+            raise RequestError(f"the container {name} is listed twice in --container")
         nodes[_container_name(entry)] = entry
     return nodes
 
 
 def _container_name(entry: Details) -> str:
-    """The container's own name; the engine also lists those by which other containers link to it."""
+    """Return the container's own name, ignoring the link aliases that Docker also lists."""
     names = [name.lstrip("/") for name in entry["Names"]]
     return str(next((name for name in names if "/" not in name), names[0]))
 
@@ -178,16 +184,17 @@ def _container_name(entry: Details) -> str:
 def make_targets(
     details_by_node: Mapping[str, Details], networks: Mapping[str, Details], port: int
 ) -> tuple[Target, ...]:
-    """Check the containers, and describe them as targets.
+    """Check that the containers can be used as nodes, and return them as targets.
 
     Args:
-        details_by_node: the engine's details of each node's container.
-        networks: the engine's details of each of their networks.
-        port: the port of all nodes; 0: the one that each container exposes.
+        details_by_node: the ``docker inspect`` output for each node's container.
+        networks: the ``docker inspect`` output for each of their networks.
+        port: the port of all nodes, or 0 to use the port that each container exposes.
 
     Raises:
-        RequestError: a port is unknown.
-        HostError: a container cannot be a node, or they do not share one network.
+        RequestError: a port cannot be determined.
+        HostError: a container cannot be used as a node, or the containers do not share exactly one
+            network.
     """
     for node, details in details_by_node.items():
         _check(node, details)
@@ -210,24 +217,29 @@ def make_targets(
 def _check(node: str, details: Details) -> None:
     state = str(details["State"]["Status"])
     if state not in _STATES:
-        raise HostError(f"the container of {node} is {state}: start or stop it before the test")
+        raise HostError(
+            f"the container for {node} is in the state {state!r}. Start or stop it before "
+            "running the test"
+        )
     if details["HostConfig"].get("AutoRemove"):
         raise HostError(
-            f"the container of {node} was started with --rm, so a kill would remove it; start it "
-            "without --rm"
+            f"the container for {node} was started with --rm, so killing it would delete it. "
+            "Start it without --rm"
         )
     if any(
         name.startswith(_ORCHESTRATOR_LABELS) for name in details["Config"].get("Labels") or ()
     ):
         raise HostError(
-            f"the container of {node} belongs to an orchestrator, which replaces what is killed; "
-            "test containers that docker or docker compose has started"
+            f"the container for {node} is managed by Swarm or Kubernetes, which would "
+            "replace it when it is killed. Use containers started with docker run or docker "
+            "compose"
         )
     mode = str(details["HostConfig"].get("NetworkMode", ""))
     if mode in ("host", "none") or mode.startswith("container:"):
         raise HostError(
-            f"the container of {node} has no network of its own (network mode {mode}): its links "
-            "cannot be cut; give it one that the nodes share"
+            f"the container for {node} uses network mode {mode}, so it has no network of its "
+            "own and cannot be partitioned. Connect it to a bridge network that all nodes "
+            "share"
         )
 
 
@@ -238,7 +250,7 @@ def _networks(details: Details) -> Mapping[str, Details]:
 def _shared_network(
     details_by_node: Mapping[str, Details], networks: Mapping[str, Details]
 ) -> str:
-    """The single network that all containers share; only there links are cut."""
+    """Return the one network that all containers share, on which links will be cut."""
     networks_of_nodes = [set(_networks(details)) for details in details_by_node.values()]
     common = sorted(set.intersection(*networks_of_nodes))
     if not common:
@@ -247,7 +259,8 @@ def _shared_network(
             for node, details in details_by_node.items()
         )
         raise HostError(
-            f"the containers share no network ({listing}): a test needs one that all have"
+            f"the containers have no network in common ({listing}). Connect them all to one "
+            "bridge network"
         )
     for number, (node, node_networks) in enumerate(
         zip(details_by_node, networks_of_nodes, strict=True)
@@ -257,22 +270,21 @@ def _shared_network(
         ):
             if len(node_networks & other_networks) > 1:
                 raise HostError(
-                    f"{node} and {other} share the networks "
-                    f"{', '.join(sorted(node_networks & other_networks))}: they "
-                    "could bypass a partition; let them share only one"
+                    f"{node} and {other} share more than one network "
+                    f"({', '.join(sorted(node_networks & other_networks))}), so their "
+                    "traffic could bypass a partition. Connect them through only one network"
                 )
     (name,) = common if len(details_by_node) > 1 else common[:1]
     network = networks[name]
     if network.get("Driver") != "bridge":
         raise HostError(
-            f"network {name} has the driver {network.get('Driver')}: only a bridge of this machine "
-            "lets a test reach its containers"
+            f"network {name} uses the {network.get('Driver')} driver, but splitbrain can "
+            "only reach containers on a local bridge network. Use the bridge driver"
         )
     if network.get("EnableIPv6"):
         raise HostError(
-            f"network {name} has IPv6, by which nodes could bypass a partition: only IPv4 links "
-            "are cut; "
-            "create it without enable_ipv6"
+            f"network {name} has IPv6 enabled. splitbrain blocks only IPv4 traffic, so nodes "
+            "could bypass a partition. Create the network without enable_ipv6"
         )
     return name
 
@@ -285,9 +297,9 @@ def _port_of(node: str, details: Details) -> int:
             return ports[0]
     port_list = ", ".join(map(str, exposed or published)) or "none"
     raise RequestError(
-        f"the container of {node} does not expose exactly one TCP port ({port_list}): name the port "
-        "of all "
-        "nodes, such as --option port=8000"
+        f"cannot determine the port of {node}: its container does not expose exactly one TCP "
+        f"port (exposed: {port_list}). Set the port for all nodes, for example with --option "
+        "port=8000"
     )
 
 
@@ -301,16 +313,17 @@ def _restart_policy(details: Details) -> str:
 
 
 class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
-    """What is needed to give one container back.
+    """The information needed to restore a borrowed container.
 
     Attributes:
-        container: its id.
+        container: the container's ID.
         former_state: ``running``, ``paused`` or ``stopped``.
-        was_killed: the run ended it and did not start it again.
-        finished_at: when the run ended it, if known; a later end was not caused by the run.
-        was_paused: the run paused it and did not resume it.
-        start_times: the times at which the run started it.
-        image: of the helper containers that cut its links; empty: they were cut from this machine.
+        was_killed: whether the run killed the container without restarting it.
+        finished_at: the time of that kill, if known. A later exit was not caused by the run.
+        was_paused: whether the run paused the container without resuming it.
+        start_times: the times at which the run started the container.
+        image: the image of the helper containers that cut its links, or empty if the agents ran
+            directly on this machine.
     """
 
     container: str
@@ -324,19 +337,18 @@ class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def give_back(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
-    """Restore the container's former state; returns what was done, in words.
+    """Restore a container's original state, and return the steps taken, such as "started".
 
     Args:
-        api: the low-level client of the engine.
-        borrowed: the container.
+        api: the low-level Docker client.
 
     Raises:
-        docker.errors.DockerException: the engine refuses.
+        docker.errors.DockerException: Docker rejected a request.
     """
     try:
         state = api.inspect_container(borrowed.container)["State"]
     except docker.errors.NotFound:
-        return ()  # its owner has removed it
+        return ()  # the container has since been removed
     actions = []
     if borrowed.former_state == STOPPED:
         if state["Running"] and state["StartedAt"] in borrowed.start_times:
@@ -368,16 +380,16 @@ def give_back(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
 
 
 def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
-    """The containers that a run has borrowed and not given back, by the engine's address.
+    """Return the containers that a run has not yet restored, keyed by the engine's URL.
 
     Args:
-        acts: the acts of its journal, in order.
+        acts: the actions in the run's journal, in order.
     """
     borrowed_by_key: dict[tuple[str, str], Borrowed] = {}
     for act in acts:
         container = str(act.fields.get("container", ""))
         key = (str(act.fields.get("engine", "")), container)
-        if act.name == PAUSE:  # this act does not name the engine
+        if act.name == PAUSE:  # pause records do not include the engine
             key = next((it for it in borrowed_by_key if it[1] == container), key)
         result = act.result or {}
         if act.name == BORROW and not act.undone:
@@ -410,7 +422,7 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
 
 
 class BorrowedContainer(ContainerHost):
-    """An existing container as the host of a node."""
+    """An existing container that hosts a node."""
 
     def __init__(self, target: Target, paths: Paths, testbed: ContainerTestbed) -> None:
         super().__init__(target.node, paths, testbed)
@@ -422,7 +434,7 @@ class BorrowedContainer(ContainerHost):
         self._borrow_act: int | None = None
 
     async def borrow(self, *, image: str) -> None:
-        """Record its state in the journal, then start or resume it if necessary."""
+        """Record the container's state in the journal, then start or resume it if necessary."""
         before = self.target.state
         self._borrow_act = self._intend(BORROW, undo="give-back", before=before, image=image)
         self._run.journal.done(self._borrow_act)
@@ -434,19 +446,19 @@ class BorrowedContainer(ContainerHost):
     async def _launch(
         self, program: Program, environment: Mapping[str, str]
     ) -> ContainerInstance:
-        """Use the running container, or start it again; its own program runs."""
+        """Use the running container, or restart it. It always runs its own program."""
         if program.control:
             raise Unsupported(
-                f"node {self.name}: {program.name} needs a control socket, which an existing "
-                "container does "
-                "not have; write a System of your own for it"
+                f"node {self.name}: {program.name} requires a control socket, which an "
+                "existing container does not have. Write a custom System for these "
+                "containers"
             )
         running = bool((await self._state())["Running"])
         if running and self._kill_act is not None:
             raise HostError(
-                f"node {self.name}: something restarted its container while the test kept it killed; "
-                f"prevent that during a test (restart policy: "
-                f"{self.target.restart_policy or 'none'})"
+                f"node {self.name}: the container was restarted from outside the test while "
+                "the test had it killed. Make sure that nothing restarts it during a test "
+                f"(its restart policy is {self.target.restart_policy or 'none'})"
             )
         if not running:
             await self._start()
@@ -465,7 +477,7 @@ class BorrowedContainer(ContainerHost):
         return instance
 
     def set_ip(self, ip: str) -> None:
-        """Set its address, which may change with a restart."""
+        """Update the container's address, which can change when it restarts."""
         address = f"{ip}:{self.target.port}"
         self.paths = msgspec.structs.replace(self.paths, address=address)
 
@@ -483,7 +495,7 @@ class BorrowedContainer(ContainerHost):
             self._kill_act = None
 
     def record_kill(self) -> None:
-        """Record that the run kills it; starting it again undoes this act."""
+        """Record a kill in the journal. Restarting the container undoes it."""
         if self._kill_act is None:
             self._kill_act = self._intend(KILL, undo="start-container")
 
@@ -505,7 +517,7 @@ class BorrowedContainer(ContainerHost):
         raise Unsupported(f"node {self.name}: {_LIMITS_KEPT}")
 
     async def _remove(self) -> None:
-        """Give the container back in its former state."""
+        """Restore the container to its original state."""
         await self.end_agent()
         await self._logs.close()
         if self._borrow_act is None:
@@ -514,7 +526,8 @@ class BorrowedContainer(ContainerHost):
             container=self.container,
             name=self.target.name,
             former_state=self.target.state,
-            was_killed=True,  # the run is responsible for its end, whatever caused it
+            # Restart the container regardless of why it stopped during the run
+            was_killed=True,
             was_paused=True,
             start_times=frozenset(self._start_times),
         )
@@ -533,25 +546,25 @@ class _BorrowedInstance(ContainerInstance):
         self._host = host
 
     async def stop(self, timeout_s: float) -> None:
-        """Nothing: it ran before the test, and keeps running."""
+        """Do nothing, because the container must keep running after the test."""
 
     async def kill(self) -> None:
-        """SIGKILL, recorded in the journal, so that it will be started again."""
+        """Send SIGKILL, and journal the kill so that the container will be restarted."""
         self._host.record_kill()
         await super().kill()
         await self._host.complete_kill_record()
 
 
 class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
-    """A testbed of existing containers, which get their former state back at the end."""
+    """A testbed of existing containers, which are restored to their original state at the end."""
 
     @property
     def key_prefix(self) -> str:
-        """A prefix for keys, unique for each run, so that data of earlier tests do not matter."""
+        """A key prefix that is unique to the run, so that data from earlier tests is ignored."""
         return f"sb_{self.run.label.rpartition('-')[2]}_"
 
     async def _open(self) -> None:
-        """Borrow all containers, run them, and start their agents."""
+        """Borrow all containers, make sure that they are running, and set up the network."""
         targets = await self._targets()
         self._subscribe(container=[target.container for target in targets.values()])
         for name, target in targets.items():
@@ -564,21 +577,21 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
         for node in self.nodes.values():
             await node.host.borrow(image=self._image)
         for name, target in (await self._targets()).items():
-            # A stopped container gets its address at its start.
+            # A stopped container has no address until it is started.
             self.nodes[name].host.set_ip(target.ip)
         gateway = await self._gateway(next(iter(targets.values())).network)
         self.make_net(dict.fromkeys(self.nodes, gateway))
         self.start_event_reader()
 
     async def _targets(self) -> Mapping[str, Target]:
-        """The containers by node, in the spec's order; some may be missing when a test is repeated."""
+        """Return the containers in the spec's node order. On a rerun, some may no longer exist."""
         targets = await asyncio.to_thread(find_targets, self.engine.client, self._options)
         by_node = {target.node: target for target in targets}
         missing = [name for name in self.run.spec.nodes if name not in by_node]
         if missing:
             raise HostError(
-                f"no container for {', '.join(missing)} any more; there are {', '.join(by_node)}: "
-                "start the missing ones, or attach again"
+                f"the containers for {', '.join(missing)} no longer exist (found: "
+                f"{', '.join(by_node)}). Start the missing containers, or attach again"
             )
         return {name: by_node[name] for name in self.run.spec.nodes}
 
@@ -588,9 +601,8 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
             if pool.get("Gateway"):
                 return str(pool["Gateway"]).partition("/")[0]
         raise HostError(
-            f"network {network} has no gateway, so clients cannot reach its nodes; create it "
-            "without an "
-            "IPAM driver of its own"
+            f"network {network} has no gateway, so clients cannot reach the nodes. Create "
+            "the network without a custom IPAM driver"
         )
 
     async def _end_nodes(self) -> None:

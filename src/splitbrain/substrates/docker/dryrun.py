@@ -1,7 +1,7 @@
-"""A dry run: a testbed that only prints what it would do, as shell commands.
+"""A testbed for dry runs, which prints shell commands instead of executing them.
 
-Each call to the engine becomes the equivalent ``docker`` command.  Values that exist only in a real
-run, such as a pid, become shell expressions that look them up.
+Each Docker API call becomes the equivalent ``docker`` command. Values that exist only in a real
+run, such as a PID, become shell expressions that look them up.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ Say = Callable[[str], None]
 
 LABEL = "dry-run"
 FILES = "RUN/sockets"
-"""The directory with the files of the nodes, in the directory of the run."""
+"""The directory for the nodes' files. ``RUN`` stands for the run directory."""
 
 
 class DryNode:
-    """See ``contracts.testbed.Node``; an existing container is *borrowed*."""
+    """A node in a dry run. See ``contracts.testbed.Node``."""
 
     python = "python3"
 
@@ -65,7 +65,7 @@ class DryNode:
         self.control_path = "" if self.borrowed else "/splitbrain/run/control"
         self.program: Program | None = None
         self.status = "new"
-        self.mount = ""  # where its data are on a disk with faults
+        self.mount = ""  # the mount point of the node's lossy disk, if it has one
         self._incarnation = 0
         self._testbed = testbed
 
@@ -99,7 +99,7 @@ class DryNode:
         self._incarnation += 1
         self._testbed.net.start_agent(self.name)
         if started and not self.borrowed:
-            self._testbed.say(f"touch {FILES}/{self.name}/run/go    # lets the program begin")
+            self._testbed.say(f"touch {FILES}/{self.name}/run/go    # lets the program start")
 
     async def stop(self) -> None:
         if self.status in ("running", "paused") and not self.borrowed:
@@ -119,7 +119,7 @@ class DryNode:
         self._testbed.say_control(self.name, "tear")
         await self.kill()
         if self.mount:
-            self._testbed.say(f"# {self.mount} forgets what was not synced")
+            self._testbed.say(f"# {self.mount} discards all unsynced data")
 
     async def pause(self) -> None:
         if self.status == "running":
@@ -132,7 +132,7 @@ class DryNode:
             self._testbed.say(f"docker unpause {self.container}")
 
     async def throttle(self, cores: float | None) -> None:
-        """Print how its CPU time would be limited."""
+        """Print the command that would limit the node's CPU time."""
         quota = round((cores or self._testbed.options.cpus) * 100_000) or -1
         limit = f"docker update --cpu-period 100000 --cpu-quota {quota}"
         self._testbed.say(f"{limit} {self.container}")
@@ -146,32 +146,32 @@ class DryNode:
     async def control(
         self, verb: str, arguments: Mapping[str, Any], *, timeout_s: float = 1.0
     ) -> Mapping[str, Any]:
-        """Refused, for no node runs."""
-        raise ConnectionRefusedError(f"node {self.name} does not run")
+        """Refuse the connection, because no node runs in a dry run."""
+        raise ConnectionRefusedError(f"node {self.name} is not running")
 
     async def observe(self) -> Observation:
         process = {"running": "running", "paused": "stopped"}.get(self.status, "absent")
         return Observation(process=process, started=str(self._incarnation))
 
     async def log_tail(self, lines: int = 20) -> Sequence[str]:
-        """Nothing was printed."""
+        """Return no lines, because a dry run has no logs."""
         return ()
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float = 10.0) -> ExecResult:
-        """Print the command; its output is empty."""
+        """Print the command and return an empty result."""
         self._testbed.say(f"docker exec {shlex.join([self.container, *argv])}")
         return ExecResult(code=0)
 
     async def put(self, path: str, content: bytes) -> None:
-        """Print which file would be written."""
+        """Print the command that would write the file."""
         self._testbed.say(f"docker cp - {shlex.quote(f'{self.container}:{path}')}")
 
     async def get(self, path: str) -> bytes:
-        raise FileNotFoundError(f"node {self.name} does not run")
+        raise FileNotFoundError(f"node {self.name} is not running")
 
 
 class DryClocks:
-    """See ``contracts.testbed.ClockFaults``: requests to a node's control socket."""
+    """Prints clock faults as control socket requests. See ``contracts.testbed.ClockFaults``."""
 
     def __init__(self, say_control: Callable[[str, str], None]) -> None:
         self._say_control = say_control
@@ -190,7 +190,7 @@ class DryClocks:
 
 
 class DryTestbed:
-    """See ``contracts.testbed.Testbed``."""
+    """The testbed of a dry run. See ``contracts.testbed.Testbed``."""
 
     net: DryLinks
 
@@ -223,7 +223,7 @@ class DryTestbed:
             self.say(f"# control socket of {node}: {request}")
 
     def mount(self, node: str) -> str:
-        """Print how a node's disk with faults would be mounted; returns the mount point."""
+        """Print the commands that would mount a node's lossy disk, and return the mount point."""
         data = f"RUN/data/{node}"
         self.say(f"mv {data} {data}.synced; mkdir {data}")
         module = "splitbrain.substrates.lossy_disk"
@@ -232,7 +232,7 @@ class DryTestbed:
         return data
 
     def create_nodes(self) -> None:
-        """Print how the network and the volumes would be created."""
+        """Print the commands that would create the network and the volumes."""
         nodes = self.spec.nodes
         network = object_name(LABEL)
         subnet = next(free_subnets(LABEL, ()))
@@ -252,7 +252,7 @@ class DryTestbed:
         self._link(ips, gateway_of(subnet), self.image)
 
     def borrow_nodes(self, client: Any) -> None:
-        """Inspect the existing containers, and print how each would be started."""
+        """Inspect the existing containers, and print the commands that would start them."""
         from splitbrain.substrates.docker.borrowed import PAUSED, STOPPED, find_targets
 
         ips, gateway = {}, ""
@@ -290,31 +290,31 @@ class DryTestbed:
         return Links.direct(self.nodes, node)
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
-        """As in a real run, except for published ports, which are random."""
+        """Return the address used in a real run, with a placeholder for a published port."""
         dry_node = self.node(node)
         address = dry_node.ports[port] if port else dry_node.address
         return "127.0.0.1:PORT" if self.options.publish else address
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
-        """None: clients use the network."""
+        """Return None, because clients use the network."""
         return None
 
     def time_ns(self) -> int:
-        """The current time of the schedule."""
+        """Return the current time in the fault schedule."""
         return self.now_ns
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
         self.say_control(node, f"disk-slow {extra_ms:g} ms")
 
     async def fail_disk(self, node: str, error: str | None) -> None:
-        self.say_control(node, f"disk-fail {error or 'no more'}")
+        self.say_control(node, f"disk-fail {error or 'off'}")
 
     def crashes(self) -> Sequence[NodeCrash]:
-        """None, for nothing runs."""
+        """Return no crashes, because nothing runs."""
         return ()
 
     async def close(self) -> None:
-        """Print how everything would be removed or given back."""
+        """Print the commands that would remove or restore everything."""
         await asyncio.gather(*(node.resume() for node in self.nodes.values()))
         await self.net.heal(None)
         for node in self.nodes.values():
@@ -373,18 +373,18 @@ def rehearsal(
     *,
     has_queue: bool,
 ) -> DryTestbed:
-    """A testbed for this test that only prints what it would do.
+    """Create a testbed that prints what the test would do.
 
     Args:
         spec: the test.
-        say: takes each line.
-        ports: as in ``RunInfo``.
-        needs: as in ``RunInfo``.
-        has_queue: whether the kernel has a packet queue, which shapes links.
+        say: called with each line of output.
+        ports: see ``RunInfo``.
+        needs: see ``RunInfo``.
+        has_queue: whether the kernel has the packet queue needed to shape links.
 
     Raises:
-        RequestError: an option is malformed, or a container is not there.
-        HostError: no engine answers, where it is asked which containers there are.
+        RequestError: an option is invalid, or a container does not exist.
+        HostError: the test uses existing containers, and Docker is unreachable.
     """
     options = DockerOptions.from_spec(spec)
     image = options.image or image_tag(needs.values())
@@ -398,7 +398,7 @@ def rehearsal(
 
 
 def _namespace_of(container: str) -> str:
-    """A shell expression for the network namespace of a container.
+    """Return a shell expression for a container's network namespace.
 
     >>> _namespace_of("n1")
     "/proc/$(docker inspect -f '{{.State.Pid}}' n1)/ns/net"
@@ -407,15 +407,15 @@ def _namespace_of(container: str) -> str:
 
 
 class DryLinks:
-    """See ``contracts.testbed.Net``: prints the commands, and does nothing.
+    """Prints the commands for link faults instead of running them. See ``contracts.testbed.Net``.
 
     Args:
-        say: takes each line.
-        containers: their names by node.
-        ips: the nodes' addresses.
-        gateway: the source address of clients' packets.
-        up: whether a node runs.
-        image: of helper containers; empty: agents run on this machine.
+        say: called with each line of output.
+        containers: each node's container name.
+        ips: each node's address.
+        gateway: the source address of client packets.
+        is_up: returns whether a node is running.
+        image: the image for helper containers, or empty if agents run directly on this machine.
         has_queue: whether the kernel has a packet queue.
     """
 
@@ -443,7 +443,7 @@ class DryLinks:
         self._agents: dict[str, State] = {}
 
     def start_agent(self, node: str) -> None:
-        """The node has a new network namespace: start an agent there, with all faults in force."""
+        """Start an agent in the node's new network namespace, and apply the active faults."""
         name = self._containers[node]
         argv = agent_argv(name, 0, image=self._image, container_labels={})
         command = shlex.join(argv).replace("/proc/0/ns/net", _namespace_of(name))
@@ -452,7 +452,7 @@ class DryLinks:
         self._update_agent(node)
 
     def drop_agent(self, node: str) -> None:
-        """The node's network namespace is gone, with all rules in it."""
+        """Forget the node's agent. Its network namespace and rules no longer exist."""
         self._agents.pop(node, None)
 
     async def cut(self, id: str, links: Cut) -> None:  # noqa: A002
@@ -471,7 +471,7 @@ class DryLinks:
     async def reach(
         self, links: Cut, *, timeout_s: float = 0.5
     ) -> Mapping[tuple[str, str], bool | None]:
-        """The result that a real run would have."""
+        """Return the result that a real run would be expected to produce."""
         cut = {
             link
             for fault in self._faults.values()
@@ -481,11 +481,11 @@ class DryLinks:
         return {link: link not in cut if self._ends_are_up(link) else None for link in links}
 
     async def counts(self) -> Mapping[tuple[str, str], LinkCount]:
-        """Nothing was sent."""
+        """Return zero counts, because nothing is sent."""
         return dict.fromkeys(itertools.permutations(self._ips, 2), LinkCount())
 
     async def round_trip_ms(self, a: str, b: str, *, timeout_s: float = 5.0) -> float | None:
-        """Zero, because nothing is sent."""
+        """Return zero if both nodes are up, because nothing is sent."""
         return 0.0 if self._ends_are_up((a, b)) else None
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:
@@ -509,7 +509,7 @@ class DryLinks:
             sizes = {name: getattr(shape, name) for name in Shape.__struct_fields__}
             description = ", ".join(f"{name}={size:g}" for name, size in sizes.items() if size)
             self._say(
-                f"# {node}: its agent shapes packets of {ip} in queue 5151: {description}"
+                f"# the agent of {node} shapes packets for {ip} in queue 5151: {description}"
             )
         text = restore_text(chains_of(new_state), frozenset(chains_of(old_state)))
         prefix = (

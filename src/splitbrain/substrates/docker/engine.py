@@ -1,7 +1,7 @@
-"""The client of the Docker engine, its events, and the names and labels of a run's objects.
+"""The Docker client, its event stream, and the names and labels of a run's Docker objects.
 
-The SDK blocks, so each call runs in a thread.  The engine's event stream tells at once when a node
-ends by itself.
+The Docker SDK is blocking, so each call runs in a thread. The event stream reports immediately when
+a node exits by itself.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ from splitbrain.substrates.docker.image.engine import reason
 T = TypeVar("T")
 
 TIMEOUT_S = 60
-"""The timeout of a call; it must suffice on a busy machine."""
+"""The timeout for each API call. It must be long enough for a busy machine."""
 SHORT_TIMEOUT_S = 3
-"""The timeout once a call has timed out, so that the end of a run does not wait 60 s for each call."""
+"""The timeout after a call has timed out, so that cleanup does not wait 60 s per call."""
 
 _RETRY_S = 0.2
 _CLOSE_S = 2.0
 
 
 RUN = "splitbrain.run"
-"""The label of all objects that a run creates; its value is the run's own label."""
+"""The Docker label on every object that a run creates. Its value is the run's label."""
 NODE = "splitbrain.node"
 
 
 def object_name(label: str, *parts: str) -> str:
-    """A name that the engine accepts, unique for each run.
+    """Return a valid Docker object name that is unique to the run.
 
     >>> object_name("run:7", "n1")
     'splitbrain-run-7-d778a3-n1'
@@ -52,7 +52,7 @@ def object_name(label: str, *parts: str) -> str:
 
 
 def labels(label: str, node: str = "") -> Mapping[str, str]:
-    """The labels of an object of this run.
+    """Return the Docker labels for an object that belongs to the run.
 
     >>> labels("r7", "n1")
     {'splitbrain.run': 'r7', 'splitbrain.node': 'n1'}
@@ -61,7 +61,7 @@ def labels(label: str, node: str = "") -> Mapping[str, str]:
 
 
 def returncode(exit_code: int) -> int:
-    """Convert an engine's exit code to Python's: negative after a signal.
+    """Convert a Docker exit code to a Python return code, which is negative for a signal.
 
     >>> returncode(137), returncode(3)
     (-9, 3)
@@ -70,7 +70,7 @@ def returncode(exit_code: int) -> int:
 
 
 class Engine:
-    """Calls of the low-level API; see the SDK for their arguments.
+    """An asynchronous wrapper for the Docker SDK's low-level API.
 
     Example::
 
@@ -84,25 +84,24 @@ class Engine:
         self.url = os.environ.get("DOCKER_HOST", "")
 
     async def call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """One call.
+        """Call a method of the low-level API.
 
         Raises:
-            FileNotFoundError: the object does not exist.
-            HostError: the engine refuses, or does not answer.
+            FileNotFoundError: the Docker object does not exist.
+            HostError: Docker rejected the request or did not respond.
         """
         return await _uncancelled(asyncio.to_thread(self.call_now, method, *args, **kwargs))
 
     def call_now(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
-        """The same call, but blocking."""
+        """The blocking version of ``call``."""
         return self._call_translating_errors(
             method, getattr(self.client.api, method), args, kwargs
         )
 
     async def run(self, function: Callable[..., T], /, *args: Any) -> T:
-        """``function(api, *args)`` with the low-level client, for several calls at once.
+        """Run ``function(api, *args)`` in a thread, so that it can make several API calls.
 
-        Raises:
-            FileNotFoundError, HostError: as ``call``.
+        It raises the same exceptions as ``call``.
         """
         result: T = await _uncancelled(
             asyncio.to_thread(
@@ -125,11 +124,11 @@ class Engine:
         except (requests.exceptions.Timeout, requests.exceptions.ConnectionError) as error:
             self.client.api.timeout = SHORT_TIMEOUT_S
             raise HostError(
-                f"Docker does not answer {method}: {reason(error)}; once it does, "
-                "splitbrain heal removes what is left"
+                f"Docker did not respond to {method}: {reason(error)}. Once Docker is "
+                "available again, run splitbrain heal to clean up"
             ) from error
         except (docker.errors.DockerException, requests.exceptions.RequestException) as error:
-            raise HostError(f"Docker refuses {method}: {reason(error)}") from error
+            raise HostError(f"the Docker request {method} failed: {reason(error)}") from error
         self.client.api.timeout = TIMEOUT_S
         return result
 
@@ -138,25 +137,25 @@ class Engine:
 
 
 async def _uncancelled(call: Coroutine[Any, Any, T]) -> T:
-    """Finish the call even if we are cancelled, so that what it creates can be removed."""
+    """Let the call finish despite cancellation, so that anything it creates can be removed."""
     task = asyncio.ensure_future(call)
     try:
         return await asyncio.shield(task)
     except asyncio.CancelledError:
         await asyncio.wait((task,))
         if not task.cancelled():
-            task.exception()  # or asyncio would report it as never retrieved
+            task.exception()  # otherwise asyncio reports it as never retrieved
         raise
 
 
 class EngineEvents:
-    """The engine's events about some containers, passed on in the event loop.
+    """Delivers Docker's container events on the event loop.
 
-    If the stream breaks off, a new one continues after the last event.
+    If the stream is interrupted, it is reopened and resumes after the last event.
 
     Args:
-        which: the engine's filters: ``label`` or ``container``, and a list of their values.
-        on_event: called with (container id, action, attributes); actions are ``die`` and ``oom``.
+        filters: Docker event filters, which map ``label`` or ``container`` to a list of values.
+        on_event: called with the container ID, the action (``die`` or ``oom``) and the attributes.
     """
 
     def __init__(
@@ -191,8 +190,8 @@ class EngineEvents:
                     self._stream = self._subscribe()
 
     def _report(self, event: Mapping[str, Any]) -> None:
-        """Pass on an event, unless it was passed on before the stream broke off."""
-        time_ns = int(event["timeNano"])  # an error in place of events has none
+        """Deliver an event, unless it was already delivered before the stream was reopened."""
+        time_ns = int(event["timeNano"])  # raises KeyError if the stream returned an error
         if time_ns <= self._last_ns:
             return
         self._last_ns = time_ns
@@ -210,11 +209,11 @@ class EngineEvents:
 
 
 class LogCopy:
-    """Copies a container's output to a file, across its restarts.
+    """Copies a container's output to a file, across restarts.
 
     Args:
-        path: file on this machine to append to.
-        since: seconds of the wall clock; earlier output is left out.
+        path: the local file to append to.
+        since: a Unix timestamp. Earlier output is skipped.
     """
 
     def __init__(self, engine: Engine, container: str, path: str, since: float) -> None:
@@ -226,7 +225,7 @@ class LogCopy:
         self._thread: threading.Thread | None = None
 
     def follow(self) -> None:
-        """Copy its output until the container stops."""
+        """Start copying the output, until the container stops."""
         self._thread = threading.Thread(
             target=self._copy, args=(self._thread,), name="docker-logs", daemon=True
         )
@@ -245,8 +244,8 @@ class LogCopy:
                 follow=True,
                 since=self._since,
             )
-        except (HostError, FileNotFoundError) as error:  # such as a driver that keeps no logs
-            self._append(f"(its output is not available: {error})\n".encode())
+        except (HostError, FileNotFoundError) as error:  # for example, a driver without logs
+            self._append(f"(the container's output is not available: {error})\n".encode())
             return
         with contextlib.suppress(Exception):  # ``close`` ends this loop by closing the stream
             for chunk in self._stream:

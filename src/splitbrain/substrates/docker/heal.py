@@ -1,6 +1,6 @@
-"""Undo what a run did in Docker: remove what it created, and restore the containers that it borrowed.
+"""Docker cleanup: removes the objects that a run created, and restores borrowed containers.
 
-Objects that it created have the run's label; containers that it borrowed are in the journal.
+Created objects are found by the run's label. Borrowed containers are listed in the journal.
 """
 
 from __future__ import annotations
@@ -26,21 +26,25 @@ _FAILURES = (docker.errors.DockerException, requests.exceptions.RequestException
 
 
 def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Remove the containers, networks and volumes that carry the label, running or not.
+    """Remove all containers, networks and volumes with the label, including running containers.
 
     Args:
         label: the run's label.
-        url: the engine's address from the journal; empty: the default.
+        url: the engine's URL from the journal, or empty for the default engine.
 
     Returns:
-        What was removed, and what could not be: each in a few words.
+        Short descriptions of the objects that were removed, and of the failures.
     """
     removed: list[str] = []
     left: list[str] = []
     try:
         client = _connect(url)
     except _FAILURES as error:
-        return (), (f"Docker objects of run {label}: no engine answers: {reason(error)}",)
+        problem = (
+            f"cannot remove the Docker objects of run {label}: Docker is unreachable "
+            f"({reason(error)}). Start Docker, then run splitbrain heal again"
+        )
+        return (), (problem,)
     filters = {"label": f"{RUN}={label}"}
 
     def remove(kind: str, name: str, remove_object: Callable[[], Any]) -> None:
@@ -50,7 +54,7 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
         except docker.errors.NotFound:
             return
         except _FAILURES as error:
-            left.append(f"{kind} {name} of run {label}: {reason(error)}")
+            left.append(f"cannot remove {kind} {name} of run {label}: {reason(error)}")
 
     try:
         for entry in client.containers(all=True, filters=filters):
@@ -68,17 +72,17 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
                 partial(client.remove_volume, entry["Name"], force=True),
             )
     except _FAILURES as error:
-        left.append(f"Docker objects of run {label}: {reason(error)}")
+        left.append(f"cannot list the Docker objects of run {label}: {reason(error)}")
     finally:
         client.close()
     return tuple(removed), tuple(left)
 
 
 def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Restore the state and the links of each container that a run borrowed.
+    """Restore the state and network links of each container that a run borrowed.
 
     Returns:
-        What was done, and what could not be: each in a few words.
+        Short descriptions of the steps taken, and of the failures.
     """
     returned: list[str] = []
     left: list[str] = []
@@ -88,7 +92,8 @@ def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], t
         except _FAILURES as error:
             names = ", ".join(borrowed.name for borrowed in containers)
             left.append(
-                f"containers {names} of run {label}: no engine answers: {reason(error)}"
+                f"cannot restore containers {names} of run {label}: Docker is unreachable "
+                f"({reason(error)}). Start Docker, then run splitbrain heal again"
             )
             continue
         for borrowed in containers:
@@ -100,13 +105,15 @@ def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], t
             if actions:
                 returned.append(f"container {borrowed.name}: {' and '.join(actions)}")
             if problem:
-                left.append(f"container {borrowed.name} of run {label}: {problem}")
+                left.append(
+                    f"cannot restore container {borrowed.name} of run {label}: {problem}"
+                )
         client.close()
     return tuple(returned), tuple(left)
 
 
 def _remove_stale_rules(client: Any, borrowed: Borrowed, label: str) -> str:
-    """Start an agent, which removes the rules of a dead one; returns the problem, if there is one."""
+    """Start a new agent, which removes a dead agent's rules. Return an error message or ""."""
     try:
         state = client.inspect_container(borrowed.container)["State"]
     except docker.errors.NotFound:
@@ -130,18 +137,18 @@ def _remove_stale_rules(client: Any, borrowed: Borrowed, label: str) -> str:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"its links cannot be looked at: {error}"
+        return f"cannot check for leftover firewall rules: {error}"
     if b'"ok"' in result.stdout:
         return ""
     error_lines = (result.stderr or result.stdout).decode(errors="replace").strip().splitlines()
     return (
-        "its links cannot be looked at: "
-        f"{error_lines[-1] if error_lines else 'no agent starts there'}"
+        "cannot check for leftover firewall rules: "
+        f"{error_lines[-1] if error_lines else 'the agent did not start'}"
     )
 
 
 def _connect(url: str) -> Any:
-    """The low-level client of an engine that answers."""
+    """Return a low-level Docker client, after checking that the engine responds."""
     environment = {**os.environ, "DOCKER_HOST": url} if url else dict(os.environ)
     client = docker.DockerClient.from_env(environment=environment).api
     client.ping()

@@ -1,17 +1,17 @@
-"""A node that is a container.
+"""Nodes that run in containers.
 
-The program is the container's first process, so the engine can kill, pause and limit it.  At every
-start a container gets a new network namespace, without the packet rules of the old one.  So the program
-waits at a *gate*, a small ``sh`` loop, until the node's agent has restored them.  Therefore no packet
-of a restarted node passes a link that is cut.
+The node's program is the container's main process, so Docker can kill, pause and limit it. Each
+time a container starts, it gets a new network namespace without the previous firewall rules. The
+program therefore waits at a *gate*, a small ``sh`` loop, until the node's agent has restored the
+rules. This ensures that no packet from a restarted node crosses an active partition.
 
-The node's directories in the container::
+The node uses these paths in the container::
 
-    /splitbrain/data      a volume, or a disk with faults: survives kills and restarts
-    /splitbrain/config    the program's files
-    /splitbrain/run       the control socket, and the gate
-    /splitbrain/log       standard output and error
-    /splitbrain/events    events that the node reports
+    /splitbrain/data      a volume or a lossy disk, which survives kills and restarts
+    /splitbrain/config    the program's configuration files
+    /splitbrain/run       the control socket and the gate
+    /splitbrain/log       standard output and standard error
+    /splitbrain/events    events reported by the node
 """
 
 from __future__ import annotations
@@ -59,15 +59,15 @@ _HEADROOM_BYTES = 16 << 20
 _UNLIMITED_BYTES = 1 << 50
 _WAIT_S = 60.0
 _ALLOCATE_MEMORY = ("sh", "-c", "head -c 4096m /dev/zero | tail >/dev/null")
-"""``tail`` keeps a line in memory until it ends."""
+"""Exhausts memory, because ``tail`` buffers a whole line and the input has no newline."""
 _END_S = 10.0
 _POLL_S = 0.05
 _FREEZE_RETRY_S = (0.05, 0.2, 0.5, 1.0)
-"""The pauses between attempts to freeze a container, which may fail on a busy machine."""
+"""The delays between attempts to freeze a container, which can fail on a busy machine."""
 
 
 class ContainerInstance(Instance):
-    """One incarnation of a container, observed by the engine's events and this machine's kernel."""
+    """One incarnation of a container, observed through Docker events and the local kernel."""
 
     def __init__(self, engine: Engine, container: str, pid: int) -> None:
         super().__init__(container=container, pid=pid)
@@ -78,12 +78,12 @@ class ContainerInstance(Instance):
         self._start = process.start if process is not None else 0
 
     def set_ended(self, code: int) -> None:
-        """The engine reports its end; late events of an earlier incarnation are ignored."""
+        """Handle an exit reported by Docker, ignoring late events from an earlier incarnation."""
         if self.process_state() is None:
             super().set_ended(code)
 
     def process_state(self) -> ProcessState | None:
-        """Its first process and its cgroup, as this machine's kernel shows them."""
+        """Read the state of the container's main process and cgroup from the local kernel."""
         process = (
             procfs.read_process(self.pid) if self.returncode is None and self.pid else None
         )
@@ -94,19 +94,19 @@ class ContainerInstance(Instance):
         return ProcessState(started, stopped, throttled_ns(self.pid), used_ns(self.pid))
 
     async def observe(self) -> ProcessState | None:
-        """Its state, as the kernel shows it."""
+        """Return the container's state according to the kernel."""
         return self.process_state()
 
     async def stop(self, timeout_s: float) -> None:
-        """SIGTERM, and SIGKILL after ``timeout_s``."""
+        """Send SIGTERM, followed by SIGKILL after ``timeout_s``."""
         await self._end("stop", timeout=max(1, round(timeout_s)))
 
     async def kill(self) -> None:
-        """SIGKILL; the engine thaws a frozen container as well."""
+        """Send SIGKILL. Docker also thaws the container if it is frozen."""
         await self._end("kill", signal=signal.SIGKILL.name)
 
     async def kill_leftovers(self) -> None:
-        """Nothing: all processes of a container end with its first one."""
+        """Do nothing, because all processes in a container exit with its main process."""
 
     async def _end(self, method: str, **arguments: Any) -> None:
         try:
@@ -119,13 +119,13 @@ class ContainerInstance(Instance):
         state = (await self._engine.call("inspect_container", self._container))["State"]
         if state["Running"]:
             raise HostError(
-                f"container {self._container[:12]} did not end within {_END_S:.0f} s of SIGKILL: "
-                "a disk that hangs?"
+                f"container {self._container[:12]} did not exit within {_END_S:.0f} s of "
+                "SIGKILL. It may be blocked on a hung disk"
             )
         self.set_ended(returncode(int(state["ExitCode"])))
 
     async def freeze(self) -> None:
-        """Freeze its cgroup; repeated, because the engine gives up after a few ms."""
+        """Freeze the container's cgroup, with retries because Docker gives up after a few ms."""
         for wait_s in _FREEZE_RETRY_S:
             try:
                 return await self._call_unless_gone("pause")
@@ -145,20 +145,20 @@ class ContainerInstance(Instance):
 
 
 class ContainerTestbed(Protocol):
-    """The part of a testbed that the containers of its nodes need."""
+    """The parts of a testbed that its containers use."""
 
     run: RunInfo
     engine: Engine
     net: PacketNet
 
     async def start_agent(self, node: str, container: str, pid: int) -> Agent:
-        """Start an agent in the network namespace of that container, whose first process is ``pid``."""
+        """Start an agent in the network namespace of a container whose main process is ``pid``."""
 
 
 class ContainerHost(PacketHost):
-    """A container as the host of a node; it gets a new agent with each new network namespace.
+    """A container that hosts a node. Each restart gives it a new network namespace and agent.
 
-    Subclasses create a container for the run, or use an existing one.
+    Subclasses either create a container for the run or use an existing one.
     """
 
     def __init__(self, name: str, paths: Paths, testbed: ContainerTestbed) -> None:
@@ -174,14 +174,14 @@ class ContainerHost(PacketHost):
     async def launch(
         self, program: Program, environment: Mapping[str, str]
     ) -> ContainerInstance:
-        """Run the container, with all link faults that are in force."""
-        async with self._lock:  # the testbed may be closed while its nodes are being launched
+        """Start the container with all active link faults applied."""
+        async with self._lock:  # the testbed can be closed while its nodes are starting
             if self._closed:
-                raise HostError(f"node {self.name}: its testbed is closed")
+                raise HostError(f"cannot start node {self.name}: the testbed is closed")
             return await self._launch(program, environment)
 
     async def remove(self) -> None:
-        """Remove the container, or give it back if it was there before."""
+        """Remove the container, or restore it if it existed before the run."""
         async with self._lock:
             self._closed = True
             await self._remove()
@@ -194,7 +194,7 @@ class ContainerHost(PacketHost):
 
     @abc.abstractmethod
     async def _remove(self) -> None:
-        """Remove the container, or give it back."""
+        """Remove or restore the container."""
 
     async def _replace_agent(self, instance: ContainerInstance) -> None:
         await self.end_agent()
@@ -216,7 +216,7 @@ class ContainerHost(PacketHost):
         return self.instance.process_state() if self.instance is not None else None
 
     def on_event(self, action: str, attributes: Mapping[str, str]) -> None:
-        """An event of the engine about this container."""
+        """Handle a Docker event for this container."""
         if action == "oom" and self.instance is not None:
             self.instance.ended_by = "out of memory"
         if action == "die" and self.instance is not None:
@@ -229,29 +229,32 @@ class ContainerHost(PacketHost):
         )
         done, _ = await asyncio.wait((running,), timeout=timeout_s)
         if not done:
-            while not running.done():  # on a busy machine it may not have started yet
+            while not running.done():  # on a busy machine, the command may not have started yet
                 details = await self._engine.call("exec_inspect", created["Id"])
                 process = procfs.read_process(int(details.get("Pid") or 0))
                 if process is not None:
                     procfs.send_signal(process.pid, process.start, signal.SIGKILL)
                 await asyncio.wait((running,), timeout=_POLL_S)
             await running
-            raise TimeoutError(f"node {self.name}: {argv[0]!r} took over {timeout_s:g} s")
+            raise TimeoutError(f"node {self.name}: {argv[0]!r} timed out after {timeout_s:g} s")
         out, err = await running
         code = int((await self._engine.call("exec_inspect", created["Id"]))["ExitCode"] or 0)
         if code in (126, 127) and b"OCI runtime" in (out or b""):
-            raise HostError(f"node {self.name}: cannot run {argv[0]!r}: is it in the image?")
+            raise HostError(
+                f"node {self.name}: cannot run {argv[0]!r}. Check that it is installed in "
+                "the image"
+            )
         return ExecResult(code=returncode(code), out=out or b"", err=err or b"")
 
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file in the container, running or not."""
+        """Write a file in the container, which does not need to be running."""
         owner = os.getuid(), os.getgid()
         archive = tar_archive({posixpath.basename(path): content}, owner=owner)
         folder = posixpath.dirname(path) or "/"
         await self._engine.call("put_archive", self._require_container(), folder, archive)
 
     async def get(self, path: str) -> bytes:
-        """Read a file in the container, running or not."""
+        """Read a file from the container, which does not need to be running."""
         stream, _ = await self._engine.call("get_archive", self._require_container(), path)
         content = await asyncio.to_thread(b"".join, stream)
         with tarfile.open(fileobj=io.BytesIO(content)) as archive:
@@ -263,21 +266,21 @@ class ContainerHost(PacketHost):
 
     def _require_container(self) -> str:
         if not self.container:
-            raise HostError(f"node {self.name} has no container yet; start it first")
+            raise HostError(f"node {self.name} has no container yet. Start the node first")
         return self.container
 
 
 class ContainerSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of a node's containers.
+    """The settings for a node's container.
 
     Attributes:
-        image: the default image; a Program may name another.
-        network: the run's network.
-        memory: limit in bytes; 0 for none.
-        cpus: cores; 0 for no limit.
-        files: directory on this machine for the control socket and the gate.
-        data: directory on this machine where a disk with faults is mounted.
-        published: for ports of the node the ports of 127.0.0.1 that lead there.
+        image: the default image, which a Program can override.
+        network: the run's Docker network.
+        memory: the memory limit in bytes, or 0 for no limit.
+        cpus: the CPU limit in cores, or 0 for no limit.
+        files: the local directory for the control socket and the gate.
+        data: the local directory on which a lossy disk is mounted.
+        published: maps each published node port to its port on 127.0.0.1.
     """
 
     image: str
@@ -290,7 +293,7 @@ class ContainerSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CreatedContainer(ContainerHost):
-    """A container that is created for the run and removed at its end."""
+    """A container that is created for the run and removed afterward."""
 
     def __init__(
         self, name: str, paths: Paths, testbed: ContainerTestbed, settings: ContainerSettings
@@ -304,7 +307,7 @@ class CreatedContainer(ContainerHost):
     async def _launch(
         self, program: Program, environment: Mapping[str, str]
     ) -> ContainerInstance:
-        """Create it if necessary, start it, and open the gate once its link faults are restored."""
+        """Create and start the container, restore its link faults, and then open the gate."""
         await asyncio.to_thread(self._close_gate, program)
         if self.disk is None and needs_disk(self._run, program):
             await self._mount_disk()
@@ -322,19 +325,19 @@ class CreatedContainer(ContainerHost):
             return instance
         if self.disk is not None and not is_lossy(DATA, pid=instance.pid):
             raise HostError(
-                f"node {self.name}: its container does not see {self.settings.data}: "
-                "the Docker engine has "
-                "other mounts than splitbrain; start splitbrain where the engine runs"
+                f"node {self.name}: the disk mounted at {self.settings.data} is not visible "
+                "in the container, because Docker and splitbrain use different mount "
+                "namespaces. Run splitbrain directly on the Docker host"
             )
         await self._replace_agent(instance)
         self._gate.touch()
         return instance
 
     async def _mount_disk(self) -> None:
-        """Mount the disk on this machine: a process in the container would end with each kill.
+        """Mount the lossy disk outside the container.
 
-        But a plain kill must not lose what was written.  At each start the container gets the mount
-        anew.
+        A file system process inside the container would die with each kill, and a plain kill must
+        not lose written data. The mount is bound into the container each time it starts.
         """
         os.chmod(self.settings.data, 0o1777)  # noqa: S103 - an image may run its program as any user
         self.disk = await LocalDisk.mount(self.settings.data, self._run)
@@ -342,7 +345,7 @@ class CreatedContainer(ContainerHost):
     def _close_gate(self, program: Program) -> None:
         write_files(self.name, str(Path(self.settings.files) / "config"), program.files)
         self._gate.unlink(missing_ok=True)
-        # A killed program leaves its socket.
+        # A killed program leaves its socket file behind.
         Path(self.paths.control_file).unlink(missing_ok=True)
 
     @property
@@ -367,7 +370,8 @@ class CreatedContainer(ContainerHost):
                 entrypoint=["sh", "-c", GATE, "sh"],
                 command=argv,
                 environment=dict(environment),
-                # We need access to the control socket; other programs may need the image's user.
+                # splitbrain must be able to open the control socket. Other programs may need to run
+                # as the image's default user.
                 user=f"{os.getuid()}:{os.getgid()}"
                 if is_own_image and program.control
                 else None,
@@ -380,7 +384,8 @@ class CreatedContainer(ContainerHost):
         except FileNotFoundError as error:
             self._run.journal.undone(act)
             raise HostError(
-                f"node {self.name}: no image {image!r} in the engine: {error}"
+                f"node {self.name}: Docker has no image {image!r}. Pull or build it first "
+                f"({error})"
             ) from error
         self.container = str(created["Id"])
         self._run.journal.done(act, id=self.container)
@@ -392,7 +397,8 @@ class CreatedContainer(ContainerHost):
             config = (await self._engine.call("inspect_image", image))["Config"]
         except FileNotFoundError as error:
             raise HostError(
-                f"node {self.name}: no image {image!r} in the engine: {error}"
+                f"node {self.name}: Docker has no image {image!r}. Pull or build it first "
+                f"({error})"
             ) from error
         return [*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]
 
@@ -424,7 +430,7 @@ class CreatedContainer(ContainerHost):
         return self._run.intend(act, target, engine=self._engine.url, undo=undo)
 
     async def prepare(self) -> None:
-        """Create the volume, and the files on this machine that the container uses."""
+        """Create the volume and the local files that the container mounts."""
         for name in ("config", "run"):
             (Path(self.settings.files) / name).mkdir(parents=True, exist_ok=True)
         for path in map(Path, (self.paths.log, self.paths.events)):
@@ -462,21 +468,21 @@ class CreatedContainer(ContainerHost):
             self.container = ""
 
     async def throttle(self, cores: float | None) -> None:
-        """Limit its CPU time; the limit survives restarts."""
+        """Limit the container's CPU time. The limit persists across restarts."""
         quota = quota_us(cores or self.settings.cpus or None)
         await self._engine.call(
             "update_container", self._require_container(), cpu_period=PERIOD_US, cpu_quota=quota
         )
 
     async def starve(self) -> None:
-        """Use up its memory until the kernel kills it; the next start restores the limit."""
+        """Exhaust the container's memory until it is killed. The next start restores the limit."""
         if self.instance is not None:
             self._starved = True
             await _starve(self._engine, self._require_container(), self.instance)
 
 
 def quota_us(cores: float | None) -> int:
-    """Microseconds of CPU time in each period; -1 for no limit.
+    """Return the CPU quota in microseconds per period, or -1 for no limit.
 
     >>> quota_us(0.05), quota_us(None)
     (5000, -1)
@@ -490,21 +496,22 @@ async def _limit_memory(engine: Engine, container: str, size: int) -> None:
 
 
 async def _starve(engine: Engine, container: str, instance: ContainerInstance) -> None:
-    """Use up memory in the container until the kernel kills its first process.
+    """Exhaust a container's memory until the kernel kills its main process.
 
-    An engine refuses a memory limit below the current usage.  So the limit is set just above it, and a
-    command in the container allocates more than that.  The node's score makes it the kernel's first
-    choice.
+    Docker rejects a memory limit below the current usage. The limit is therefore set just above it,
+    and a command in the container then allocates more. The node's OOM score is raised so that the
+    kernel kills the node first.
 
     Raises:
-        HostError: the kernel did not kill it.
+        HostError: the kernel did not kill the process.
     """
     used_bytes = memory_bytes(instance.pid)
     if used_bytes is None:
         raise HostError(
-            f"container {container[:12]}: the kernel does not report its memory usage"
+            "cannot inject the oom fault: the kernel does not report the memory usage of "
+            f"container {container[:12]}"
         )
-    # Users may raise the score of their own processes.
+    # Raising the OOM score of the user's own process needs no privileges.
     with contextlib.suppress(OSError):
         await asyncio.to_thread(Path(f"/proc/{instance.pid}/oom_score_adj").write_text, "1000")
     await _limit_memory(engine, container, used_bytes + _HEADROOM_BYTES)
@@ -516,26 +523,29 @@ async def _starve(engine: Engine, container: str, instance: ContainerInstance) -
             raise
     if not await instance.wait(_WAIT_S):
         raise HostError(
-            f"container {container[:12]}: the kernel did not kill its first process within "
-            f"{_WAIT_S:.0f} s of its memory being used up; does its image have sh, head and tail?"
+            f"container {container[:12]} was not killed within {_WAIT_S:.0f} s of the "
+            "attempt to exhaust its memory. Check that its image contains sh, head and tail"
         )
 
 
 def agents_on_host(packets: str) -> bool:
-    """Whether agents run on this machine, which needs root; ``packets`` is the option of that name."""
+    """Return whether agents run directly on this machine, given the ``packets`` option.
+
+    This requires root and nsenter.
+    """
     return packets != "container" and os.geteuid() == 0 and shutil.which("nsenter") is not None
 
 
 def agent_argv(
     container: str, pid: int, *, image: str, container_labels: Mapping[str, str]
 ) -> tuple[str, ...]:
-    """The command that runs an agent in the network namespace of a container.
+    """Return the command that runs an agent in a container's network namespace.
 
     Args:
-        container: its id.
-        pid: the pid of its first process on this machine.
-        image: the image of a helper container; empty: run the agent on this machine.
-        container_labels: labels of the helper container.
+        container: the container's ID.
+        pid: the PID of its main process on this machine.
+        image: the image for a helper container, or empty to run the agent directly on this machine.
+        container_labels: the labels for the helper container.
     """
     if not image:
         return (*netns_prefix(pid), *AGENT_ARGV)
@@ -548,17 +558,19 @@ def agent_argv(
 
 
 def why_foreign(container: str, pid: int) -> str:
-    """Why a process of this machine does not belong to the container; empty if it does, or is gone.
+    """Return an error message if the local process ``pid`` is not in the container.
 
-    The pid comes from the engine.  If that runs on another machine, or in another pid namespace,
-    the same pid here is another process, and a packet rule in its namespace might cut off this
-    machine.
+    The result is empty if the process is in the container or no longer exists.
+
+    Docker reports the PID. If Docker runs on another machine or in another PID namespace, the same
+    PID refers to an unrelated local process. Adding firewall rules in that process's namespace
+    could disconnect this machine.
     """
     try:
         is_container_process = container in Path(f"/proc/{pid}/cgroup").read_text(
             encoding="utf-8"
         )
-        # Without root, no rules are made from this machine.
+        # Without root this check is unnecessary, because agents then run in helper containers.
         with contextlib.suppress(PermissionError):
             is_container_process = is_container_process and not os.path.samefile(
                 f"/proc/{pid}/ns/net", "/proc/self/ns/net"
@@ -568,6 +580,7 @@ def why_foreign(container: str, pid: int) -> str:
     if is_container_process:
         return ""
     return (
-        f"process {pid} of this machine does not belong to container {container[:12]}: splitbrain must "
-        "run on the same machine as the Docker engine, and see its processes"
+        f"local process {pid} does not belong to container {container[:12]}, so Docker "
+        "appears to be on another machine or in another PID namespace. Run splitbrain "
+        "directly on the Docker host"
     )

@@ -16,27 +16,31 @@ _MEMORY_BYTES_MIN = 6 << 20
 
 class DockerOptions(PortOptions, owner="docker"):
     image: str = option(
-        "", "Image in which the nodes run, instead of the one that splitbrain builds."
+        "", "Docker image to run the nodes in, instead of the one that splitbrain builds."
     )
-    memory: str = option("", "Memory limit of each node's container, such as 256m.")
+    memory: str = option("", "Memory limit for each node's container, such as 256m.")
     cpus: float = option(
         0.0,
-        "Number of cores for each node's container, such as 0.5 (0: no limit).",
+        "CPU limit for each node's container, in cores, such as 0.5 (0: no limit).",
         between=(0, 4096),
     )
     publish: bool = option(
-        False, "Publish each node's port on 127.0.0.1, and let the clients connect there."
+        False,
+        "Publish each node's port on 127.0.0.1, and connect clients through the published "
+        "ports.",
     )
     packets: Literal["auto", "host", "container"] = option(
         "auto",
-        "Where the agents that inject link faults run: on the host, or in helper containers. "
-        "With auto they run on the host if the user is root.",
+        "Where to run the agents that inject network faults: on the Docker host or in "
+        "helper containers. The value auto selects the host if splitbrain runs as root.",
     )
     compose: str = option(
-        "", "Test the existing containers of this Compose project, like --compose."
+        "",
+        "Name of a Compose project whose existing containers are tested. Equivalent to "
+        "--compose.",
     )
     containers: tuple[str, ...] = option(
-        "", "Test these existing containers, separated by commas, like --container."
+        "", "Comma-separated names of existing containers to test. Equivalent to --container."
     )
 
     @property
@@ -46,44 +50,50 @@ class DockerOptions(PortOptions, owner="docker"):
 
     @property
     def memory_limit(self) -> int:
-        """The option ``memory`` in bytes; 0 for no limit."""
+        """The ``memory`` option in bytes, or 0 for no limit."""
         return memory_bytes(self.memory)
 
     def validate(self, spec: TestSpec) -> None:
         memory_bytes(self.memory)
         if 0 < self.cpus < 0.01:
             raise RequestError(
-                f"option cpus={self.cpus!r}: choose a number of cores such as 0.5"
+                f"invalid value {self.cpus!r} for option cpus: expected at least 0.01 cores, "
+                "or 0 for no limit"
             )
         if self.compose and self.containers:
-            raise RequestError("--compose and --container exclude each other: use one")
+            raise RequestError("--compose and --container cannot be used together")
         if not self.attached:
             if self.port:
                 raise RequestError(
-                    f"option port={self.port} goes with --compose or --container; leave it out"
+                    f"option port={self.port} applies only to existing containers. Remove "
+                    "it, or add --compose or --container"
                 )
             return
         for name in ("image", "memory", "cpus", "publish", "keep_data"):
             if getattr(self, name):
                 raise RequestError(
-                    f"option {name.replace('_', '-')} is for containers that the run creates; those of "
-                    "--compose and --container are not changed: leave it out"
+                    f"option {name.replace('_', '-')} applies only to containers that "
+                    "splitbrain creates, so it cannot be used with --compose or "
+                    "--container. Remove the option"
                 )
 
 
 def memory_bytes(text: str) -> int:
-    """``256m`` in bytes; 0 for nothing.
+    """Convert a size such as ``256m`` to bytes. An empty string gives 0.
 
     >>> memory_bytes("256m")
     268435456
 
     Raises:
-        RequestError: it is malformed, or less than the engine allows.
+        RequestError: the size is malformed or below Docker's minimum.
     """
     if not text:
         return 0
     match = re.fullmatch(r"(\d+)([kmg]?)b?", text.lower())
     size = int(match[1]) * _UNITS[match[2]] if match else 0
     if size < _MEMORY_BYTES_MIN:
-        raise RequestError(f"option memory={text!r}: choose a size such as 256m, at least 6m")
+        raise RequestError(
+            f"invalid value {text!r} for option memory: expected a size of at least 6m, such "
+            "as 256m"
+        )
     return size

@@ -1,4 +1,4 @@
-"""The substrate ``docker``: each node of a testbed is a container of one engine on this machine."""
+"""The ``docker`` substrate, which runs each node in a container on the local Docker engine."""
 
 from __future__ import annotations
 
@@ -21,18 +21,25 @@ from splitbrain.substrates.packets.testbed import LINK_FAULTS, missing_link_faul
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
 
 _NO_CONTROL_SOCKET = (
-    "the program of an existing container has no control socket for this fault: leave it out"
+    "this fault requires a control socket, which existing containers do not have. Remove "
+    "the fault from --nemesis"
 )
-_LIMITS_KEPT = "the limits of existing containers are not changed: leave it out"
+_LIMITS_KEPT = (
+    "splitbrain does not change the resource limits of existing containers. Remove the "
+    "fault from --nemesis"
+)
 _RELIABLE_DISK = (
-    "the data of an existing container are on a disk that cannot fail or lose anything: let the test "
-    "start its own containers, by --system"
+    "splitbrain cannot inject faults into the disks of existing containers. Use --system so "
+    "that the test starts its own containers"
 )
 _MOUNTS_NEED_ROOT = (
-    "only root can mount a disk with faults that containers see: run splitbrain as root, or use --on "
-    "local"
+    "mounting a fault-injecting disk for containers requires root privileges. Run "
+    "splitbrain as root, or use --on local"
 )
-_DATA_KEPT = "the data of existing containers are not damaged: leave it out"
+_DATA_KEPT = (
+    "splitbrain does not corrupt the data of existing containers. Remove the fault from "
+    "--nemesis"
+)
 _IMPOSSIBLE_IF_ATTACHED = (
     ("clock", _NO_CONTROL_SOCKET),
     ("disk", _RELIABLE_DISK),
@@ -42,17 +49,21 @@ _IMPOSSIBLE_IF_ATTACHED = (
     ("bit-flip", _DATA_KEPT),
     ("truncate", _DATA_KEPT),
 )
-"""Faults that existing containers cannot have: a part of the fault's name, and the reason."""
+"""The faults unavailable for existing containers, as (substring of the fault name, reason)."""
 
 
 @functools.cache
 def _missing() -> Mapping[Fault, str]:
-    """The faults that are not possible here, and why.
+    """Return the faults that are unavailable on this machine, with the reason for each.
 
-    Cached, because an agent tries them in a new network namespace.
+    The result is cached, because finding out involves starting an agent in a new network namespace.
     """
     if sys.platform != "linux":
-        return dict.fromkeys(Fault, "containers must be processes of this machine: use Linux")
+        return dict.fromkeys(
+            Fault,
+            "--on docker requires Linux, because the containers must be processes on this "
+            "machine",
+        )
     try:
         connect().close()
     except SplitbrainError as error:
@@ -60,26 +71,29 @@ def _missing() -> Mapping[Fault, str]:
     if os.geteuid() == 0 and shutil.which("nsenter"):
         return missing_link_faults()
     if shutil.which("docker"):
-        return {}  # a helper container has what it needs in its image
-    reason = "root and nsenter, or the command docker to start helper containers, are missing"
+        return {}  # the helper container's image includes the required tools
+    reason = (
+        "network faults require either root privileges and nsenter, or the docker command "
+        "to start helper containers. Install the docker command, or run splitbrain as root"
+    )
     return dict.fromkeys(LINK_FAULTS, reason)
 
 
 class DockerSubstrate(RealSubstrate):
-    """Containers on this machine; links are faulted packet by packet."""
+    """Runs nodes in local containers, and injects network faults at the packet level."""
 
     name = "docker"
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
-        """The other faults, and how to make each possible."""
+        """The faults that are unavailable on this machine, each with a reason and a remedy."""
         return _missing()
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """The faults that existing containers cannot have.
+        """Return the faults that are unavailable because the test uses existing containers.
 
         Raises:
-            RequestError: an option of the substrate is malformed.
+            RequestError: a substrate option is invalid.
         """
         if not DockerOptions.from_spec(spec).attached:
             return {}
@@ -91,7 +105,7 @@ class DockerSubstrate(RealSubstrate):
         }
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
-        """Why programs cannot have disks with faults in containers; None if they can."""
+        """Return the reason why containers cannot use lossy disks, or None if they can."""
         return _MOUNTS_NEED_ROOT if os.geteuid() else super().why_no_mounts(spec)
 
     def rehearsal(
@@ -101,11 +115,11 @@ class DockerSubstrate(RealSubstrate):
         ports: Sequence[str] = (),
         needs: Mapping[str, str] = {},
     ) -> Testbed:
-        """A testbed that does nothing, but prints each command that it would run.
+        """Create a testbed that prints each command instead of running it.
 
         Raises:
-            RequestError: an option is malformed, or a container is not there.
-            HostError: no engine answers, where it is asked which containers there are.
+            RequestError: an option is invalid, or a container does not exist.
+            HostError: the test uses existing containers, and Docker is unreachable.
         """
         from splitbrain.substrates.docker.dryrun import rehearsal
 
@@ -115,11 +129,11 @@ class DockerSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         options = DockerOptions.from_spec(run.spec)
         client = await asyncio.to_thread(connect)
-        # These modules need the package docker; ``connect`` has raised an error if it is missing.
+        # These modules import the docker package. ``connect`` has checked that it is installed.
         from splitbrain.substrates.docker.borrowed import BorrowedTestbed
         from splitbrain.substrates.docker.testbed import CreatedTestbed, find_image
 
-        try:  # before the testbed's time begins, because this may take minutes
+        try:  # this can take minutes, so do it before the testbed's clock starts
             image = await asyncio.to_thread(find_image, client, options, run.needs)
         except BaseException:
             client.close()
@@ -129,15 +143,15 @@ class DockerSubstrate(RealSubstrate):
 
 
 def node_names(spec: TestSpec) -> tuple[str, ...]:
-    """The names of the nodes that the options ``compose``, ``containers`` and ``port`` describe.
+    """Return the node names selected by the ``compose``, ``containers`` and ``port`` options.
 
     Raises:
-        RequestError: the options do not go together, or name no container.
-        HostError: no engine answers, or these containers cannot be nodes.
+        RequestError: the options conflict, or do not match any container.
+        HostError: Docker is unreachable, or the containers cannot be used as nodes.
     """
     options = DockerOptions.from_spec(spec)
     with contextlib.closing(connect()) as client:
-        # This module needs the package docker; ``connect`` has raised an error if it is missing.
+        # This module imports the docker package. ``connect`` has checked that it is installed.
         from splitbrain.substrates.docker.borrowed import find_targets
 
         return tuple(target.node for target in find_targets(client, options))

@@ -1,4 +1,4 @@
-"""Testbeds of ``docker``, with containers that are created for the run."""
+"""The base class of Docker testbeds, and the testbed that creates its own containers."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ C = TypeVar("C", bound=ContainerHost)
 
 
 class _StepLog:
-    """Logs once that an image is being built, and every note of the build."""
+    """Logs one message when an image build starts, followed by any notes from the build."""
 
     def __init__(self, tag: str) -> None:
         self._tag = tag
@@ -55,9 +55,8 @@ class _StepLog:
     def __call__(self, step: Step) -> None:
         if self._tag:
             _LOG.warning(
-                "building the image %s for the nodes, which takes a few minutes, once (splitbrain "
-                "image "
-                "build shows each step)",
+                "building the Docker image %s for the nodes. This takes a few minutes, but "
+                "only the first time. To see each step, run splitbrain image build",
                 self._tag,
             )
             self._tag = ""
@@ -66,10 +65,10 @@ class _StepLog:
 
 
 def find_image(client: DockerClient, options: DockerOptions, needs: Mapping[str, str]) -> str:
-    """The image that a run needs, built if it is missing; empty if the run needs none.
+    """Return the image for a run, building it if needed, or "" if the run needs no image.
 
     Raises:
-        HostError: it cannot be built.
+        HostError: the image cannot be built.
     """
     name = options.attached or options.image
     if name and agents_on_host(options.packets):
@@ -79,11 +78,11 @@ def find_image(client: DockerClient, options: DockerOptions, needs: Mapping[str,
 
 
 class DockerTestbed(PacketTestbed[C]):
-    """The base of testbeds with containers, created for the run or existing ones.
+    """The base class of testbeds whose nodes are containers, whether new or existing.
 
     Args:
-        client: of the engine; closed with the testbed.
-        image: for nodes, and for the helper containers of agents; see ``find_image``.
+        client: the Docker client, which is closed with the testbed.
+        image: the image for nodes and for the agents' helper containers. See ``find_image``.
     """
 
     def __init__(
@@ -96,7 +95,7 @@ class DockerTestbed(PacketTestbed[C]):
         self._engine_events: EngineEvents | None = None
 
     async def start_agent(self, node: str, container: str, pid: int) -> Agent:
-        """Start an agent on this machine if we are root, else in a helper container."""
+        """Start an agent, directly on this machine if possible, or else in a helper container."""
         argv = agent_argv(
             container,
             pid,
@@ -107,7 +106,7 @@ class DockerTestbed(PacketTestbed[C]):
         return await Agent.start(argv, run=self.run, target=f"agent of {node}", log=log)
 
     def _subscribe(self, **filters: Sequence[str]) -> None:
-        """Subscribe to the engine's events about these containers."""
+        """Subscribe to Docker's events for the containers that match the filters."""
         self._engine_events = EngineEvents(self.engine, filters, self._on_event)
 
     def _on_event(self, container: str, action: str, attributes: Mapping[str, str]) -> None:
@@ -125,15 +124,13 @@ class DockerTestbed(PacketTestbed[C]):
 
 
 class CreatedTestbed(DockerTestbed[CreatedContainer]):
-    """A network, and for each node a container with an agent in its network namespace."""
+    """A testbed that creates a network, and a container and an agent for each node."""
 
     def __init__(
         self, run: RunInfo, options: DockerOptions, client: DockerClient, image: str
     ) -> None:
         super().__init__(run, options, client, image)
-        self._ports: dict[
-            str, ReservedPort
-        ] = {}  # published ports, by the address to which each leads
+        self._ports: dict[str, ReservedPort] = {}  # published ports, keyed by node address
         self._network: tuple[str, int] | None = None
 
     async def _open(self) -> None:
@@ -147,7 +144,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         self.start_event_reader()
 
     async def _make_network(self) -> str:
-        """Create the network; returns its subnet, which no other network of the engine may have."""
+        """Create the network with a subnet that Docker is not yet using, and return the subnet."""
         label, problem = self.run.label, ""
         name = object_name(label)
         url, undo = self.engine.url, "remove-network"
@@ -173,7 +170,9 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
             self.run.journal.done(act, id=created["Id"], subnet=subnet)
             return subnet
         self.run.journal.undone(act)
-        raise HostError(f"cannot create a network in Docker at {api.base_url}: {problem}")
+        raise HostError(
+            f"cannot create a Docker network on the engine at {api.base_url}: {problem}"
+        )
 
     def _make_host(self, name: str, subnet: str) -> CreatedContainer:
         files = Path(self.files.sockets) / name
@@ -208,7 +207,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         return CreatedContainer(name, paths, self, settings)
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
-        """The node's address, or with ``publish=true`` the port of 127.0.0.1 that leads there."""
+        """Return the node's address, or its published port on 127.0.0.1 if ``publish=true``."""
         address = super().client_address(node, near=near, port=port)
         return f"127.0.0.1:{self._ports[address].number}" if address in self._ports else address
 

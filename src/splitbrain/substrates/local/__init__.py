@@ -1,4 +1,4 @@
-"""The substrate ``local``: nodes are operating-system processes on this machine; no root, no Docker."""
+"""The ``local`` substrate, which runs nodes as local processes without root or Docker."""
 
 from splitbrain.contracts import testbed as topology
 from splitbrain.contracts.shared_options import TestbedOptions

@@ -1,18 +1,20 @@
-"""Link faults between processes of this machine, made by a proxy on each link.
+"""Link faults between local processes, injected by a TCP proxy on each link.
 
-A node link ``i->j`` is the proxy through which i connects to j.  Its *forward* bytes are i's
-messages.  Its *backward* bytes are what j's transport sends on that connection: acknowledgements,
-window updates and answers.  j's own messages to i go forward through ``j->i``.
+The node link ``i->j`` is the proxy through which i connects to j. Its *forward* direction carries
+i's messages. Its *backward* direction carries whatever j's transport sends on the same connection,
+such as acknowledgments, window updates and responses. Messages that j initiates use the forward
+direction of ``j->i``.
 
-- Cutting i to j holds the forward bytes of ``i->j``.  If j to i is cut, too, backward bytes are held as
-  well, so that nothing passes between the two.  A one-way cut lets them pass, for otherwise it would
-  end j's connection to i within its keepalive time, and no longer be one-way.
-- The same holds for a delay: backward bytes are delayed if both directions are.
-- A *reset* cut ends the connections of ``i->j``, and every new one at once.
-- Faults add up: delays and jitters are summed, the lowest rate applies, and a reset overrides a hold.
+- Cutting i to j holds the forward bytes of ``i->j``. If j to i is also cut, the backward bytes are
+  held as well, so that nothing passes between the nodes. A one-way cut lets backward bytes through.
+  Otherwise j's connection to i would fail its keepalive, and the cut would no longer be one-way.
+- Delays follow the same rule: backward bytes are delayed only if both directions are delayed.
+- A *reset* cut resets the existing connections on ``i->j``, and immediately resets each new one.
+- Faults combine. Delays and jitters are added, the lowest rate applies, and a reset overrides a
+  hold.
 
-A client link ``("client", j)`` is the forward direction of the proxy in front of j, and ``(j,
-"client")`` its backward direction.
+The client link ``("client", j)`` is the forward direction of the proxy in front of j, and ``(j,
+"client")`` is its backward direction.
 """
 
 from __future__ import annotations
@@ -46,21 +48,21 @@ from splitbrain.substrates.real.node import RealNode
 from splitbrain.substrates.real.process import ProcessHost
 
 CUT_MODES = ("mixed", "hold", "reset")
-"""What a cut does (option ``cut-mode``): hold bytes, reset connections, or a random one of the two."""
+"""The values of the ``cut-mode`` option: choose at random, hold bytes, or reset connections."""
 
 _GRACE_S = 0.2
-"""How much longer than its own timeout a control call may take."""
+"""Extra time allowed for a control call, beyond the timeout of the request that it carries."""
 
 LOSS_NEEDS = (
-    "on a TCP proxy a lost packet would be a stall; "
-    "use --on sim, or --on docker or ssh, where packets can be lost"
+    "the local substrate uses TCP proxies, which cannot affect individual packets. Use --on "
+    "sim, --on docker or --on ssh"
 )
 
 _CLEAN = Flow()
 
 
 def proxy_name(link: Link, port: str) -> str:
-    """The proxy process's name for a link to one port of a node.
+    """Return the name that the proxy process uses for a link to one of a node's ports.
 
     >>> proxy_name(("n1", "n2"), ""), proxy_name(("n1", "n2"), "peer")
     ('n1->n2', 'n1->n2 peer')
@@ -71,7 +73,7 @@ def proxy_name(link: Link, port: str) -> str:
 def proxy_states(
     proxies: Sequence[Link], faults: Iterable[LinkFault]
 ) -> Mapping[Link, LinkState]:
-    """The state of each proxy; a client proxy is ``("client", node)``.
+    """Compute the state of each proxy from the faults. A client proxy is ``("client", node)``.
 
     >>> cut = LinkFault(links=(("n1", "n2"),))
     >>> proxy_states([("n1", "n2"), ("n2", "n1")], [cut])[("n1", "n2")].forward.hold
@@ -96,7 +98,7 @@ def _state(proxy: Link, flows: Mapping[Link, Flow], resets: set[Link]) -> LinkSt
     if proxy[0] == CLIENT:
         reset = proxy in resets or reverse in resets
         return LinkState(forward=forward, backward=backward, reset=reset)
-    # The other direction's proxy treats a reset direction as held.
+    # From the point of view of the opposite proxy, a reset direction counts as held.
     is_fully_cut = (forward.hold or proxy in resets) and (backward.hold or reverse in resets)
     is_shaped_both_ways = _shaped(forward) and _shaped(backward)
     backward_shape = backward if is_shaped_both_ways else _CLEAN
@@ -122,12 +124,12 @@ def _shaped(flow: Flow) -> bool:
 
 
 class LocalNet(RealNet):
-    """See ``contracts.testbed.Net``.
+    """The network of the ``local`` substrate. See ``contracts.testbed.Net``.
 
     Args:
-        proxies: the proxy process; None if links have no proxies (option ``proxies`` false).
-        ports: for each link the ports of its proxies, by the names of the node's ports; client proxies
-            are ``("client", node)``.
+        proxies: the proxy process, or None if the ``proxies`` option is false.
+        ports: the proxy ports for each link, keyed by the name of the node's port. The link of a
+            client proxy is ``("client", node)``.
         random: chooses between hold and reset for each cut.
         mode: one of ``CUT_MODES``.
     """
@@ -160,10 +162,10 @@ class LocalNet(RealNet):
             await self._apply()
 
     async def cut(self, id: str, links: Cut, *, mode: str | None = None) -> None:  # noqa: A002
-        """Let no payload pass on these directed links.
+        """Block all payload on these directed links.
 
-        ``mode`` is ``hold`` or ``reset``; by default the option ``cut-mode`` decides, and if that is
-        ``mixed``, the seed and ``id``.
+        ``mode`` is ``hold`` or ``reset``, and defaults to the ``cut-mode`` option. If that is
+        ``mixed``, the mode is derived from the seed and ``id``.
         """
         mode = mode or self._mode
         if mode == "mixed":
@@ -173,7 +175,7 @@ class LocalNet(RealNet):
     def _check_shape(self, shape: Shape) -> None:
         for name in ("loss", "duplicate", "reorder", "corrupt"):
             if getattr(shape, name):
-                raise Unsupported(f"{name} on a link is not possible on local: {LOSS_NEEDS}")
+                raise Unsupported(f"cannot inject {name} on a link: {LOSS_NEEDS}")
 
     async def _apply(self) -> None:
         states = proxy_states(
@@ -202,12 +204,12 @@ class LocalNet(RealNet):
                     raise UnknownName("node", name, names)
             if client and self._proxies is not None:
                 raise Unsupported(
-                    f"link {link_name(link)}: clients connect directly in this run; "
-                    "start it with --option clients=cut"
+                    f"cannot inject a fault on link {link_name(link)}, because clients "
+                    "connect to the nodes directly in this run. Add --option clients=cut"
                 )
             raise Unsupported(
-                f"link {link_name(link)} has no proxy in this run; start it without "
-                "--option proxies=false"
+                f"cannot inject a fault on link {link_name(link)}, because it has no proxy "
+                "in this run. Remove --option proxies=false"
             )
 
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:
@@ -229,9 +231,9 @@ class LocalNet(RealNet):
         return observation.arrived if a == CLIENT else observation.answered
 
     async def undialled(self, links: Cut) -> Collection[Link]:
-        """The node links that no program has ever used; only for programs without a control socket.
+        """Return the node links that have never been used by a program without a control socket.
 
-        Such a program may bypass the proxies, if it ignores the addresses that it was given.
+        Such a program may be bypassing the proxies by ignoring the addresses that it was given.
         """
         candidates = [
             link
@@ -253,13 +255,13 @@ class LocalNet(RealNet):
                 or byte_count > self._bare_probes.sent_bytes[self._ports[direction]]
             )
 
-        # Bytes from i to j also pass on a connection that j has opened to i.
+        # Bytes from i to j can also travel on a connection that j opened to i.
         return {link for link in candidates if not is_used(link) and not is_used(link[::-1])}
 
     async def counts(self) -> Mapping[tuple[str, str], LinkCount]:
-        """The counts of each node link at both ends, over all incarnations of each node.
+        """Return the counts from both ends of each node link, summed over all incarnations.
 
-        What a node counts between the last reading and its death is lost.
+        Counts that a node accumulates between the last reading and its death are lost.
         """
         await asyncio.gather(*(self._read_counts(node) for node in self._nodes.values()))
         readings = ((name, reading) for (name, _), reading in self._readings.items())
@@ -276,9 +278,9 @@ class LocalNet(RealNet):
         self._readings[node.name, state.incarnation] = reading
 
     async def round_trip_ms(self, a: str, b: str, *, timeout_s: float = 5.0) -> float | None:
-        """The round trip of an echo over the data link.
+        """Measure the round-trip time of an echo over the data link.
 
-        For a program without a control socket: the time of bytes from a to b, plus that from b to a.
+        For a program without a control socket, this adds the one-way times in both directions.
         """
         if not (self._nodes[a].controllable and self._nodes[b].controllable):
             return await self._both_ways_ms(a, b, timeout_s)
@@ -293,7 +295,7 @@ class LocalNet(RealNet):
         return float(trip_ms) if trip_ms is not None else (time.monotonic_ns() - start_ns) / 1e6
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:
-        """The time of many echoes at once; for a program without echoes, of one long message."""
+        """Time a burst of echoes, or one long message if the program does not support echoes."""
         if self._nodes[a].controllable and self._nodes[b].controllable:
             count = -(-size // ECHO_BYTES_MIN)
             calls = [self.round_trip_ms(a, b, timeout_s=timeout_s) for _ in range(count)]
@@ -317,16 +319,16 @@ class LocalNet(RealNet):
         return total_ms
 
     async def proxy_counts(self) -> Mapping[str, Counts]:
-        """The proxies' counts by link; they may support a proof, but prove nothing themselves."""
+        """Return the proxies' counts by link. They are supporting evidence, not proof of effect."""
         return await self._proxies.counts() if self._proxies is not None else {}
 
     def port(self, link: Link, to: str = "") -> int | None:
-        """The port of the proxy on a link to the node's port ``to``; None if there is no proxy."""
+        """Return the proxy port for a link to the node's port named ``to``, or None."""
         return self._ports_by_name.get(link, {}).get(to)
 
 
 def _distance_faults(spec: TestSpec, links: Iterable[Link]) -> Sequence[LinkFault]:
-    """The delays of the topology as faults that are always in force."""
+    """Express the topology's latencies as permanently active faults."""
     shapes = {
         link: Shape(delay_ms=distance_ms(spec, *link), jitter_ms=jitter_ms(spec, *link))
         for link in links
@@ -342,13 +344,14 @@ def _distance_faults(spec: TestSpec, links: Iterable[Link]) -> Sequence[LinkFaul
 async def open_site_proxies(
     proxies: Proxies, spec: TestSpec, addresses: Mapping[str, str]
 ) -> Mapping[Link, int]:
-    """The ports by which clients reach nodes at other sites, by (site, node).
+    """Open the proxies through which clients reach nodes at other sites.
 
-    Such a proxy comes before all others::
+    A site proxy is the first hop::
 
-        client in dc1 --dc1->n2 (20 ms)--> client->n2 (if clients can be cut) --> n2
+        client in dc1 --dc1->n2 (20 ms)--> client->n2 (if clients=cut) --> n2
 
-    ``addresses``: for each node the address that clients at its own site use.
+    ``addresses`` maps each node to the address that clients at its own site use. The result maps
+    each (site, node) pair to a proxy port.
     """
     delays = {
         (site_of(spec, near), node): distance_ms(spec, near, node)

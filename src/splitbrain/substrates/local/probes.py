@@ -1,26 +1,28 @@
-"""One-way probes: does a message arrive over a link?
+"""One-way probes, which test whether a message gets through a link.
 
-Probes never ask a proxy, nor our own records.  If both nodes have control sockets, a *node link* i
-to j is probed by a numbered message: i sends it over its ordinary data link, and j is asked whether
-it has received that number.  i repeats it, because a transport may drop messages while it
-reconnects.  The result is None if one end is dead or stopped (by /proc), or if its control socket
-does not answer.
+Probes never rely on the proxies or on splitbrain's record of the faults.
 
-A *client link* is probed by a new HTTP/2 connection through the node's client proxy, like those of
-gRPC. It carries a preface, settings of an odd length, and a ping.
+If both nodes have control sockets, the *node link* from i to j is probed with a numbered message.
+Node i sends it over its normal data link, and j is queried for that number. The message is resent
+periodically, because a transport can drop messages while it reconnects. The result is None if /proc
+shows that either node is dead or stopped, or if a control socket does not respond.
 
-- If the ping is answered, both directions work.
-- If not, the probe has still arrived if the kernel shows a connection, new since the probe began,
-  that has received exactly as many bytes as were sent.
-- The direction back is blocked if the probe arrived and no byte came back.  If the probe did not
-  arrive, nothing was sent back, and the result is None.
-- A negative result is checked: a ping to the node itself, without the proxy, must be answered.
-  Otherwise the result is None (the node is dead, paused, or has no HTTP/2).
+A *client link* is probed with a new HTTP/2 connection through the node's client proxy, similar to a
+gRPC connection. The probe consists of a preface, a settings frame of distinctive length, and a
+ping.
 
-Programs without a control socket are probed by ``BareProbes``.
+- If the ping is acknowledged, both directions work.
+- Otherwise the probe still counts as delivered if the kernel shows a new connection that has
+  received exactly the number of bytes sent.
+- The return direction is blocked if the probe was delivered but no bytes came back. If the probe
+  was not delivered, the return direction is untested, and its result is None.
+- A negative result is confirmed by pinging the node directly, without the proxy. If that also
+  fails, the result is None, because the node is dead, is paused, or does not support HTTP/2.
 
-The kernel tells every user, by netlink's sock_diag(7), how many bytes each socket has received.  So
-neither a proxy nor a node can fake the arrival of a probe.
+``BareProbes`` probes programs that have no control socket.
+
+The number of bytes that each socket has received comes from sock_diag(7), which needs no
+privileges. Neither a proxy nor a node can therefore fake the delivery of a probe.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ _ERROR = 2
 _REQUEST_DUMP = 0x301
 _INFO = 2
 _ESTABLISHED = 1 << 1
-# Established, both fin-waits, close-wait.
+# The TCP states ESTABLISHED, FIN_WAIT1, FIN_WAIT2 and CLOSE_WAIT.
 _STATES = _ESTABLISHED | (1 << 4) | (1 << 5) | (1 << 8)
 _BYTES_RECEIVED_AT = 128
 _MESSAGE_BYTES = 72
@@ -60,29 +62,29 @@ Node = RealNode[ProcessHost]
 
 
 class Connection(msgspec.Struct, frozen=True):
-    """A connection of a local port: the port of its peer, and the bytes received from there."""
+    """A connection to a local port, with the peer's port and the number of bytes received."""
 
     peer_port: int
     bytes_received: int
 
 
 def connections_of(port: int) -> tuple[Connection, ...]:
-    """All IPv4 connections of the local TCP port, in the kernel's order.
+    """Return all IPv4 connections on a local TCP port, in the kernel's order.
 
     Raises:
-        OSError: the kernel does not support it (no sock_diag in this sandbox).
+        OSError: sock_diag is unavailable, as in some sandboxes.
     """
     connections = (_parse(message, port) for message in _dump(_STATES))
     return tuple(connection for connection in connections if connection is not None)
 
 
 def connected_inodes(port: int) -> frozenset[int]:
-    """The inodes of this machine's sockets that are connected to that loopback port.
+    """Return the inodes of the local sockets that are connected to a loopback port.
 
-    ``/proc/PID/fd`` tells which process has them.
+    ``/proc/PID/fd`` shows which process owns each inode.
 
     Raises:
-        OSError: the kernel does not support it.
+        OSError: sock_diag is unavailable.
     """
     return frozenset(
         struct.unpack_from("=I", message, _INODE_AT)[0]
@@ -93,7 +95,7 @@ def connected_inodes(port: int) -> frozenset[int]:
 
 
 def _dump(states: int) -> Iterator[bytes]:
-    """One message for each IPv4 TCP socket in one of the states: a struct inet_diag_msg."""
+    """Yield a struct inet_diag_msg for each IPv4 TCP socket in one of the given states."""
     body = struct.pack("=BBBxI", socket.AF_INET, socket.IPPROTO_TCP, 1 << (_INFO - 1), states)
     body += struct.pack("!HH", 0, 0) + bytes(36) + b"\xff" * 8
     header = struct.pack("=IHHII", 16 + len(body), _BY_FAMILY, _REQUEST_DUMP, 1, 0)
@@ -108,7 +110,7 @@ def _dump(states: int) -> Iterator[bytes]:
                     return
                 if kind == _ERROR:
                     code = -struct.unpack_from("=i", data, 16)[0]
-                    raise OSError(code, "sock_diag is refused")
+                    raise OSError(code, "the kernel rejected a sock_diag request")
                 yield data[16:length]
                 data = data[(length + 3) & ~3 :]
 
@@ -134,7 +136,7 @@ _SETTINGS, _PING, _ACK = 4, 6, 1
 
 
 async def probe_link(sender: Node, receiver: Node, nonce: int, timeout_s: float) -> bool | None:
-    """Whether a numbered message from one node to another arrives within ``timeout_s``."""
+    """Return whether a numbered message from sender to receiver arrives within ``timeout_s``."""
     if not (_can_answer(sender) and _can_answer(receiver)):
         return None
     loop = asyncio.get_running_loop()
@@ -172,11 +174,11 @@ def _can_answer(node: Node) -> bool:
 
 
 class ClientProbe(msgspec.Struct, frozen=True):
-    """The result of a probe through a client proxy; each None if unknown.
+    """The result of a probe through a client proxy. A field is None if it is unknown.
 
     Attributes:
-        arrived: bytes passed from our client to the node.
-        answered: bytes passed from the node to our client.
+        arrived: whether bytes got from the client to the node.
+        answered: whether bytes got from the node to the client.
     """
 
     arrived: bool | None
@@ -186,9 +188,9 @@ class ClientProbe(msgspec.Struct, frozen=True):
 async def probe_client(
     node: Node, port: int | None, nonce: int, timeout_s: float
 ) -> ClientProbe:
-    """Probe the links between our clients and ``node`` through the client proxy at ``port``.
+    """Probe the links between the clients and ``node``, through the client proxy at ``port``.
 
-    Without a proxy the probe goes directly to the node.
+    If there is no proxy, the probe goes directly to the node.
     """
     if node.host.program_state() != "running":
         return ClientProbe(None, None)
@@ -224,7 +226,8 @@ class _Ping:
 
     def __init__(self, nonce: int) -> None:
         self._data = struct.pack("!Q", nonce & (2**64 - 1))
-        # Unknown settings are ignored (RFC 9113, 6.5.2), and give the probe a length of its own.
+        # Unknown settings are ignored (RFC 9113, 6.5.2), so they can pad the probe to a distinctive
+        # length.
         settings = b"".join(struct.pack("!HI", 0xF000 + i, i) for i in range(20 + nonce % 97))
         self.payload = _PREFACE + _frame(_SETTINGS, 0, settings) + _frame(_PING, 0, self._data)
         self.came_back = False
@@ -232,10 +235,10 @@ class _Ping:
 
     @contextlib.asynccontextmanager
     async def connected(self, port: int, timeout_s: float) -> AsyncIterator[None]:
-        """Send it and wait for the answer; the connection stays open within the context."""
+        """Send the ping and wait for the response. The connection stays open inside the context."""
         writer: asyncio.StreamWriter | None = None
         try:
-            with contextlib.suppress(OSError):  # TimeoutError is one: no answer is an outcome
+            with contextlib.suppress(OSError):  # includes TimeoutError, a valid outcome
                 async with asyncio.timeout(timeout_s):
                     reader, writer = await asyncio.open_connection(HOST, port)
                     writer.write(self.payload)
@@ -263,31 +266,31 @@ def _frame(kind: int, flags: int, body: bytes) -> bytes:
 
 
 _PROBE_TEXT = b"PRI * HTTP/2.0"
-"""A probe is a prefix of this: to HTTP and to line protocols it looks like an incomplete request."""
+"""The text of a probe. To HTTP and line-based protocols, it looks like an incomplete request."""
 
 _POLL_S = (0.001, 0.001, 0.002, 0.004, 0.008, 0.016)
 _BYPASS_POLL_S = 0.003
-"""Short, because a connection that is made for one request may last only a few milliseconds."""
+"""This is short, because a connection opened for one request may last only a few milliseconds."""
 _RETRY_S = 0.05
 _DIRECT_TIMEOUT_S = 3.0
-"""The timeout of a probe without the proxy; it must suffice on a very busy machine."""
+"""The timeout for a direct probe. It must be long enough for a very busy machine."""
 _LINGER_S = 0.1
-"""How long a probe without the proxy stays connected, so that a program can drop it."""
+"""How long a direct probe stays connected, to see whether the program drops it."""
 _NOTICE_DIVISOR = 4
-"""A program that closes because we did is faster than ``_LINGER_S`` divided by this."""
+"""A close within ``_LINGER_S`` / this value of the probe's own close counts as a reaction to it."""
 _TIMEOUT_FACTOR = 30
-"""A probe through the proxy may take this many times as long as one without the proxy."""
+"""A proxied probe is allowed this many times the duration of a direct probe."""
 _TIMEOUT_MAX_S = 3.0
-"""The limit of that longer timeout."""
+"""The upper limit for the extended timeout."""
 
 
 class _ProbeResult(msgspec.Struct, frozen=True):
     """The result of a probe.
 
     Attributes:
-        arrived_ms: the time until it arrived; None if it did not.
-        answered: bytes or the end of the connection came back.
-        dropped: the node closed or reset the connection, and not because we closed our side.
+        arrived_ms: the time until the probe arrived, or None if it did not.
+        answered: whether data or an end of stream came back.
+        dropped: whether the node closed or reset the connection on its own initiative.
     """
 
     arrived_ms: float | None = None
@@ -296,35 +299,37 @@ class _ProbeResult(msgspec.Struct, frozen=True):
 
 
 class BareProbes:
-    """Probes by a new connection with a few bytes, too few for any request.
+    """Probes that open a new connection and send too few bytes to form a request.
 
-    Each goes through the link's proxy, like the sender's own connections.  It has arrived if
+    Each probe goes through the link's proxy, like the sender's own connections. It counts as
+    delivered in either of these cases:
 
-    - the kernel shows a connection of the receiver's port that is new since the probe began and has
-      received exactly that number of bytes, or
-    - anything comes back, even the end of the connection, for a proxy sends nothing by itself.
+    - The kernel shows a new connection on the receiver's port that has received exactly the number
+      of bytes sent.
+    - Anything comes back, even an end of stream, because a proxy never sends anything by itself.
 
-    Probes of one port at the same time have different lengths.  They do no harm: the receiver sees
-    a client that disconnected in the middle of its first line.
+    Concurrent probes of one port use different lengths. Probes are harmless: the receiver sees a
+    client that disconnects in the middle of its first line.
 
-    A negative result is given only if
+    A negative result requires both of these conditions:
 
-    - a probe of the receiver's port itself, without the proxy, arrives, and
-    - no process of the sender is connected directly to that port.  Such a program ignores the
-      addresses that it was given, and its link is not cut, whatever the proxy does.
+    - A direct probe of the receiver's port, without the proxy, is delivered.
+    - None of the sender's processes is connected directly to that port. A program that ignores the
+      addresses it was given bypasses the proxy, so its link is not actually cut.
     """
 
     def __init__(self) -> None:
         self._used_lengths: dict[int, set[int]] = {}
         self.sent_bytes: Counter[int] = Counter()
-        """For each port the number of bytes that probes have sent there."""
+        """The number of bytes that probes have sent to each port."""
 
     async def reaches(
         self, sender: Node, receiver: Node, port: int, timeout_s: float
     ) -> bool | None:
-        """Whether bytes pass from ``sender`` through the proxy at ``port`` to ``receiver``.
+        """Return whether bytes get from ``sender`` to ``receiver`` through the proxy at ``port``.
 
-        None: unknown, because an end is dead or stopped, or would not show a probe.
+        The result is None if either node is dead or stopped, or if probes cannot be detected at the
+        receiver.
         """
         if not (_is_running(sender) and _is_running(receiver)):
             return None
@@ -343,9 +348,10 @@ class BareProbes:
     async def one_way_ms(
         self, receiver: Node, port: int, timeout_s: float, *, size: int = 1
     ) -> float | None:
-        """The time of ``size`` bytes through the proxy at ``port`` to ``receiver``; None: too long.
+        """Time the delivery of ``size`` bytes to ``receiver`` through the proxy at ``port``.
 
-        Also None if the receiver answers before it has all of them.
+        The result is None on a timeout, or if the receiver responds before it has received all the
+        bytes.
         """
         if not _is_running(receiver):
             return None
@@ -353,11 +359,11 @@ class BareProbes:
         return None if size > 1 and observation.answered else observation.arrived_ms
 
     async def probe_client(self, node: Node, port: int | None, timeout_s: float) -> ClientProbe:
-        """Probe the links between our clients and ``node`` through its client proxy at ``port``.
+        """Probe the links between the clients and ``node``, through its client proxy at ``port``.
 
-        The direction back can be tested if the program answers, or closes the connection after its
-        client has.  If it drops every client at once, the only possible result is that both
-        directions work.
+        The return direction can be tested only if the program responds, or closes the connection
+        after the client does. If the program drops every client immediately, the only conclusive
+        result is that both directions work.
         """
         if not _is_running(node):
             return ClientProbe(None, None)
@@ -375,10 +381,10 @@ class BareProbes:
     async def _probe_and_check(
         self, port: int, node_port: int, timeout_s: float, *, hang_up: bool = False
     ) -> tuple[_ProbeResult, _ProbeResult]:
-        """The results of a probe through the proxy and, if it was not answered, of one without.
+        """Probe through the proxy and, if there is no response, directly. Return both results.
 
-        If the second one takes long, the machine is busy, and the first is repeated with a longer
-        timeout.
+        A slow direct probe indicates a busy machine, so the proxied probe is then repeated with a
+        longer timeout.
         """
         observation = await self._probe(port, node_port, timeout_s, hang_up=hang_up)
         if observation.answered or (observation.arrived_ms is not None and not hang_up):
@@ -407,9 +413,9 @@ class BareProbes:
         linger_s: float = 0.0,
         size: int = 1,
     ) -> _ProbeResult:
-        """Probe ``port``, which leads to ``node_port``, until the probe arrives or the timeout.
+        """Probe ``port``, which forwards to ``node_port``, until delivery or the timeout.
 
-        If a connection is refused or reset, another one is made.
+        If a connection is refused or reset, the probe is retried on a new one.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -417,7 +423,7 @@ class BareProbes:
         with self._length(node_port, size) as length:
             while True:
                 self.sent_bytes[port] += length
-                with contextlib.suppress(OSError):  # TimeoutError is one
+                with contextlib.suppress(OSError):  # includes TimeoutError
                     observation = await _try_once(
                         port, node_port, length, deadline, linger_s if hang_up else None
                     )
@@ -427,9 +433,9 @@ class BareProbes:
 
     @contextlib.contextmanager
     def _length(self, port: int, minimum: int) -> Iterator[int]:
-        """The smallest odd length, at least ``minimum``, that no other probe of this port has now.
+        """Reserve the smallest odd length from ``minimum`` that no active probe of the port uses.
 
-        It is odd, because the kernel counts the end of a connection as one more byte.
+        Lengths are odd because the kernel counts a FIN as one additional byte.
         """
         used_lengths = self._used_lengths.setdefault(port, set())
         length = next(n for n in itertools.count(minimum | 1, 2) if n not in used_lengths)
@@ -443,10 +449,12 @@ class BareProbes:
 async def _try_once(
     port: int, node_port: int, length: int, deadline: float, linger_s: float | None
 ) -> _ProbeResult:
-    """One connection; with ``linger_s`` close our side that long after the bytes have arrived.
+    """Probe over a single connection.
+
+    If ``linger_s`` is set, the connection is half-closed that long after the bytes arrive.
 
     Raises:
-        OSError: no connection, or none in time.
+        OSError: the connection failed or timed out.
     """
     loop = asyncio.get_running_loop()
     old_peers = {connection.peer_port for connection in _connections_of(node_port)}
@@ -485,7 +493,7 @@ async def _try_once(
 
 
 async def _first_reply(reader: asyncio.StreamReader) -> bytes | None:
-    """The first byte that comes back; empty at the end of the connection, None for a reset."""
+    """Return the first byte of the reply, b"" at end of stream, or None after a reset."""
     try:
         return await reader.read(1)
     except OSError:
@@ -493,7 +501,7 @@ async def _first_reply(reader: asyncio.StreamReader) -> bytes | None:
 
 
 async def _wait_for_bypass(sender: Node, port: int) -> None:
-    """Return once a process of ``sender`` is connected directly to the port ``port``."""
+    """Wait until one of the sender's processes is connected directly to ``port``."""
     pids = await asyncio.to_thread(sender.host.pids)
     while True:
         try:
@@ -509,7 +517,7 @@ def _socket_inodes(pid: int) -> set[int]:
     inodes = set()
     with contextlib.suppress(OSError):
         for entry in os.scandir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):  # closed meanwhile
+            with contextlib.suppress(OSError):  # the descriptor may have been closed
                 kind, _, inode = os.readlink(entry.path).partition(":")
                 if kind == "socket":
                     inodes.add(int(inode[1:-1]))

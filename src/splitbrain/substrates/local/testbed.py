@@ -1,4 +1,4 @@
-"""The substrate ``local``: nodes are processes of this machine; no root, no Docker."""
+"""The testbed of the ``local`` substrate, in which nodes are local processes."""
 
 from __future__ import annotations
 
@@ -42,45 +42,50 @@ _PROXY_FAULTS = (Fault.PARTITION, Fault.ONE_WAY, Fault.DELAY, Fault.RATE, Fault.
 
 class LocalOptions(RealOptions, owner="local"):
     proxies: bool = option(
-        True, "Connect the nodes through proxies. Link faults are not possible without them."
+        True, "Route traffic between nodes through proxies. Network faults require them."
     )
     clients: Literal["cut"] | None = option(
-        None, "Connect the clients through proxies too, so that their links can have faults."
+        None,
+        "Set to cut to route client traffic through proxies as well, so that network faults "
+        "can affect client links.",
     )
     cut_mode: str = option(
         "mixed",
-        "Whether a partition holds the bytes of a connection, resets it, or chooses at random.",
+        "How a partition affects TCP connections: hold stalls their data, reset closes "
+        "them, and mixed chooses at random for each partition.",
         one_of=CUT_MODES,
     )
     port_base: int | None = option(
         None,
-        "Port of the first node; the other nodes get the following ports. By default any free "
-        "ports are used.",
+        "Port of the first node. The other nodes use consecutive ports after it. By "
+        "default, any free ports are used.",
         between=(1024, 65535),
     )
 
     def validate(self, spec: TestSpec) -> None:
         if self.clients and not self.proxies:
             raise RequestError(
-                "options clients=cut and proxies=false exclude each other: drop one"
+                "the options clients=cut and proxies=false cannot be used together. Remove "
+                "one of them"
             )
         if spec.topology and not self.proxies:
             raise RequestError(
-                f"--topology {spec.topology} needs proxies for its distances: drop it, or option "
-                "proxies=false"
+                f"--topology {spec.topology} needs proxies to add latency between sites. "
+                "Remove --topology or the option proxies=false"
             )
         if self.port_base and not 1024 <= self.port_base <= 65536 - len(spec.nodes):
             raise RequestError(
-                f"option port-base={self.port_base}: choose one from 1024 to "
-                f"{65536 - len(spec.nodes)}, so that each of {len(spec.nodes)} nodes has a port"
+                f"invalid value {self.port_base} for option port-base: expected a port from "
+                f"1024 to {65536 - len(spec.nodes)}, to leave room for {len(spec.nodes)} "
+                "nodes"
             )
 
 
 class LocalHost(ProcessHost):
-    """The host of one node, whose process listens on the loopback interface.
+    """The host of a node whose process listens on the loopback interface.
 
     Args:
-        ports: its reserved ports by name; that of the node's address has an empty name.
+        ports: the node's reserved ports by name. The main port has the empty name.
     """
 
     def __init__(
@@ -91,14 +96,14 @@ class LocalHost(ProcessHost):
         self._ports = ports
 
     async def launch(self, program: Program, environment: Mapping[str, str]) -> ProcessInstance:
-        """Start the program, unless another program uses its ports."""
+        """Check that the node's ports are free, then start the program."""
         for port in self._ports.values():
             port.check_free(self.name)
         return await super().launch(program, environment)
 
 
 class LocalTestbed(RealTestbed[LocalHost]):
-    """See ``contracts.testbed.Testbed``."""
+    """The testbed of the ``local`` substrate. See ``contracts.testbed.Testbed``."""
 
     net: LocalNet
 
@@ -142,7 +147,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
             self._site_ports = await open_site_proxies(self._proxies, run.spec, addresses)
 
     def links(self, node: str) -> Links:
-        """For each other node the address that ``node`` connects to: its own proxy on that link."""
+        """Return the proxy address that ``node`` uses to reach each of the other nodes."""
 
         def addresses_at(port: str) -> Mapping[str, str]:
             return {
@@ -152,9 +157,10 @@ class LocalTestbed(RealTestbed[LocalHost]):
         return Links(addresses_at(""), {port: addresses_at(port) for port in self.run.ports})
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
-        """The address that our clients connect to: a proxy with ``clients=cut``, else the node.
+        """Return the address for clients: a proxy if ``clients=cut``, or else the node itself.
 
-        Clients at another site use one more proxy, which only the node's first port has.
+        Clients at another site go through an additional proxy, which exists only for the node's
+        main port.
         """
         site_port = (
             self._site_ports.get((site_of(self.run.spec, near), node))
@@ -171,12 +177,12 @@ class LocalTestbed(RealTestbed[LocalHost]):
 
     async def _end_links(self) -> None:
         with contextlib.suppress(Exception):
-            await self.net.heal()  # only for the journal: the links end with the proxies
+            await self.net.heal()  # updates the journal (faults end with the proxies anyway)
         if self._proxies is not None:
             await self._proxies.close()
 
     async def _clean_hosts(self) -> None:
-        """End processes that the nodes have left behind, and unmount disks."""
+        """Kill leftover node processes and unmount the disks."""
         await asyncio.to_thread(end_labelled, self.run.label)
         await gather_all(
             node.host.unmount_disk(keep=self._keep_data) for node in self.nodes.values()
@@ -189,7 +195,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
 
 
 class LocalSubstrate(RealSubstrate):
-    """Operating-system processes on this machine; no root, no Docker.
+    """Runs nodes as processes on this machine. It requires neither root nor Docker.
 
     Example::
 
@@ -207,7 +213,7 @@ class LocalSubstrate(RealSubstrate):
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
-        """Faults of single packets, and limits of CPU time and memory."""
+        """The unsupported faults: those on individual packets, and CPU and memory limits."""
         packets = (Fault.LOSS, Fault.DUPLICATION, Fault.REORDERING, Fault.CORRUPTION)
         return {
             **dict.fromkeys(packets, LOSS_NEEDS),
@@ -215,19 +221,26 @@ class LocalSubstrate(RealSubstrate):
         }
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """The faults that the options of this test make impossible, and how to change that.
+        """Return the faults that this test's options rule out, each with a remedy.
 
         Raises:
-            RequestError: an option of the substrate is malformed.
+            RequestError: a substrate option is invalid.
         """
         options = LocalOptions.from_spec(spec)
         if options.clients:
             return {}
         if options.proxies:
-            return {Fault.CLIENT_LINKS: "clients connect directly; add --option clients=cut"}
-        return dict.fromkeys(_PROXY_FAULTS, "its proxies are off; drop --option proxies=false")
+            return {
+                Fault.CLIENT_LINKS: "clients connect to the nodes directly. Add --option clients=cut"
+            }
+        return dict.fromkeys(
+            _PROXY_FAULTS,
+            "network faults require proxies, which are disabled. Remove --option proxies=false",
+        )
 
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
         if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
-            raise HostError("local needs Linux 5.3 or newer; use --on sim, or --on docker")
+            raise HostError(
+                "--on local requires Linux 5.3 or newer. Use --on sim or --on docker instead"
+            )
         return LocalTestbed(run, LocalOptions.from_spec(run.spec))

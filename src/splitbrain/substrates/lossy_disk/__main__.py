@@ -1,10 +1,10 @@
-"""The file system's process.
+"""The process that serves a lossy disk.
 
 ::
 
     python -m splitbrain.substrates.lossy_disk BACKING MOUNTPOINT CONTROL_SOCKET
 
-It reads commands from the socket, one on each line, and answers each with a line::
+It reads one command per line from the socket, and writes one line in response::
 
     {"op": "keep"}               {}
     {"op": "forget", "seed": 7}  {"files": ["/log"], "bytes": 12, "torn": []}
@@ -12,11 +12,12 @@ It reads commands from the socket, one on each line, and answers each with a lin
     {"op": "fail", "error": "EIO"}       or ENOSPC, or null
     {"op": "seen"}               {"syncs": 3, "sync_ns": 4711, "errors": 0, "error": ""}
 
-A command that fails is answered by ``{"failed": "..."}``.  For ``forget`` it unmounts the file system,
-which also drops the kernel's caches, and mounts it again.
+``keep`` syncs everything, ``forget`` simulates a power loss, and ``seen`` returns the sync
+counters. ``forget`` remounts the file system, which also drops the kernel's caches. The response to
+a failed command is ``{"failed": "..."}``.
 
-SIGTERM ends and unmounts it.  It also gets that signal when its parent dies.  Whatever was not synced
-by then is lost.
+On SIGTERM the process unmounts the file system and exits, discarding any unsynced data. It also
+receives SIGTERM when its parent dies.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _SIGNALS = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
 
 
 class Command(msgspec.Struct):
-    """A line from the client."""
+    """A command from the client."""
 
     op: str
     seed: int = 0
@@ -53,7 +54,7 @@ class Command(msgspec.Struct):
 
 
 class _FirstError(logging.Handler):
-    """Keeps the first unexpected exception of our own; programs only see an error of the disk."""
+    """Records the first internal exception, which programs would only see as a disk error."""
 
     first = ""
 
@@ -62,7 +63,7 @@ class _FirstError(logging.Handler):
 
 
 class _Server:
-    """The mount, on the main thread, and the commands, on another one."""
+    """Serves the mount on the main thread, and the commands on a second thread."""
 
     def __init__(self, backing: str, mountpoint: str) -> None:
         self._mountpoint = mountpoint
@@ -71,13 +72,13 @@ class _Server:
         self._own_error = _FirstError(logging.ERROR)
         logging.getLogger("fuse").addHandler(self._own_error)
         self._lock = threading.Lock()
-        # Each mount adds what was lost before it.
+        # Each time the file system is mounted, it posts what the preceding power loss discarded.
         self._mount_events: queue.SimpleQueue[Lost] = queue.SimpleQueue()
         self._loss_seed: int | None = None
 
     def run(self) -> None:
-        """Serve the mount until a signal or ``umount`` ends it."""
-        # mfusepy looks for its library when it is imported, and would prefer version 2.
+        """Serve the mount until a signal or ``umount`` stops it."""
+        # mfusepy loads libfuse at import time, and would otherwise prefer version 2.
         os.environ["FUSE_LIBRARY_NAME"] = "fuse3"
         from splitbrain.substrates.lossy_disk.filesystem import FileSystem, Mount
 
@@ -92,12 +93,12 @@ class _Server:
                     files,
                     self._mountpoint,
                     foreground=True,
-                    nothreads=True,  # one callback at a time, see FileSystem.rename; and it is faster
+                    nothreads=True,  # required by FileSystem.rename, and also faster
                     default_permissions=True,
                     fsname=SOURCE,
                     **options,
                 )
-            except RuntimeError:  # also if a signal ended it, as it should
+            except RuntimeError:  # also raised on a normal exit by signal
                 if not files.mounted:
                     raise
             if self._loss_seed is None:
@@ -106,7 +107,7 @@ class _Server:
             self._loss_seed = None
 
     def listen(self, path: str) -> None:
-        """Serve commands until the process ends."""
+        """Serve commands until the process exits."""
         # Only libfuse's main loop handles these signals.
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         self._mount_events.get()

@@ -1,11 +1,11 @@
-"""The client of the file system's process, and how to start that process on this machine.
+"""The client for a lossy disk's process, and the code that starts that process locally.
 
 Example::
 
     disk = await MountedDisk.mount("/data/n1.synced", "/data/n1")
-    ...                                 # a server runs on /data/n1, and all its processes are killed
-    lost = await disk.lose_power(seed=7)  # /data/n1 is as a loss of power leaves it
-    await disk.sync_all()               # before the end: /data/n1.synced gets everything
+    ...                                   # run a server on /data/n1, then kill all its processes
+    lost = await disk.lose_power(seed=7)  # /data/n1 now looks as it would after a power loss
+    await disk.sync_all()                 # copy everything to /data/n1.synced
     await disk.unmount()
 """
 
@@ -28,7 +28,7 @@ from splitbrain.substrates.lossy_disk.disk import Lost
 from splitbrain.substrates.tools import mounts, procfs
 
 LINE_BYTES_MAX = 1 << 26
-"""An answer may list very many lost files."""
+"""The limit is high because a response can list a very large number of lost files."""
 
 _ANSWER_TIMEOUT_S = 120.0
 
@@ -38,21 +38,21 @@ _END_TIMEOUT_S = 5.0
 
 
 def why_failed(output: str) -> str:
-    r"""The process's reason to end, from its output: libfuse's message, or the end of a traceback.
+    r"""Extract the error from the process's output: libfuse's message, or else the last line.
 
     >>> why_failed("fuse: bad mount point `/data'\nTraceback ...\nRuntimeError: 1")
     "fuse: bad mount point `/data'"
     """
-    lines = output.strip().splitlines() or ["it gave no reason"]
+    lines = output.strip().splitlines() or ["the process printed no error message"]
     return next((line for line in lines if line.startswith("fuse")), lines[-1])
 
 
 class DiskClient:
-    """A connection to the process.
+    """A connection to a lossy disk's process.
 
     Args:
-        name: how errors name the file system.
-        reader, writer: connected to its control socket, with the limit LINE_BYTES_MAX.
+        name: the name of the file system in error messages.
+        reader, writer: streams connected to the control socket, with LINE_BYTES_MAX as the limit.
     """
 
     def __init__(
@@ -64,40 +64,41 @@ class DiskClient:
         self._lock = asyncio.Lock()
 
     async def lose_power(self, seed: int) -> Lost:
-        """Lose power: the files are again as they were synced; the node's processes must be dead.
+        """Simulate a power loss, reverting files to their synced state.
 
-        A part of the unsynced bytes may survive, in whole sectors; the seed decides which.
+        The node's processes must be dead. Some unsynced sectors may survive, as determined by the
+        seed.
 
         Raises:
-            HostError: the file system has died, or cannot do it.
+            HostError: the file system process has died, or the command failed.
         """
         return msgspec.json.decode(
             await self._request({"op": "forget", "seed": seed}), type=Lost
         )
 
     async def sync_all(self) -> None:
-        """Save everything, as the kernel would do sooner or later.
+        """Make everything durable, as the kernel eventually would.
 
         Raises:
-            HostError: the file system has died, or cannot do it.
+            HostError: the file system process has died, or the command failed.
         """
         await self._request({"op": "keep"})
 
     async def slow(self, extra_ms: float) -> None:
-        """Let each sync take that much longer; 0 ends it.  See ``disk.Faults``."""
+        """Add a delay to each sync, or remove it with 0. See ``disk.Faults``."""
         await self._request({"op": "slow", "extra_ms": extra_ms})
 
     async def fail(self, error: str | None) -> None:
-        """Let syncs fail (EIO), or the disk be full (ENOSPC); None ends it."""
+        """Make syncs fail (EIO) or the disk full (ENOSPC). None heals the fault."""
         await self._request({"op": "fail", "error": error})
 
     async def sync_counts(self) -> Mapping[str, Any]:
-        """``syncs``, ``sync_ns``, ``errors`` and ``error`` since the mount; see ``disk.SyncCounts``."""
+        """Return the counters since the disk was mounted. See ``disk.SyncCounts``."""
         answer: Mapping[str, Any] = msgspec.json.decode(await self._request({"op": "seen"}))
         return answer
 
     def disconnect(self) -> None:
-        """Close the connection; the file system stays mounted."""
+        """Close the connection, leaving the file system mounted."""
         self._writer.close()
 
     async def _request(self, command: Mapping[str, Any]) -> bytes:
@@ -109,27 +110,33 @@ class DiskClient:
                         self._writer.write(msgspec.json.encode(command) + b"\n")
                         answer = await self._reader.readline()
             except TimeoutError as error:
-                raise HostError(f"{self._name} does not answer {command['op']!r}") from error
+                raise HostError(
+                    f"{self._name} did not respond to the command {command['op']!r}"
+                ) from error
         if not answer:
-            raise HostError(f"{self._name} has ended")
+            raise HostError(f"{self._name} is no longer running")
         problem = msgspec.json.decode(answer).get("failed")
         if problem:
-            raise HostError(f"{self._name} cannot {command['op']}: {problem}")
+            raise HostError(
+                f"{self._name} failed to run the command {command['op']!r}: {problem}"
+            )
         return answer
 
 
 def why_impossible() -> str | None:
-    """What this machine lacks for such a mount, and how to get it; None if it can be tried."""
+    """Return a missing prerequisite for mounting and its remedy, or None if there is none."""
     if importlib.util.find_spec("mfusepy") is None:
-        return "the package mfusepy is missing: pip install 'splitbrain[power]'"
+        return (
+            "the Python package mfusepy is not installed. Run: pip install 'splitbrain[power]'"
+        )
     return mounts.why_impossible() or None
 
 
 def unmount_lazily(mountpoint: str) -> None:
-    """Unmount such a file system, if there is one, even if it is busy or its process is dead.
+    """Unmount a lossy disk if it is mounted, even if it is busy or its process has died.
 
     Raises:
-        HostError: it is still there.
+        HostError: the disk could not be unmounted.
     """
     path = str(Path(mountpoint).parent.resolve() / Path(mountpoint).name)
     if mounts.is_lossy(path):
@@ -139,12 +146,13 @@ def unmount_lazily(mountpoint: str) -> None:
 
 
 class MountedDisk(DiskClient):
-    """A data directory of this machine that can lose power.
+    """A lossy disk mounted on this machine.
 
     Attributes:
-        mountpoint: where programs see their files.
-        pid: the process of the file system.
-        process_start: its start time, see ``procfs``; with the pid its identity.
+        mountpoint: the directory in which programs see their files.
+        pid: the PID of the file system process.
+        process_start: the start time of that process. Together with the PID, it identifies the
+            process (see ``procfs``).
     """
 
     def __init__(
@@ -163,15 +171,15 @@ class MountedDisk(DiskClient):
 
     @classmethod
     async def mount(cls, backing: str, mountpoint: str) -> MountedDisk:
-        """Start the process; both directories must exist.  Returns once the mount answers.
+        """Start the process and wait until the mount is ready. Both directories must exist.
 
         Raises:
-            HostError: it cannot be mounted.
+            HostError: the file system cannot be mounted.
         """
         problem = why_impossible()
         if problem is not None:
             raise HostError(f"cannot mount {mountpoint}: {problem}")
-        # The path of a socket must be short.  Once it is connected, the path is not needed any more.
+        # The socket path must be short, and is no longer needed once the client has connected.
         with tempfile.TemporaryDirectory(prefix="splitbrain-") as private:
             control = str(Path(private) / "disk")
             with tempfile.TemporaryFile() as log:
@@ -189,7 +197,7 @@ class MountedDisk(DiskClient):
         return cls(mountpoint, process, reader, writer)
 
     async def unmount(self) -> None:
-        """End the process and the mount, whatever state they are in; what was not synced is lost.
+        """Stop the process and remove the mount, regardless of their state. Unsynced data is lost.
 
         Raises:
             HostError: the mount cannot be removed.

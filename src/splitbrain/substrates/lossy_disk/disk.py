@@ -1,7 +1,8 @@
-"""The tree of files as programs see it, above the directory that a power loss would leave.
+"""The file tree as programs see it, layered over the backing directory of durable data.
 
-Files keep their unsynced bytes (:mod:`~splitbrain.substrates.lossy_disk.inode`).  All other changes
-wait in a :mod:`~splitbrain.substrates.lossy_disk.journal`, which has the rules for what survives.
+Each file holds its own unsynced data (:mod:`~splitbrain.substrates.lossy_disk.inode`). All other
+changes wait in a :mod:`~splitbrain.substrates.lossy_disk.journal`, which implements the rules for
+what survives a power loss.
 
     >>> import tempfile
     >>> from pathlib import Path
@@ -36,12 +37,12 @@ _NAME_MAX = 255
 
 
 class Lost(msgspec.Struct, frozen=True, kw_only=True):
-    """What a power loss took.
+    """What a power loss discarded.
 
     Attributes:
-        files: paths of files and directories with changes that were not synced.
-        bytes: how many bytes were written to them and not synced.
-        torn: files in which a part of the unsynced bytes survived, by their names after the loss.
+        files: the paths of the files and directories that had unsynced changes.
+        bytes: the number of unsynced bytes that had been written to them.
+        torn: the files in which some unsynced data survived, by their paths after the power loss.
     """
 
     files: tuple[str, ...] = ()
@@ -50,10 +51,10 @@ class Lost(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LossyDisk:
-    """All files below ``backing``, and what was done to them since they were synced.
+    """The files under ``backing``, together with their unsynced changes.
 
-    Paths begin with ``/``.  Methods raise the OSError that the system call would raise.  They must not
-    be called at the same time.  ``now_ns`` is a monotonic clock.
+    Paths begin with ``/``. Methods raise the same OSError as the corresponding system call. They
+    are not thread-safe. ``now_ns`` is a monotonic clock.
     """
 
     def __init__(self, backing: str, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
@@ -104,10 +105,10 @@ class LossyDisk:
         self._inodes.add(inode)
         return inode
 
-    # --- what programs do ---
+    # --- file system operations ---
 
     def inode(self, path: str) -> Inode:
-        """The file at that path; symbolic links are not followed."""
+        """Return the inode at ``path``, without following symbolic links."""
         inode = self.root
         for name in path.split("/"):
             if name:
@@ -163,8 +164,9 @@ class LossyDisk:
     def rename(self, old: str, new: str, *, includes_unlink: bool = False) -> None:
         """Rename a file or directory.
 
-        With ``includes_unlink``, the last operation removed ``new`` as a part of this rename, and both
-        become one atomic change.  That is how libfuse renames over an open file.
+        ``includes_unlink`` means that the previous operation removed ``new`` as part of this
+        rename, so the two are merged into one atomic change. libfuse renames over an open file in
+        this way.
         """
         self._journal.advance()
         inode, source, entry = self.inode(old), self._entry_at(old), self._entry_at(new)
@@ -203,7 +205,7 @@ class LossyDisk:
         gid: int = -1,
         times_ns: tuple[int, int] | None = None,
     ) -> None:
-        """Change permissions, owner, group or the times of access and modification."""
+        """Change the permissions, owner, group, or access and modification times."""
         self._journal.advance()
         if mode is not None:
             inode.mode = stat.S_IFMT(inode.mode) | stat.S_IMODE(mode)
@@ -243,7 +245,8 @@ class LossyDisk:
     def zero_range(self, inode: Inode, offset: int, length: int) -> None:
         """Fill a range of a file with zeros, without changing the file's length.
 
-        As on ext4, whole pages become a hole, which is a change in the journal.  The rest is written.
+        As on ext4, whole pages become a hole, which is a journaled change. Partial pages are
+        overwritten with zeros.
         """
         end = min(offset + length, inode.content.size)
         hole_start = min(end, -(-offset // PAGE) * PAGE)
@@ -260,12 +263,12 @@ class LossyDisk:
         self._journal.advance()
         inode.modified_ns = inode.changed_ns = time.time_ns()
 
-    # --- what reaches the real disk ---
+    # --- durability ---
 
     def sync(self, inode: Inode, *, data_only: bool = False, span: range | None = None) -> None:
-        """``fsync``, or ``fdatasync`` with ``data_only``.
+        """Perform an ``fsync``, or an ``fdatasync`` if ``data_only`` is true.
 
-        ``span`` limits it to the bytes of the last write, as ``O_SYNC`` and ``O_DSYNC`` do.
+        ``span`` limits the sync to the range of the last write, as ``O_SYNC`` and ``O_DSYNC`` do.
         """
         self._journal.sync(inode, data_only=data_only, span=span)
 
@@ -276,10 +279,10 @@ class LossyDisk:
             self.sync(inode)
 
     def lose_power(self, seed: int) -> Lost:
-        """Go back to what is on the real disk; no file may be open.
+        """Revert to the contents of the backing directory. All files must be closed.
 
-        Half of the files with unsynced bytes lose them all.  In the others a part of them may survive,
-        see :meth:`~splitbrain.substrates.lossy_disk.inode.Content.tear`.
+        Each file with unsynced data has a 50% chance of losing all of it. Otherwise some of the
+        data may survive (see :meth:`~splitbrain.substrates.lossy_disk.inode.Content.tear`).
         """
         self._journal.advance()
         paths = self._paths()
@@ -329,14 +332,14 @@ class LossyDisk:
             directory.link_count -= 1
 
     def _release(self, inode: Inode) -> None:
-        """If no program has it open, close the real file, and drop content that cannot be read."""
+        """Close the backing file if it is unused, and drop the contents if it was also deleted."""
         self._real.release(inode)
         if not inode.open_count and not inode.link_count:
             self._journal.evict(inode)
             self._inodes.discard(inode)
 
     def _paths(self) -> dict[Inode, str]:
-        """A path of each file that programs can see."""
+        """Return one path for each inode that programs can reach."""
         paths = {self.root: "/"}
         directories = [self.root]
         while directories:
@@ -362,14 +365,14 @@ def _error(code: int, path: str) -> OSError:
 
 
 class SyncCounts(msgspec.Struct, kw_only=True):
-    """What happened to the operations of programs since the mount.
+    """Counters for the operations performed since the disk was mounted.
 
     Attributes:
-        syncs: syncs of files with changed bytes, successful or not.
-        sync_ns: how long they took together.
-        errors: how many operations failed because of a fault.
-        error: the last error of the latest fault.
-        growths: how often a program tried to create or extend a file.
+        syncs: the number of syncs of modified files, including failed syncs.
+        sync_ns: the total duration of those syncs.
+        errors: the number of operations that failed because of a fault.
+        error: the last error caused by the most recent fault.
+        growths: the number of attempts to create or extend a file.
     """
 
     syncs: int = 0
@@ -380,13 +383,14 @@ class SyncCounts(msgspec.Struct, kw_only=True):
 
 
 class Faults:
-    """Slow syncs, failing syncs and a full disk: the same faults as in ``env.control``.
+    """Slow syncs, failing syncs and a full disk, equivalent to the disk faults in ``env.control``.
 
-    - ``extra_ms``: each sync of changed bytes takes that much longer.  Meanwhile the whole disk waits.
-    - ``EIO``: a sync of unsynced bytes fails.  As with Linux, it fails once: the next one succeeds, but
-      those bytes are never written, unless the program writes them again.
-    - ``ENOSPC``: files cannot grow, and none can be created.  Allocated bytes can be written and
-      synced.
+    - ``extra_ms``: Each sync of modified data is delayed by this amount. The whole disk is blocked
+      during the delay.
+    - ``EIO``: A sync of modified data fails. As on Linux, it fails only once. The next sync
+      succeeds, but that data is never written unless the program writes it again.
+    - ``ENOSPC``: Files cannot be created or extended. Space that is already allocated can still be
+      written and synced.
     """
 
     def __init__(self) -> None:
@@ -396,13 +400,13 @@ class Faults:
         self._delay_changed = threading.Condition()
 
     def slow(self, extra_ms: float) -> None:
-        """Let each sync take that much longer, including those that are waiting now."""
+        """Set the delay for each sync, including syncs that are currently waiting."""
         with self._delay_changed:
             self._extra_ms = extra_ms
             self._delay_changed.notify_all()
 
     def fail(self, error: str | None) -> None:
-        """Let operations fail with EIO or ENOSPC; None ends it."""
+        """Make operations fail with EIO or ENOSPC. None heals the fault."""
         if error is not None:
             self.counts.error = ""
         self._error = error
@@ -410,9 +414,9 @@ class Faults:
     def sync(
         self, disk: LossyDisk, inode: Inode, *, data_only: bool, span: range | None = None
     ) -> None:
-        """Call :meth:`LossyDisk.sync`, with the active faults."""
+        """Call :meth:`LossyDisk.sync` with the active faults applied."""
         if not inode.content.is_dirty:
-            disk.sync(inode, data_only=data_only)  # only its journal
+            disk.sync(inode, data_only=data_only)  # only metadata needs syncing
             return
         start_ns = time.monotonic_ns()
         try:
@@ -425,7 +429,7 @@ class Faults:
             self.counts.sync_ns += time.monotonic_ns() - start_ns
 
     def check_space(self) -> None:
-        """Call this before a file is created or grows; raises ENOSPC if the disk is full."""
+        """Raise ENOSPC if the disk is full. Call this before creating or extending a file."""
         self.counts.growths += 1
         if self._error == "ENOSPC":
             raise self._failure(errno.ENOSPC)

@@ -1,15 +1,15 @@
-"""A :class:`~splitbrain.substrates.lossy_disk.disk.LossyDisk` as libfuse wants it.
+"""The libfuse adapter for a :class:`~splitbrain.substrates.lossy_disk.disk.LossyDisk`.
 
-The kernel checks permissions (``default_permissions``), keeps locks, and caches what was read or
-written.  Its caches stay valid, because the files change only through the mount, and a loss of power
-ends the mount.  The kernel passes on every write at once, except writes to a shared mapping: these at
-``msync``, ``fsync``, ``munmap``, or when the process ends.
+The kernel checks permissions (``default_permissions``), manages locks, and caches file data. Its
+caches stay valid because files change only through the mount, and a power loss remounts the file
+system. The kernel forwards each write immediately. The exception is writes to a shared mapping,
+which it forwards on ``msync``, ``fsync``, ``munmap`` or process exit.
 
-For libfuse a hard link is another file.  Both names have the same bytes, but a program that reads by
-one name may see old bytes while another program writes by the other name.
+libfuse treats each hard link as a separate file. Both names have the same contents, but a program
+that reads through one name may see stale data while another program writes through the other.
 
-The kernel does not pass ``sync`` and ``syncfs`` on to FUSE, so they make nothing durable here.  Neither
-does ``sync_file_range``, as its manual says.
+The kernel does not forward ``sync`` and ``syncfs`` to FUSE, so they make nothing durable on this
+file system. ``sync_file_range`` gives no durability either, as its man page warns.
 """
 
 from __future__ import annotations
@@ -33,15 +33,16 @@ _HIDDEN_PREFIX = ".fuse_hidden"
 _DROP_CACHE_OF_NEWER_FILES = 1 << 12  # FUSE_CAP_AUTO_INVAL_DATA
 _KEEP_SIZE, _PUNCH_HOLE, _ZERO_RANGE = 0x01, 0x02, 0x10  # of fallocate(2)
 _NO_REPLACE = 1
-"""The flag RENAME_NOREPLACE; the kernel itself has already refused an existing name."""
+"""The RENAME_NOREPLACE flag. The kernel enforces it before the request reaches FUSE."""
 
 
 class _Handle(NamedTuple):
     """An open file.
 
     Attributes:
-        synced_threads: the threads whose last request was a synchronous write.  The kernel follows each
-            with an fsync request, which has no range and must not save the rest of the file.
+        synced_threads: the threads whose last request was a synchronous write. The kernel follows
+            each such write with an fsync request. That request has no range, and must not make the
+            rest of the file durable.
     """
 
     inode: Inode
@@ -49,14 +50,14 @@ class _Handle(NamedTuple):
 
 
 class FileSystem(mfusepy.Operations):  # type: ignore[misc]
-    """The callbacks of one mount.
+    """The FUSE callbacks for one mount.
 
     Args:
-        turn: held while ``disk`` is used.
-        on_mounted: called once the mount answers.
+        lock: held while ``disk`` is in use.
+        on_mounted: called once the mount is ready.
 
     Attributes:
-        mounted: whether the mount has answered.
+        mounted: whether the mount has become ready.
     """
 
     use_ns = True
@@ -74,12 +75,11 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         self._on_mounted = on_mounted
         self.mounted = False
         self._handles: dict[int, _Handle] = {}
-        self._removed_inodes: dict[
-            str, Inode
-        ] = {}  # files that are open, by libfuse's names for them
+        self._removed_inodes: dict[str, Inode] = {}  # unlinked but open files, by hidden name
         self._last_handle = 0
-        # libfuse hides an open file both for unlink and in the middle of a rename over it.  A rename
-        # that is a separate system call begins with a lookup of its target, which resets this.
+        # libfuse hides an open file both when it is unlinked and when another file is renamed over
+        # it. If the rename is a separate system call, it starts by looking up its target, which
+        # resets this attribute.
         self._just_hidden: str | None = None
 
     def init_with_config(self, conn_info: Any, config_3: Any) -> None:
@@ -116,7 +116,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
     def mknod(self, path: str, mode: int, dev: int) -> None:
         if stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
-            raise OSError(errno.EPERM, "no devices here")
+            raise OSError(errno.EPERM, "device files are not supported")
         self._create(path, mode)
 
     def symlink(self, target: str, source: str) -> None:
@@ -185,7 +185,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             return self._disk.read(self._handles[fh].inode, size, offset)
 
     def write(self, path: str | None, data: bytes, offset: int, fh: int, flags: int = 0) -> int:
-        """``flags`` are those of this write: they include RWF_DSYNC, and a mapped page has none."""
+        """Write data. ``flags`` apply to this write: they reflect RWF_DSYNC, and are 0 for mmap."""
         with self._lock:
             inode, synced_threads = self._handles[fh]
             if offset + len(data) > inode.content.size:
@@ -195,7 +195,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
                 data_only = flags & os.O_SYNC != os.O_SYNC
                 span = range(offset, offset + len(data))
                 self._faults.sync(self._disk, inode, data_only=data_only, span=span)
-                # No fsync request follows asynchronous direct I/O.  Thread 0 is an unknown one.
+                # No fsync request follows asynchronous direct I/O. A thread ID of 0 means unknown.
                 if not flags & os.O_DIRECT and (thread := _calling_thread()):
                     synced_threads.add(thread)
         return len(data)
@@ -206,7 +206,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
     def fallocate(self, path: str | None, mode: int, offset: int, size: int, fh: int) -> None:
         if mode & ~(_KEEP_SIZE | _PUNCH_HOLE | _ZERO_RANGE):
-            raise OSError(errno.EOPNOTSUPP, "only allocation, holes and zeros")
+            raise OSError(errno.EOPNOTSUPP, "unsupported fallocate mode")
         with self._lock:
             inode = self._handles[fh].inode
             if mode & (_PUNCH_HOLE | _ZERO_RANGE):
@@ -257,7 +257,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
 
 class Mount(mfusepy.FUSE):  # type: ignore[misc]
-    """libfuse's main loop; mfusepy drops three arguments that matter here."""
+    """libfuse's main loop, with overrides for three arguments that mfusepy discards."""
 
     def write(self, path: bytes | None, buffer: Any, size: int, offset: int, fip: Any) -> int:
         data, file = ctypes.string_at(buffer, size), fip.contents
@@ -268,7 +268,8 @@ class Mount(mfusepy.FUSE):  # type: ignore[misc]
         self.ftruncate(path, length, fip)
 
     def rename_fuse_3(self, old: bytes, new: bytes, flags: int) -> None:
-        if flags & ~_NO_REPLACE:  # programs must cope with file systems that lack the others
+        # Programs must already handle file systems without these flags
+        if flags & ~_NO_REPLACE:
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
         self.rename_fuse_2(old, new)
 

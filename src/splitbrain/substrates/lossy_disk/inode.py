@@ -1,15 +1,16 @@
-"""Inodes and their content, directory entries, and the changes that wait in the journal.
+"""Inodes and their contents, directory entries, and pending journal changes.
 
-The durable bytes of a file are in a real file, and the later ones are in memory.
-A read sees three layers, from the oldest to the newest:
+A file's durable data is in a backing file, and its more recent data is in memory. A read combines
+three layers, listed from oldest to newest:
 
-1. The real file, which is what a power loss leaves.
-2. Pending updates, in their order: *cuts* (truncations and holes) that wait in the journal, and
-   *batches* of pages whose background write has started.
-3. Dirty pages, which nothing is writing yet.
+1. The backing file, which is what a power loss leaves behind.
+2. Pending updates, in order. These are *cuts* (truncations and holes) that are waiting in the
+   journal, and *batches* of pages whose background write has started.
+3. Dirty pages that are not being written yet.
 
-Pages have 4096 bytes, so a large file costs only what was written to it.  Methods that need the real
-file take its descriptor, or None while the file does not exist on the disk.
+Data is stored in 4096-byte pages, so a large file uses memory only for the parts that were written.
+Methods that need the backing file take its descriptor, which is None if the backing file does not
+exist yet.
 
     >>> import os, tempfile
     >>> file = tempfile.TemporaryFile()
@@ -46,7 +47,7 @@ ChangeKind = Literal["create", "link", "unlink", "rename", "attributes", "cut"]
 
 
 class _Cut(NamedTuple):
-    """A hole of whole pages, or a change of the length to ``start`` if ``end`` is _END_OF_FILE."""
+    """A hole of whole pages or, if ``end`` is _END_OF_FILE, a truncation to length ``start``."""
 
     start: int
     end: int
@@ -71,11 +72,11 @@ class _Batch(NamedTuple):
 
 
 class Content:
-    """What a program reads from a file.
+    """The contents of a file, as programs see them.
 
     Attributes:
-        size: the file's length, as the program sees it.
-        synced_size: its length after a power loss.
+        size: the file's current length.
+        synced_size: the length that it would have after a power loss.
     """
 
     __slots__ = (
@@ -86,22 +87,22 @@ class Content:
     def __init__(self, size: int) -> None:
         self.size = size
         self.synced_size = size
-        self._allocated_size = size  # pages below it may already have blocks on the disk
-        self._pending_size = size  # of the real file after all pending updates
-        self._written_bytes = 0  # to the dirty pages
+        self._allocated_size = size  # pages below this may have disk blocks
+        self._pending_size = size  # backing file size after all pending updates
+        self._written_bytes = 0  # bytes written to the dirty pages
         self._pending: deque[_Cut | _Batch] = deque()
         self._dirty_pages: dict[int, bytes] = {}
-        self._failed_pages: dict[int, bytes] = {}  # reads see them, but no sync writes them
+        self._failed_pages: dict[int, bytes] = {}  # readable, but never synced
 
     @property
     def is_dirty(self) -> bool:
-        """Whether the real file may differ from what programs read."""
+        """Whether the backing file may differ from what programs read."""
         has_pages = bool(self._dirty_pages or self._failed_pages)
         return has_pages or bool(self._pending) or self.size != self.synced_size
 
     @property
     def unsynced_bytes(self) -> int:
-        """How many bytes were written and are not durable."""
+        """The number of bytes that have been written but are not yet durable."""
         batches = (it for it in self._pending if isinstance(it, _Batch))
         return self._written_bytes + sum(it.written_bytes for it in batches)
 
@@ -110,7 +111,7 @@ class Content:
         """Whether writes have added pages that have no blocks yet (delayed allocation)."""
         return _page_count(self.size) > _page_count(self._allocated_size)
 
-    # --- what programs do ---
+    # --- file system operations ---
 
     def read(self, fd: int | None, size: int, offset: int) -> bytes:
         end = min(offset + size, self.size)
@@ -137,9 +138,9 @@ class Content:
         self._written_bytes += len(data)
 
     def truncate(self, size: int) -> bool:
-        """Shorten the file, or extend it with zeros; returns whether this added a cut.
+        """Shorten the file or extend it with zeros, and return whether this added a cut.
 
-        No cut is needed to drop only an append that nothing is writing yet.
+        No cut is needed if only appended data that is not yet being written is discarded.
         """
         cut, is_needed = _Cut(size, _END_OF_FILE), size != self._pending_size
         if size < self.size:
@@ -160,7 +161,7 @@ class Content:
         self._allocated_size = max(self._allocated_size, end)
 
     def discard_dirty(self) -> None:
-        """Drop the pages that nothing is writing, because the file was removed and closed."""
+        """Drop the dirty pages of a file that has been deleted and closed."""
         self._dirty_pages, self._failed_pages, self._written_bytes = {}, {}, 0
 
     def _clear_unwritten(self, cut: _Cut) -> None:
@@ -172,7 +173,7 @@ class Content:
         if page is not None:
             return page
         start = number * PAGE
-        length = min(PAGE, self.size - start)  # of the part that no later cut has cleared
+        length = min(PAGE, self.size - start)  # shrinks as later cuts clear the page
         for update in reversed(self._pending):
             if length <= 0:
                 break
@@ -184,10 +185,10 @@ class Content:
         page = os.pread(fd, length, start) if fd is not None and length > 0 else b""
         return page.ljust(PAGE, b"\0")
 
-    # --- what reaches the real file ---
+    # --- writing to the backing file ---
 
     def save_cut(self, fd: int) -> None:
-        """Apply the oldest cut to the real file.  It overtakes the batches before it."""
+        """Apply the oldest cut to the backing file, ahead of any earlier batches."""
         overtaken = []
         while isinstance(update := self._pending.popleft(), _Batch):
             overtaken.append(update)
@@ -215,7 +216,7 @@ class Content:
         self.allocate(self.size)
 
     def save_batches(self, fd: int, until_ns: int) -> None:
-        """Finish the background writes that started until then; earlier cuts must be saved."""
+        """Finish the background writes started by ``until_ns``. Earlier cuts must be saved first."""
         while self._pending:
             batch = self._pending[0]
             if isinstance(batch, _Cut) or batch.started_ns > until_ns:
@@ -224,12 +225,12 @@ class Content:
             self._pending.popleft()
 
     def write_back(self, fd: int) -> None:
-        """Write everything to the real file; all cuts must be saved."""
+        """Write everything to the backing file. All cuts must be saved first."""
         self.start_batch(0)
         self.save_batches(fd, sys.maxsize)
 
     def write_back_range(self, fd: int, span: range) -> None:
-        """Write only the pages of a range that was just written; all cuts must be saved."""
+        """Write only the pages in a range that was just modified. All cuts must be saved first."""
         numbers = range(span.start // PAGE, _page_count(span.stop))
         pages = {number: self._dirty_pages[number] for number in numbers}
         self._save_pages(fd, pages, min(self.size, numbers.stop * PAGE))
@@ -242,7 +243,7 @@ class Content:
         self.allocate(self.synced_size)
 
     def _save_pages(self, fd: int, pages: dict[int, bytes], size: int) -> None:
-        """Write pages up to ``size``, and extend the real file to that length."""
+        """Write the pages up to ``size``, and extend the backing file to that length."""
         run: list[bytes] = []
         numbers = sorted(pages)
         for position, number in enumerate(numbers):
@@ -257,9 +258,10 @@ class Content:
             self.synced_size = size
 
     def mark_clean(self) -> bool:
-        """Fail to write the dirty pages; False if there are none.
+        """Simulate a failed write of the dirty pages. Return False if there are none.
 
-        As with Linux, they count as clean then: reads still see them, but no later sync writes them.
+        As on Linux, the pages are then marked clean. Reads still return them, but no later sync
+        writes them.
         """
         was_dirty = bool(self._dirty_pages)
         self._failed_pages |= self._dirty_pages
@@ -267,16 +269,17 @@ class Content:
         return was_dirty
 
     def mark_dirty(self) -> None:
-        """Let the next sync write pages whose write has failed."""
+        """Mark the pages whose write failed as dirty again, so that the next sync writes them."""
         self._dirty_pages = self._failed_pages | self._dirty_pages
         self._failed_pages = {}
 
     def tear(self, fd: int, stream: Stream) -> bool:
-        """Write a random part of the unsynced sectors to the real file; False if none was written.
+        """Write a random subset of the unsynced sectors, and return whether any were written.
 
-        Sectors within the synced length are written in any order.  Beyond it the file grows from its
-        old end to some sector, since ext4 writes data before the length that makes them visible.
-        At least one changed sector is always lost, so that luck cannot hide a missing sync.
+        Sectors within the synced length can reach the disk in any order. Beyond that length, the
+        file grows contiguously to some sector, because ext4 writes data before it updates the
+        length. At least one modified sector is always lost, so a missing sync cannot go unnoticed
+        by chance.
         """
         pages: dict[int, bytes] = {}
         for update in self._pending:
@@ -326,16 +329,16 @@ class Inode:
     """A file, directory, symbolic link, socket or pipe.
 
     Attributes:
-        mode: its type and permissions.
-        link_count: the number of its directory entries, as programs see it.
-        open_count: how often it is open.
-        entries: the inodes in a directory, by name.
-        target: what a symbolic link refers to.
-        real_entries: its directory entries on the real disk.
-        is_rewritten: whether it was truncated to nothing since it was last closed.
+        mode: the file type and permissions.
+        link_count: the number of hard links, as programs see it.
+        open_count: the number of open handles.
+        entries: a directory's inodes by name.
+        target: the target of a symbolic link.
+        real_entries: the inode's directory entries in the backing directory.
+        is_rewritten: whether the file has been truncated to zero length since it was last closed.
         fsync_needs: the number of the last journal change that ``fsync`` must save.
         fdatasync_needs: the number of the last journal change that ``fdatasync`` must save.
-        growth_needs: the number of the last journal change before its last append.
+        growth_needs: the number of the last journal change before the file's last append.
     """
 
     __slots__ = (
@@ -356,7 +359,7 @@ class Inode:
         self.entries: dict[str, Inode] = {}
         self.target = ""
         self.real_entries: list[DirEntry] = []
-        self.fd: int | None = None  # of the real file, while that is in use
+        self.fd: int | None = None  # the backing file, while it is open
         self.is_rewritten = False
         self.fsync_needs = self.fdatasync_needs = self.growth_needs = 0
 
@@ -371,15 +374,15 @@ class DirEntry(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A change that is not on the real disk yet.
+    """A metadata change that has not been applied to the backing directory yet.
 
     Attributes:
-        number: its position in the order of all changes.
-        time_ns: when it was made.
-        inode: what is created, linked, renamed, removed, cut, or gets other permissions or times.
-        entry: the directory entry that appears, or for ``unlink`` disappears.
-        source: its former entry, if it is renamed.
-        replaced: what ``entry`` referred to before, if it is renamed.
+        number: the change's position in the global order of changes.
+        time_ns: when the change was made.
+        inode: the inode that the change affects.
+        entry: the directory entry that is added or, for ``unlink``, removed.
+        source: for a rename, the inode's previous entry.
+        replaced: for a rename, the inode that ``entry`` previously referred to.
     """
 
     number: int

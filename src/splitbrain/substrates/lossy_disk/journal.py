@@ -1,19 +1,20 @@
-"""When changes become durable: no earlier than on ext4, and no later than POSIX guarantees.
+"""The durability rules: changes persist no earlier than on ext4, and no later than POSIX requires.
 
-Changes of names, attributes and lengths (``truncate``, ``fallocate``) wait in a journal.  As on ext4,
-it has one order for all files, so saving a change also saves all earlier ones.
+Changes to names, attributes and lengths (``truncate``, ``fallocate``) wait in a journal. As on
+ext4, the journal has a single order for all files, so saving one change also saves all earlier
+ones.
 
-- A sync of a directory saves the whole journal, and no file's bytes.
-- ``fsync`` of a file saves its bytes, and the journal up to the file's own last change.  An append is
-  such a change, but an overwrite is not.
-- ``fdatasync`` does the same, but ignores the file's renames, links and attributes.
-- A write with ``O_SYNC`` or ``O_DSYNC`` saves only its own pages.
-- A change is also saved once it is 5 s old.
+- Syncing a directory saves the whole journal, but no file data.
+- ``fsync`` saves a file's data, and the journal up to that file's last change. An append counts as
+  a change for this purpose, but an overwrite does not.
+- ``fdatasync`` is like ``fsync``, but ignores the file's renames, links and attributes.
+- A write with ``O_SYNC`` or ``O_DSYNC`` saves only the pages that it modifies.
+- Any journaled change is saved once it is 5 s old.
 
-Bytes also reach the disk by a background write, which is durable 5 s after its start.  No sync of
-another file waits for it.  It starts when a file has been dirty for 35 s.  As with ext4's option
-``auto_da_alloc``, it also starts when a file with newly appended pages is renamed over another one, or
-is closed after a truncation to nothing.
+File data can also reach the disk through a background write, which becomes durable 5 s after it
+starts. Syncing another file does not wait for it. A background write starts when a file has been
+dirty for 35 s. As with ext4's ``auto_da_alloc`` option, one also starts when a file with newly
+appended pages is renamed over another file, or is closed after being truncated to zero length.
 """
 
 from __future__ import annotations
@@ -27,15 +28,15 @@ from collections.abc import Callable, Iterator, Mapping
 from splitbrain.substrates.lossy_disk.inode import Change, ChangeKind, DirEntry, Inode
 
 _COMMIT_INTERVAL_NS = 5_000_000_000
-"""The default of ext4's option ``commit``."""
+"""The default value of ext4's ``commit`` option."""
 _DIRTY_EXPIRE_NS = 35_000_000_000
 """The defaults of ``vm.dirty_expire_centisecs`` (30 s) plus ``vm.dirty_writeback_centisecs`` (5 s)."""
 
 
 class Backing:
-    """The real directory ``top``, whose inode is ``root``.  It holds what a power loss would leave.
+    """The backing directory ``top``, which holds what a power loss would leave behind.
 
-    This class only applies changes.  ``Journal`` decides when.
+    ``root`` is its inode. This class only applies changes. ``Journal`` decides when to apply them.
     """
 
     def __init__(self, top: str, root: Inode) -> None:
@@ -57,7 +58,7 @@ class Backing:
 
     @contextlib.contextmanager
     def writing(self, inode: Inode) -> Iterator[int | None]:
-        """The real file's descriptor, to change its bytes; None if it has none."""
+        """Yield the backing file's descriptor for writing, or None if there is no backing file."""
         fd = self.fd(inode)
         yield fd
         if fd is not None:
@@ -65,7 +66,7 @@ class Backing:
             self.release(inode)
 
     def release(self, inode: Inode) -> None:
-        """Close the real file, unless a program has it open."""
+        """Close the backing file, unless a program has the file open."""
         if inode.fd is not None and not inode.open_count:
             os.close(inode.fd)
             inode.fd = None
@@ -108,13 +109,13 @@ class Backing:
             os.utime(path, ns=(inode.accessed_ns, inode.modified_ns))
 
     def _drop_entry(self, inode: Inode, entry: DirEntry) -> None:
-        """Drop an entry that is about to be removed; open the file if programs may still read it."""
+        """Forget an entry before its removal, keeping the backing file open if it is in use."""
         if inode.open_count and len(inode.real_entries) == 1:
             self.fd(inode)
         inode.real_entries.remove(entry)
 
     def fd(self, inode: Inode) -> int | None:
-        """The real file's descriptor; None if it has none."""
+        """Return the backing file's descriptor, or None if there is no backing file."""
         if inode.fd is None and inode.real_entries and stat.S_ISREG(inode.mode):
             inode.fd = _open_real(self.path(inode.real_entries[0]))
         return inode.fd
@@ -128,7 +129,7 @@ class Backing:
 
 
 def _open_real(path: str) -> int:
-    """Open a file to read and write, even if its owner may only read it, such as Erlang's cookie."""
+    """Open a file for reading and writing, even if it is read-only like Erlang's cookie file."""
     try:
         return os.open(path, os.O_RDWR | os.O_CLOEXEC)
     except PermissionError:
@@ -141,10 +142,10 @@ def _open_real(path: str) -> int:
 
 
 class Journal:
-    """Everything that is on its way to ``backing``.  ``now_ns`` is a monotonic clock.
+    """The changes and writes that have not reached ``backing`` yet.
 
-    There are no timers.  Call :meth:`advance` before each operation, so that what became due in the
-    meantime is saved without the effects of that operation.
+    ``now_ns`` is a monotonic clock. The journal uses no timers. Call :meth:`advance` before each
+    operation, so that anything that has become due is saved without the effects of that operation.
     """
 
     def __init__(self, backing: Backing, now_ns: Callable[[], int]) -> None:
@@ -153,11 +154,11 @@ class Journal:
         self._now_ns = now_ns()
         self._last_number = 0
         self._changes: deque[Change] = deque()
-        self._dirty_since_ns: OrderedDict[Inode, int] = OrderedDict()  # the oldest first
+        self._dirty_since_ns: OrderedDict[Inode, int] = OrderedDict()  # oldest first
         self._background_writes: deque[tuple[int, Inode]] = deque()  # with their start times
 
     def advance(self) -> None:
-        """Read the clock, and save what has become old enough."""
+        """Read the clock, and save everything that has become due."""
         self._now_ns = self._clock()
         while self._dirty_since_ns:
             inode, since_ns = next(iter(self._dirty_since_ns.items()))
@@ -181,7 +182,7 @@ class Journal:
         source: DirEntry | None = None,
         replaced: Inode | None = None,
     ) -> None:
-        """Add a change; see :class:`~splitbrain.substrates.lossy_disk.inode.Change`."""
+        """Append a :class:`~splitbrain.substrates.lossy_disk.inode.Change` to the journal."""
         self._last_number = number = self._last_number + 1
         self._changes.append(Change(number, self._now_ns, kind, inode, entry, source, replaced))
         inode.fsync_needs = number
@@ -195,7 +196,7 @@ class Journal:
             inode.growth_needs = self._last_number
 
     def cancel_unlink(self, entry: DirEntry) -> Inode | None:
-        """If the last change removed a file from ``entry``, cancel it, and return that file."""
+        """If the last change unlinked ``entry``, cancel that change and return its inode."""
         last = self._changes[-1] if self._changes else None
         if last is None or (last.kind, last.entry) != ("unlink", entry):
             return None
@@ -207,9 +208,10 @@ class Journal:
             self._start_background_write(inode, self._now_ns)
 
     def evict(self, inode: Inode) -> None:
-        """Drop the dirty pages of a file that is removed and closed.
+        """Drop the dirty pages of a file that has been deleted and closed.
 
-        Its background writes continue, because the file returns if the removal is lost.
+        Its background writes continue, because the file reappears if a power loss undoes the
+        deletion.
         """
         self._dirty_since_ns.pop(inode, None)
         inode.content.discard_dirty()
@@ -233,7 +235,7 @@ class Journal:
             self._dirty_since_ns.pop(inode, None)
 
     def changed_names(self, paths: Mapping[Inode, str]) -> set[str]:
-        """The paths at which programs see another file than the real disk has, or other attributes."""
+        """Return the paths whose inode or attributes differ from those in the backing directory."""
         names = set()
         changed_inodes = {
             inode

@@ -1,5 +1,6 @@
-"""Link faults by packet rules, made by agents in the nodes' network namespaces.
+"""Packet-level link faults, injected by an agent in each node's network namespace.
 
-- ``client``  the client of one agent, over the pipes of a local process or any other stream
-- ``net``     ``PacketNet``, the ``Net`` of a testbed whose nodes have agents
+- ``client``   the client for one agent, over local pipes or any other stream
+- ``net``      ``PacketNet``, the ``Net`` of a testbed whose nodes have agents
+- ``testbed``  base classes for such testbeds and their hosts
 """

@@ -1,6 +1,6 @@
-"""The client of one agent, over any stream of lines.
+"""The client for one agent, which works over any line-based stream.
 
-A local agent is a child process of ours::
+A local agent runs as a child process::
 
     argv = (*netns_prefix(pid), *AGENT_ARGV)
     agent = await Agent.start(argv, run=run, target="agent of n1", log=path)
@@ -8,12 +8,12 @@ A local agent is a child process of ours::
     await agent.call("cut", **{"from": ["10.0.0.2"], "to": []})
     await agent.close()
 
-For an agent on another machine, pass a reader and a function that writes::
+For an agent on another machine, pass a reader and a write function::
 
     agent = Agent("agent of n1", reader, channel.sendall, close)
 
-Requests may overlap, and answers may come in any order.  When the stream ends, all pending and all
-later requests raise ConnectionError.
+Requests can overlap, and responses can arrive in any order. Once the stream ends, all pending and
+future requests raise ConnectionError.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ _CLOSE_S = 5.0
 
 
 AGENT_ARGV = (sys.executable, "-m", "splitbrain.substrates.agent")
-"""The command that starts an agent with this Python."""
+"""The command that starts an agent with the current Python interpreter."""
 
 
 def netns_prefix(pid: int) -> tuple[str, ...]:
-    """The prefix of a command that runs in the network namespace of that process."""
+    """Return the command prefix that enters the network namespace of process ``pid``."""
     return ("nsenter", f"--net=/proc/{pid}/ns/net")
 
 
 class Agent(RpcClient):
-    """One agent; inside an event loop only.
+    """A connection to one agent. It can only be used inside an event loop.
 
     Args:
-        name: for error messages.
-        reader: its output; the limit must be 64 KiB or more.
-        write: sends the bytes of one request; may raise OSError.
-        close: ends it; called once, before its last output has been read.
-        pid: its process, if it runs on this machine.
+        name: the agent's name in error messages.
+        reader: the agent's output. The reader's limit must be at least 64 KiB.
+        write: sends the bytes of one request. It may raise OSError.
+        close: stops the agent. It is called once, before the last of the output has been read.
+        pid: the agent's PID, if it runs on this machine.
     """
 
     def __init__(
@@ -67,16 +67,16 @@ class Agent(RpcClient):
 
     @classmethod
     async def start(cls, argv: Sequence[str], *, run: RunInfo, target: str, log: str) -> Agent:
-        """Start an agent as a child process of ours, journaled like any other.
+        """Start an agent as a child process, and record it in the journal.
 
         Args:
-            argv: the command, which runs the agent in the right namespace.
-            run: the run that it belongs to.
-            target: its name in the journal, such as ``agent of n1``.
-            log: file for its error messages.
+            argv: the command that runs the agent in the right namespace.
+            run: the run that the agent belongs to.
+            target: the agent's name in the journal, such as ``agent of n1``.
+            log: the file for the agent's error output.
 
         Raises:
-            HostError: it cannot be started, or ends at once.
+            HostError: the agent cannot be started, or exits immediately.
         """
         process = await PipedProcess.start(argv, run=run, target=target, log=log)
         agent = cls(
@@ -92,16 +92,16 @@ class Agent(RpcClient):
             await agent.close()
             code = process.child.returncode
             reason = str(error) if code is None else describe_exit(code)
-            raise HostError(f"{target} does not start: {reason}; see {log}") from None
+            raise HostError(f"{target} failed to start: {reason}. See {log}") from None
         return agent
 
     @property
     def alive(self) -> bool:
-        """Whether its stream is still open."""
+        """Whether the agent's stream is still open."""
         return not self.end_reason
 
     async def close(self) -> None:
-        """Let it remove its rules and end.  Closing twice does nothing."""
+        """Make the agent remove its rules and exit. Further calls do nothing."""
         close, self._close = self._close, _nothing
         self.end("is closed")
         await close()
@@ -111,7 +111,7 @@ class Agent(RpcClient):
 
 
 async def _nothing() -> None:
-    """Closing twice does nothing."""
+    """Replaces the ``close`` function after its first call."""
 
 
 _QUEUE_FAULTS = {
@@ -124,7 +124,7 @@ _QUEUE_FAULTS = {
 
 
 def missing_faults(hello: Mapping[str, Any]) -> Mapping[Fault, str]:
-    """The link faults that an agent cannot inject, and why, according to its response to ``hello``.
+    """Return the link faults that an agent cannot inject, with reasons, from its ``hello``.
 
     >>> missing_faults({"missing": {}})
     {}
@@ -134,18 +134,21 @@ def missing_faults(hello: Mapping[str, Any]) -> Mapping[Fault, str]:
     missing: Mapping[str, str] = hello.get("missing", {})
     faults: dict[Fault, str] = {}
     if reason := missing.get("iptables"):
-        faults[Fault.PARTITION] = faults[Fault.ONE_WAY] = f"packets cannot be dropped: {reason}"
+        faults[Fault.PARTITION] = faults[Fault.ONE_WAY] = f"cannot drop packets: {reason}"
     queue_problem = missing.get("queue-rule") or missing.get("nfqueue")
     if queue_problem:
-        reason = f"packets cannot be queued (NFQUEUE): {queue_problem}"
+        reason = f"cannot queue packets (NFQUEUE): {queue_problem}"
         faults |= dict.fromkeys(_QUEUE_FAULTS, reason)
         if loss_problem := missing.get("statistic"):
-            faults[Fault.LOSS] = f"{reason}; nor lost by chance: {loss_problem}"
+            faults[Fault.LOSS] = (
+                f"{reason}. The iptables statistic match for random loss is also "
+                f"unavailable: {loss_problem}"
+            )
     return faults
 
 
 def impossible_shape(shape: Shape, hello: Mapping[str, Any]) -> str:
-    """Why the agent cannot apply this shape; empty if it can."""
+    """Return the reason why the agent cannot apply this shape, or "" if it can."""
     missing = missing_faults(hello)
     for fault, fields in _QUEUE_FAULTS.items():
         if fault in missing and any(getattr(shape, field) for field in fields):

@@ -1,21 +1,21 @@
-"""Links between nodes: faults by the agents in their network namespaces, and probes by datagrams.
+"""Link faults injected by agents in the nodes' network namespaces, and UDP probes to verify them.
 
-**Faults.**  If i to j is cut, j's agent drops packets from i, also those that were in flight.  If i
-to j is shaped, i's agent shapes its packets to j.  Our clients have no agent, so faults of their
-links are made at the node.
+**Faults.** If i to j is cut, j's agent drops packets from i, including those already in flight. If
+i to j is shaped, i's agent shapes its outgoing packets to j. Clients have no agent, so faults on
+client links are injected at the node.
 
-**One-way cuts and TCP.**  A cut drops all packets.  If only i to j is cut, j's packets still arrive
-at i, but i's acknowledgements do not arrive at j.  So j's connection to i works until its window is
-full, then stalls, and ends within its keepalive time; no new connection is possible in either
-direction.  Only datagrams still pass one way, as in a real network.  After the heal, an old
-connection continues at its next retransmission, for which it may wait as long as the cut lasted;
-new connections work at once.
+**One-way cuts and TCP.** A cut drops all packets in its direction. If only i to j is cut, j's
+packets still reach i, but i's acknowledgments do not reach j. A connection from j to i therefore
+works until its window fills, then stalls and fails its keepalive. New connections fail in both
+directions. As in a real network, only datagrams still get through in one direction. After healing,
+new connections work immediately. An old connection resumes at its next retransmission, which can
+take as long as the cut lasted.
 
-**Probes** do not depend on the rules.  The agent of one end sends a numbered datagram, which passes
-the same rules as the node's packets, and the agent of the other end reports whether its socket has
-received it.  It is repeated every 40 ms, so that a lossy link does not look like a cut one.  Agents
-run even while their node is paused, when the result must be None.  So the node's own state is
-observed before and after.
+**Probes** do not inspect the rules. The agent at one end sends a numbered datagram, which is
+subject to the same rules as the node's packets. The agent at the other end reports whether its
+socket received the datagram. The probe is resent every 40 ms, so that a lossy link is not mistaken
+for a cut one. The result for a paused node must be None, but its agent keeps running, so the node's
+state is checked before and after each probe.
 
 Example::
 
@@ -67,7 +67,7 @@ AGENT_PORT = 39_417
 _UNUSED_IP = "192.0.2.1"
 """An unused address (RFC 5737)."""
 _SLACK_S = 2.0
-"""How much longer than the requested time an agent may take."""
+"""Extra time allowed for an agent to respond, beyond the duration of the request."""
 _PROBE_INTERVAL_S = 0.04
 _ECHO_INTERVAL_S = 0.25
 
@@ -75,13 +75,13 @@ SocketAddress = tuple[str, int]
 
 
 class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
-    """The faults that one node's agent must inject, by address.
+    """The faults that one node's agent must inject, by IP address.
 
     Attributes:
-        cut_from: drop packets from these.
-        cut_to: drop packets to these.
-        shape_from: shape packets from these.
-        shape_to: shape packets to these.
+        cut_from: sources whose packets are dropped.
+        cut_to: destinations whose packets are dropped.
+        shape_from: the shape for packets from each source.
+        shape_to: the shape for packets to each destination.
     """
 
     cut_from: tuple[str, ...] = ()
@@ -90,11 +90,11 @@ class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
     shape_to: Mapping[str, Shape] = {}
 
     def cut_arguments(self) -> dict[str, Any]:
-        """The arguments of the agent's verb ``cut``."""
+        """Return the arguments for the agent's ``cut`` request."""
         return {"from": list(self.cut_from), "to": list(self.cut_to)}
 
     def shape_arguments(self) -> dict[str, Any]:
-        """The arguments of the agent's verb ``shape``."""
+        """Return the arguments for the agent's ``shape`` request."""
         return {
             "from": {ip: _fields(shape) for ip, shape in self.shape_from.items()},
             "to": {ip: _fields(shape) for ip, shape in self.shape_to.items()},
@@ -102,14 +102,14 @@ class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _fields(shape: Shape) -> dict[str, float]:
-    """What the agent is to do; it refuses fields that only simulations have."""
+    """Return the shape's nonzero fields, because the agent rejects simulation-only fields."""
     return {name: value for name, value in msgspec.to_builtins(shape).items() if value}
 
 
 def agent_faults(
     ips: Mapping[str, str], client_ips: Mapping[str, str], faults: Iterable[LinkFault]
 ) -> Mapping[str, AgentFaults]:
-    """What each node's agent must do, computed from all faults, so that healing one leaves the others.
+    """Compute each agent's rules from all active faults, so healing one preserves the others.
 
     >>> ips = {"n1": "10.0.0.1", "n2": "10.0.0.2"}
     >>> faults = agent_faults(ips, {}, [LinkFault(links=(("n1", "n2"),))])
@@ -120,9 +120,9 @@ def agent_faults(
     0.75
 
     Args:
-        ips: the nodes' addresses, by name.
-        client_ips: for each node the source address of our clients' packets.
-        faults: those in force; the ends of their links must be in ``ips`` or be ``client``.
+        ips: each node's address.
+        client_ips: the source address of client packets, as seen by each node.
+        faults: the active faults. Each end of a link must be a key of ``ips``, or ``client``.
     """
     cuts: set[Link] = set()
     shapes_by_link: dict[Link, list[Shape]] = {}
@@ -153,36 +153,37 @@ def agent_faults(
 
 
 class PacketNode(Protocol):
-    """The part of a node that ``PacketNet`` needs."""
+    """The parts of a node that ``PacketNet`` uses."""
 
     @property
     def ip(self) -> str:
-        """Its IPv4 address, which may change only while the node has no agent."""
+        """The node's IPv4 address. It can change only while the node has no agent."""
 
     @property
     def agent(self) -> Agent | None:
-        """The agent in its network namespace now; None while there is none."""
+        """The current agent in the node's network namespace, or None."""
 
     @property
     def is_up(self) -> bool:
-        """True if its program runs and is not paused, as observed."""
+        """Whether the node's program is observed to be running and not paused."""
 
 
 class PacketNet(RealNet):
-    """See ``contracts.testbed.Net``, and this module.
+    """A ``contracts.testbed.Net`` that injects faults through agents.
 
-    The testbed calls ``set_up_agent(node)`` for each node once its first agent runs, and again after
-    each change of the agent, before the node's program runs.  If the node has a new address by then,
-    the faults of its links move to it.
+    The testbed must call ``set_up_agent(node)`` when a node's first agent starts. It must call it
+    again whenever the agent is replaced, before the node's program runs. If the node's address has
+    changed, its link faults are moved to the new address.
 
     Args:
-        client: for each node the source address of our clients' packets, such as the bridge's gateway.
-        run: the run, in whose journal each fault is recorded first.
-        random: for the secret, the nonces, and each agent's seed.
-        port: the agents' UDP port, free on each node.
-        lateness: False if the nodes do not share one machine's monotonic clock.
-        beat_ms: the interval of the agents' heartbeats.
-        spare: local TCP ports of the nodes without faults, such as an SSH server's.
+        client_ips: the source address of client packets as seen by each node, such as the bridge's
+            gateway.
+        run: the run. Each fault is recorded in its journal before being injected.
+        random: the source of the secret, the nonces and each agent's seed.
+        port: the agents' UDP port, which must be free on every node.
+        same_clock: whether all nodes share one machine's monotonic clock.
+        heartbeat_ms: the interval between the agents' heartbeats.
+        exempt_ports: TCP ports on the nodes that are exempt from faults, such as the SSH server's.
     """
 
     def __init__(
@@ -218,13 +219,14 @@ class PacketNet(RealNet):
     # --- agents ---------------------------------------------------------------------------------
 
     async def set_up_agent(self, node: str) -> None:
-        """Give a new agent its peers, and all faults that are in force for its node.
+        """Send a new agent its peers and the active faults for its node.
 
-        A network namespace has one agent at a time: a new one waits until the old one has ended.
+        A network namespace has only one agent at a time, so a new agent waits for the previous one
+        to exit.
 
         Raises:
             UnknownName: there is no such node.
-            HostError: it has no agent, or the agent refuses.
+            HostError: the node has no agent, or the agent rejected a request.
         """
         if node not in self._nodes:
             raise UnknownName("node", node, self._nodes)
@@ -235,7 +237,7 @@ class PacketNet(RealNet):
             self._hellos[node] = await _call_agent(agent, "hello")
             ip = self._nodes[node].ip
             moved = ip != self._ips[node]
-            if moved:  # another node with this address is dead, and has lost it
+            if moved:  # any other node recorded at this address is dead and no longer owns it
                 for name in self._ips:
                     self._ips[name] = _UNUSED_IP if self._ips[name] == ip else self._ips[name]
                 self._ips[node] = ip
@@ -258,14 +260,14 @@ class PacketNet(RealNet):
         )
 
     async def _update_others(self, moved: str) -> None:
-        """Update the rules and peers of all other agents after a node has a new address."""
+        """Update the rules and peers of all other agents after a node's address has changed."""
         await self._apply()
         for name, (agent, _) in self._applied.items():
             if name != moved and agent is self._nodes[name].agent and agent.alive:
                 await self._send_peers(name, agent)
 
     async def close(self) -> None:
-        """Close our own socket; the testbed closes the agents."""
+        """Close the client socket. The testbed closes the agents."""
         if self._client_socket is not None:
             self._client_socket.close()
             self._client_socket = None
@@ -276,7 +278,7 @@ class PacketNet(RealNet):
     def _check_shape(self, shape: Shape) -> None:
         for node, hello in self._hellos.items():
             if why := impossible_shape(shape, hello):
-                raise Unsupported(f"not possible on {node}: {why}")
+                raise Unsupported(f"cannot inject this network fault on {node}: {why}")
 
     def _check(self, links: Cut) -> None:
         for link in links:
@@ -285,7 +287,8 @@ class PacketNet(RealNet):
                     raise UnknownName("node", name, [*self._nodes, CLIENT])
             if link[0] == link[1]:
                 raise Unsupported(
-                    f"link {link_name(link)}: a node's link to itself cannot have faults"
+                    f"cannot inject a fault on link {link_name(link)}, which leads from a "
+                    "node to itself"
                 )
 
     async def _apply(self) -> None:
@@ -293,7 +296,7 @@ class PacketNet(RealNet):
         await asyncio.gather(*(self._update_agent(node, faults[node]) for node in self._nodes))
 
     async def _update_agent(self, node: str, faults: AgentFaults) -> None:
-        """Update a node's agent; if it has none, ``set_up_agent`` does that later."""
+        """Update a node's agent. If there is none, ``set_up_agent`` applies the faults later."""
         packet_node = self._nodes[node]
         agent = packet_node.agent
         if agent is None or node not in self._applied:
@@ -301,7 +304,7 @@ class PacketNet(RealNet):
         try:
             await self._apply_to_agent(node, agent, faults)
         except HostError:
-            # The agent may end together with its node's namespace.
+            # The agent may have exited because its node's namespace was destroyed.
             if not agent.alive and (packet_node.agent is not agent or not packet_node.is_up):
                 return
             raise
@@ -327,9 +330,9 @@ class PacketNet(RealNet):
         return await super().reach(links, timeout_s=timeout_s)
 
     async def counts(self) -> Mapping[tuple[str, str], LinkCount]:
-        """The counts of each node link at both ends, over all agents of each node.
+        """Return the counts from both ends of each node link, summed over each node's agents.
 
-        What an agent counts between the last reading and its end is lost.
+        Counts that an agent accumulates between the last reading and its exit are lost.
         """
         await asyncio.gather(*(self._read_counts(node) for node in self._nodes))
         return link_counts(self._nodes, self._readings.values())
@@ -344,7 +347,7 @@ class PacketNet(RealNet):
             return
 
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:
-        """Whether a datagram arrives within ``timeout_s``; None if that cannot be tested."""
+        """Return whether a datagram arrives within ``timeout_s``, or None if this is untestable."""
         agents = self._live_agents(link)
         if agents is None:
             return None
@@ -360,7 +363,7 @@ class PacketNet(RealNet):
                     agents[i].call("probe", to=j, nonce=nonce, for_s=timeout_s),
                     _probe_arrived(agents[j], nonce, timeout_s),
                 )
-        except OSError:  # an agent has ended
+        except OSError:  # one of the agents has exited
             return None
         return arrived or (False if self._live_agents(link) is not None else None)
 
@@ -391,10 +394,10 @@ class PacketNet(RealNet):
         return await client.await_probe(self._agent_address(node), nonce, request, timeout_s)
 
     async def round_trip_ms(self, a: str, b: str, *, timeout_s: float = 5.0) -> float | None:
-        """The round trip of an echo, measured at the first end; None if none came back.
+        """Measure an echo's round-trip time from ``a`` to ``b``, or return None on a timeout.
 
-        It is repeated every quarter of a second, and each one is timed by itself, so that a loss
-        does not look like a delay.
+        The echo is resent every 250 ms. Each attempt is timed separately, so that packet loss is
+        not mistaken for delay.
         """
         self._check(((a, b),))
         if self._live_agents((a, b)) is not None and CLIENT in (a, b):
@@ -404,7 +407,7 @@ class PacketNet(RealNet):
         return await self._echo("echo", "round_trip_ms", (a, b), timeout_s)
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:
-        """The time until all of many echoes, sent at once, are back; None if one is lost."""
+        """Measure how long a burst of echoes takes to return, or return None if any is lost."""
         self._check(((a, b),))
         if CLIENT in (a, b):
             return None
@@ -453,7 +456,7 @@ async def _call_agent(agent: Agent, verb: str, /, **arguments: Any) -> Mapping[s
     try:
         return await agent.call(verb, **arguments)
     except OSError as error:
-        raise HostError(f"{error}; the links of its node cannot have faults") from error
+        raise HostError(f"cannot inject network faults: {error}") from error
 
 
 async def _probe_arrived(agent: Agent, nonce: int, wait_s: float) -> bool:
@@ -462,10 +465,10 @@ async def _probe_arrived(agent: Agent, nonce: int, wait_s: float) -> bool:
 
 
 class _ClientSocket(asyncio.DatagramProtocol):
-    """Our clients' end of links: a UDP socket in this process that talks to the nodes' agents.
+    """The client end of probes: a UDP socket in this process that talks to the nodes' agents.
 
-    A firewall of this machine may accept only answers.  So before a node is asked to send a
-    datagram, this socket sends one to the node.
+    The local firewall may accept only replies, so this socket sends a datagram to a node before
+    requesting one from it.
     """
 
     def __init__(self, secret: str) -> None:
@@ -475,7 +478,7 @@ class _ClientSocket(asyncio.DatagramProtocol):
 
     @classmethod
     async def open(cls, secret: str) -> _ClientSocket:
-        """A socket on a free port of every interface."""
+        """Open a socket on a free port on all interfaces."""
         loop = asyncio.get_running_loop()
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         sock.setblocking(False)
@@ -504,10 +507,10 @@ class _ClientSocket(asyncio.DatagramProtocol):
             future.set_result(None)
 
     def error_received(self, exc: Exception) -> None:
-        """Ignored: a node that refuses datagrams does not answer either."""
+        """Ignore the error, because an unreachable node is detected by the missing reply."""
 
     async def send_probe(self, address: SocketAddress, nonce: int, for_s: float) -> None:
-        """Send the nonce to a node now, and repeat it for ``for_s`` seconds."""
+        """Send the nonce to a node now, and keep resending it for ``for_s`` seconds."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + for_s
         while True:
@@ -519,7 +522,7 @@ class _ClientSocket(asyncio.DatagramProtocol):
     async def await_probe(
         self, address: SocketAddress, nonce: int, request: Callable[[], Any], timeout_s: float
     ) -> bool:
-        """Call ``request``, which asks the node to send the nonce; returns whether it arrives."""
+        """Call ``request`` to make the node send the nonce, and return whether it arrives."""
         future = self._expect(PROBE, nonce)
         self._send(HEARTBEAT, address, 0)
         try:
@@ -535,7 +538,7 @@ class _ClientSocket(asyncio.DatagramProtocol):
     async def round_trip_ms(
         self, address: SocketAddress, nonce: int, timeout_s: float
     ) -> float | None:
-        """The round trip of the first echo that comes back; further ones are sent until then."""
+        """Send echoes periodically, and return the round-trip time of the first to come back."""
         loop = asyncio.get_running_loop()
         round_trips_ms: list[float] = []
 

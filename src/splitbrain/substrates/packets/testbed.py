@@ -1,7 +1,7 @@
-"""The base of testbeds whose nodes have their own IP addresses, and an agent in each network namespace.
+"""Base classes for testbeds in which each node has its own IP address and an agent.
 
-Another substrate of this kind needs a ``PacketHost`` (how a node is launched and observed there), and a
-``PacketTestbed`` that makes the hosts and passes the addresses of our clients to ``make_net``.
+A new substrate of this kind needs two subclasses. Its ``PacketHost`` launches and observes a node.
+Its ``PacketTestbed`` creates the hosts and passes the client addresses to ``make_net``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from splitbrain.substrates.real.node import Host
 from splitbrain.substrates.real.testbed import RealOptions, RealTestbed
 
 NEW_NETWORK = ("unshare", "--net")
-"""The prefix of a command that runs in a new network namespace."""
+"""The command prefix that creates a new network namespace."""
 
 LINK_FAULTS = (
     Fault.PARTITION,
@@ -39,9 +39,9 @@ LINK_FAULTS = (
 
 
 def missing_link_faults() -> Mapping[Fault, str]:
-    """The link faults that are not possible on this machine, and why; needs root.
+    """Return the link faults that are unavailable on this machine, with the reason for each.
 
-    An agent in a new network namespace tries them.
+    This starts an agent in a new network namespace, which requires root.
     """
     argv = (*NEW_NETWORK, *AGENT_ARGV)
     request = b'{"n":1,"verb":"hello"}\n'
@@ -51,37 +51,41 @@ def missing_link_faults() -> Mapping[Fault, str]:
         )
         return missing_faults(json.loads(result.stdout.splitlines()[0])["ok"])
     except (OSError, ValueError, IndexError, KeyError, subprocess.TimeoutExpired) as error:
-        reason = f"a network namespace cannot be created and tested here ({error})"
+        reason = (
+            f"cannot start a test agent in a new network namespace ({error}). Network faults "
+            "require the unshare program and the CAP_SYS_ADMIN and CAP_NET_ADMIN "
+            "capabilities"
+        )
         return dict.fromkeys(LINK_FAULTS, reason)
 
 
 class PortOptions(RealOptions, owner="docker, ssh"):
     port: int | None = option(
         None,
-        f"Port on which the nodes listen. The default is {PORT} on SSH hosts, and the exposed "
+        f"Port that the nodes listen on. The default is {PORT} on SSH hosts, and the exposed "
         "port for existing containers.",
         between=(0, 65_535),
     )
 
 
 class PacketHost(Host):
-    """The host of a node with its own IP address; see ``packets.net.PacketNode``."""
+    """The host of a node that has its own IP address. See ``packets.net.PacketNode``."""
 
     _agent: Agent | None = None
 
     @property
     def ip(self) -> str:
-        """The source address of its packets."""
+        """The source address of the node's packets."""
         return split_address(self.paths.address)[0]
 
     @property
     @abc.abstractmethod
     def is_up(self) -> bool:
-        """Whether it runs and is not paused, as the kernel shows it."""
+        """Whether the kernel shows the node as running and not paused."""
 
     @property
     def agent(self) -> Agent | None:
-        """The agent in the node's network namespace; None if there is none."""
+        """The agent in the node's network namespace, or None."""
         return self._agent if self._agent is not None and self._agent.alive else None
 
     async def end_agent(self) -> None:
@@ -94,7 +98,7 @@ P = TypeVar("P", bound=PacketHost)
 
 
 class PacketTestbed(RealTestbed[P]):
-    """The base of testbeds with link faults by packet rules."""
+    """The base class of testbeds that inject link faults at the packet level."""
 
     net: PacketNet
 
@@ -109,7 +113,7 @@ class PacketTestbed(RealTestbed[P]):
         same_clock: bool = True,
         exempt_ports: Sequence[int] = (),
     ) -> None:
-        """Make the links between all nodes; the arguments are those of ``PacketNet``."""
+        """Create the network between all nodes. See ``PacketNet`` for the arguments."""
         self.net = PacketNet(
             {name: node.host for name, node in self.nodes.items()},
             client_ips=client_ips,
@@ -123,6 +127,7 @@ class PacketTestbed(RealTestbed[P]):
     async def _end_links(self) -> None:
         if self._has_net:
             try:
-                await self.net.heal(None)  # for the journal: the rules end with the agents
+                # Updates the journal (rules end with the agents anyway)
+                await self.net.heal(None)
             finally:
                 await self.net.close()

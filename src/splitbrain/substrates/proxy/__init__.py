@@ -1,14 +1,14 @@
-"""TCP proxies on links.  All proxies of a run are in one child process.
+"""TCP proxies for link faults. One child process runs all the proxies of a run.
 
-``__main__`` is that process, ``relay`` has its connections, and ``client`` is the substrate's side.
-This module defines their protocol, which has one JSON object in each line::
+``__main__`` is that process, ``relay`` handles its connections, and ``client`` controls it from the
+substrate. This module defines the protocol between them, which uses one JSON object per line::
 
     -> {"id":1,"op":"open","seed":7,"links":[{"name":"n1->n2","port":4001}]}
     <- {"id":1,"ports":{"n1->n2":4102}}
     -> {"id":2,"op":"set","states":{"n1->n2":{"forward":{"hold":true}}}}
     <- {"id":2}
 
-``set`` has complete states, not changes, so it is idempotent.
+``set`` carries complete states rather than changes, so it is idempotent.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ import msgspec
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What happens to the bytes of one direction of a link's connections.
+    """The faults applied to one direction of a link's connections.
 
     Attributes:
-        hold: nothing passes; bytes are kept, up to a bound, then no longer read.
-        delay_ms: added to each byte, without a limit on throughput.
-        jitter_ms: a further random delay up to this; bytes keep their order.
-        rate_kbps: kilobits per second; 0 for no limit.
+        hold: whether to forward nothing. Bytes are buffered up to a limit, after which the proxy
+            stops reading.
+        delay_ms: a delay for every byte, which does not limit throughput.
+        jitter_ms: the maximum additional random delay. Bytes stay in order.
+        rate_kbps: the bandwidth in kilobits per second, or 0 for no limit.
     """
 
     hold: bool = False
@@ -33,12 +34,12 @@ class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class LinkState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The faults of one link; none by default.
+    """The faults on one link. The default has none.
 
     Attributes:
-        forward: bytes from the client side.
-        backward: bytes to the client side.
-        reset: connections are reset, also new ones at once.
+        forward: the faults for bytes sent by the connecting side.
+        backward: the faults for bytes sent to the connecting side.
+        reset: whether to reset all existing connections, and each new one immediately.
     """
 
     forward: Flow = Flow()
@@ -47,7 +48,7 @@ class LinkState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """A link to open: its name and its destination."""
+    """The name and destination of a link to open."""
 
     name: str
     port: int
@@ -59,9 +60,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         op: ``open``, ``set``, ``counts`` or ``ping``.
-        links: for ``open``.
-        seed: for ``open``: the seed of the jitter.
-        states: for ``set``.
+        links: the links to create, for ``open``.
+        seed: the seed for jitter, for ``open``.
+        states: the new link states, for ``set``.
     """
 
     id: int
@@ -72,14 +73,14 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Counts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The counts of one link; they may support a proof, but prove nothing themselves.
+    """A proxy's counters for one link. They are supporting evidence, not proof of effect.
 
     Attributes:
-        connections: accepted so far.
-        open: open now.
+        connections: connections accepted so far.
+        open: connections that are currently open.
         forward: bytes sent to the server side.
         backward: bytes sent to the client side.
-        held: bytes that wait in the proxy now, in both directions.
+        held: bytes currently buffered in the proxy, in both directions.
         resets: connections that the proxy has reset.
     """
 
@@ -92,7 +93,7 @@ class Counts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The reply to a request; ``error`` has the reason if it has failed."""
+    """The reply to a request. If the request failed, ``error`` gives the reason."""
 
     id: int
     error: str = ""

@@ -1,7 +1,8 @@
 """The proxy process: ``python -m splitbrain.substrates.proxy``.
 
-It reads requests from standard input, and writes replies to standard output (see the package).  It
-ends when its input closes, so it never outlives the tool that started it.
+It reads requests from standard input and writes replies to standard output, using the protocol
+defined in this package. It exits when its input closes, so it never outlives the splitbrain process
+that started it.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class _Server:
         if request.op == "set":
             links = {
                 name: self._links[name] for name in request.states
-            }  # an unknown name must fail before any link is set
+            }  # look up all names before changing any link
             for name, link in links.items():
                 link.set(request.states[name])
         elif request.op == "counts":
@@ -51,7 +52,7 @@ class _Server:
                 counts={name: link.counts() for name, link in self._links.items()},
             )
         elif request.op != "ping":
-            raise ValueError(f"unknown order {request.op!r}")
+            raise ValueError(f"unknown operation {request.op!r}")
         return Reply(id=request.id)
 
 
@@ -67,7 +68,7 @@ async def _serve() -> None:
 
 def main() -> None:
     """Run until standard input ends."""
-    # On Ctrl-C the tool heals, and then ends this process.
+    # On Ctrl-C, splitbrain heals the faults first and then stops this process.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     reuse_large_blocks()
     asyncio.run(_serve())

@@ -1,4 +1,4 @@
-"""The client of the proxy process: start it, open links, and set their faults."""
+"""The client that starts the proxy process, opens links and sets their faults."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ _TIMEOUT_S = 10.0
 
 
 class Proxies:
-    """All proxies of one run, in one child process.
+    """Controls the child process that runs all the proxies of a run.
 
-    Raises (each method):
-        HarnessError: the process has ended, or refuses a request.
-        HostError: it does not answer.
+    Raises:
+        HarnessError: from any method, if the process has exited or rejects a request.
+        HostError: from any method, if the process does not respond.
     """
 
     def __init__(self, process: PipedProcess, log: str) -> None:
@@ -33,22 +33,22 @@ class Proxies:
 
     @classmethod
     async def start(cls, run: RunInfo, log: str) -> Proxies:
-        """Start the process, without links."""
+        """Start the process, initially without any links."""
         argv = (sys.executable, "-m", "splitbrain.substrates.proxy")
         return cls(await PipedProcess.start(argv, run=run, target="proxies", log=log), log)
 
     async def open(self, links: Sequence[LinkSpec], seed: int) -> Mapping[str, int]:
-        """Open a listening port for each link; returns the ports by the links' names."""
+        """Open a listening port for each link, and return the ports by link name."""
         reply = await self._request(Request(id=0, op="open", links=tuple(links), seed=seed))
         return reply.ports
 
     async def set(self, states: Mapping[str, LinkState]) -> None:
-        """Set the states of these links; the others do not change."""
+        """Set the states of these links, leaving the others unchanged."""
         if states:
             await self._request(Request(id=0, op="set", states=dict(states)))
 
     async def counts(self) -> Mapping[str, Counts]:
-        """The proxies' counts; they may support a proof, but prove nothing themselves."""
+        """Return the proxies' counts. They are supporting evidence, not proof of effect."""
         return (await self._request(Request(id=0, op="counts"))).counts
 
     async def close(self) -> None:
@@ -65,18 +65,20 @@ class Proxies:
             except TimeoutError as error:
                 pid = self._process.child.pid
                 raise HostError(
-                    f"the proxy process (pid {pid}) does not answer; see {self._log}"
+                    f"the proxy process (pid {pid}) is not responding. See {self._log}"
                 ) from error
         if not reply_line:
             await self._process.child.wait(1.0)
             code = self._process.child.returncode
             reason = (
-                "closed its output" if code is None else f"ended with {describe_exit(code)}"
+                "closed its output" if code is None else f"exited with {describe_exit(code)}"
             )
-            raise HarnessError(f"the proxy process {reason}; see {self._log}")
+            raise HarnessError(f"the proxy process {reason}. See {self._log}")
         with contextlib.suppress(msgspec.MsgspecError):
             reply = msgspec.json.decode(reply_line, type=Reply)
             if reply.error:
-                raise HarnessError(f"the proxy process refuses {request.op!r}: {reply.error}")
+                raise HarnessError(
+                    f"the proxy process rejected the request {request.op!r}: {reply.error}"
+                )
             return reply
-        raise HarnessError(f"the proxy process sends malformed answers: {reply_line[:80]!r}")
+        raise HarnessError(f"the proxy process sent a malformed reply: {reply_line[:80]!r}")

@@ -1,11 +1,12 @@
-"""Connections through a link: two ends, and a pipe for each direction.
+"""Proxied connections, each consisting of two sockets and a pipe for each direction.
 
-While the forward direction of a link is held, new connections are accepted, but the connection to
-the server is made only once the hold ends.  So the server does not notice them, just as it would not
-notice a SYN that was dropped.  If the client disconnects first, the server never learns of it.
+While a link's forward direction is held, the proxy accepts new connections but does not connect to
+the server until the hold ends. The server is unaware of them, just as if their SYN had been
+dropped. If the client disconnects first, the server never sees the connection at all.
 
-A direction buffers at most ``BUFFER_BYTES_MAX`` bytes.  Then its source is no longer read, and TCP
-itself slows down the sender.  Bytes that a slow receiver has not read yet count, too.
+Each direction buffers at most ``BUFFER_BYTES_MAX`` bytes, including bytes that a slow receiver has
+not read yet. The proxy then stops reading from the source, and TCP flow control slows down the
+sender.
 """
 
 from __future__ import annotations
@@ -22,12 +23,12 @@ from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 _CHUNK_S = 0.02
 _CHUNK_BYTES_MIN = 256
 BUFFER_BYTES_MAX = 1 << 20
-"""The bytes that one direction of a connection buffers before its source is no longer read."""
+"""How many bytes one direction of a connection buffers before the proxy stops reading."""
 _NO_LINGER = struct.pack("ii", 1, 0)
 
 
 class Ending:
-    """How a stream ends; the two instances are ``END`` and ``RESET``."""
+    """The way a stream ends. The two instances are ``END`` and ``RESET``."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -45,7 +46,7 @@ Item = bytes | Ending
 
 
 class Wire:
-    """One direction of a link; by ``free_at`` it has sent everything so far."""
+    """The bandwidth state of one direction of a link. ``free_at`` is when it next becomes idle."""
 
     __slots__ = ("free_at",)
 
@@ -54,19 +55,18 @@ class Wire:
 
 
 class Pipe:
-    """One direction of one connection: bytes that must still wait.
+    """The queue of delayed bytes for one direction of one connection.
 
-    Bytes are never lost, duplicated or reordered, only delayed:
+    Bytes are only ever delayed. They are never lost, duplicated or reordered.
 
-    - A chunk that arrives at time t passes at ``t + delay + random jitter``, and never before an
-      earlier chunk. Several chunks can be delayed at the same time, so a delay does not limit the
-      throughput.  (A proxy that sleeps for each chunk would limit a 50 ms link to twenty chunks per
-      second.)
-    - With a rate, chunks pass one after another, each taking size / rate; then the delay begins.  All
-      connections of a link share its rate.
-    - While the direction is held, nothing passes.  When the hold ends, everything that waited passes at
-      once.
-    - The end of the stream is a chunk of its own, so that it stays in order, too.
+    - A chunk that arrives at time t is forwarded at ``t + delay + random jitter``, but never before
+      an earlier chunk. Chunks wait concurrently, so a delay does not limit throughput. (A proxy
+      that slept for each chunk would limit a 50 ms link to twenty chunks per second.)
+    - With a rate limit, chunks are sent one at a time, each taking size / rate, before their delay
+      starts. All connections on a link share the rate.
+    - While the direction is held, nothing is forwarded. When the hold ends, the waiting data is
+      forwarded immediately.
+    - The end of the stream is queued as a chunk, so that it also stays in order.
 
     Example::
 
@@ -86,10 +86,9 @@ class Pipe:
         self._queue: deque[tuple[float, Item]] = deque()
         self._last_due = 0.0
         self.queued_bytes = 0
-        """Bytes in the queue."""
 
     def shape(self, flow: Flow, now: float) -> None:
-        """Set the faults.  Without any, everything that waits passes at once."""
+        """Set the faults. If no shaping remains, all queued data becomes due immediately."""
         if flow == self._flow:
             return
         shaped = flow.delay_ms or flow.jitter_ms or flow.rate_kbps
@@ -100,11 +99,11 @@ class Pipe:
             self._wire.free_at = min(self._wire.free_at, now)
 
     def put(self, item: Item, now: float) -> None:
-        """Add a chunk, or the end."""
+        """Queue a chunk of data or the end of the stream."""
         if isinstance(item, Ending) or not self._flow.rate_kbps:
             self._put(item, now)
             return
-        # In small chunks, so that a slow link sends a steady stream of bytes.
+        # Split the data into small chunks, so that a slow link delivers a steady stream.
         size = max(_CHUNK_BYTES_MIN, int(self._flow.rate_kbps * 125 * _CHUNK_S))
         for start in range(0, len(item), size):
             self._put(item[start : start + size], now)
@@ -123,7 +122,7 @@ class Pipe:
         self.queued_bytes += size
 
     def take(self, now: float) -> list[Item]:
-        """Take everything that may pass now, in order; adjacent chunks are joined."""
+        """Remove and return everything that is due, in order, joining adjacent chunks."""
         if self._flow.hold:
             return []
         items: list[Item] = []
@@ -143,7 +142,7 @@ class Pipe:
         return items
 
     def due(self, now: float) -> float | None:
-        """When the next chunk may pass; None if nothing waits, or the direction is held."""
+        """Return when the next chunk is due, or None if the pipe is empty or held."""
         if self._flow.hold or not self._queue:
             return None
         return max(self._queue[0][0], now)
@@ -182,7 +181,7 @@ class _End(asyncio.Protocol):
             return False
         if self.feeds is not None:
             self.feeds.feed(END)
-        return True  # half-closed: the other direction goes on
+        return True  # keep the other direction open
 
     def connection_lost(self, error: Exception | None) -> None:
         self.is_closed = True
@@ -199,7 +198,7 @@ class _End(asyncio.Protocol):
             self.fed_by.pump()
 
     def reset(self) -> None:
-        """Close the socket by RST, and drop its data."""
+        """Close the socket with RST, discarding its buffered data."""
         if self.transport is None or self.is_closed:
             return
         sock = self.transport.get_extra_info("socket")
@@ -209,7 +208,7 @@ class _End(asyncio.Protocol):
 
 
 class _Direction:
-    """Bytes from one end to the other, through a pipe."""
+    """Forwards bytes from one socket to the other through a pipe."""
 
     def __init__(self, source: _End, target: _End, pipe: Pipe, relay: _Relay) -> None:
         self.source = source
@@ -225,7 +224,7 @@ class _Direction:
         target.fed_by = self
 
     def feed(self, item: Item) -> None:
-        """The source has sent something."""
+        """Queue data or an end of stream from the source."""
         if self.target.is_closed:
             return
         self.pipe.put(item, self._loop.time())
@@ -263,7 +262,7 @@ class _Direction:
             if not transport.is_closing():
                 try:
                     transport.write_eof()
-                except OSError:  # it has just been reset
+                except OSError:  # the connection was just reset
                     transport.abort()
             self._relay.ended()
 
@@ -311,7 +310,7 @@ class _Relay:
         self.backward = _Direction(self._server_end, self._client_end, backward_pipe, self)
 
     def accept(self) -> asyncio.Protocol:
-        """The end for the client."""
+        """Return the protocol for the client's socket."""
         return self._client_end
 
     def on_connected(self, end: _End) -> None:
@@ -324,11 +323,11 @@ class _Relay:
             self.backward.pump()
 
     def closed_early(self, end: _End) -> bool:
-        """Whether this is the client's end, closed before there was a connection to the server."""
+        """Return whether the client closed its socket before the proxy connected to the server."""
         return end is self._client_end and self._connecting is None
 
     def on_lost(self, end: _End) -> None:
-        """An end's connection is closed or reset."""
+        """Handle a socket being closed or reset."""
         if end.fed_by is not None:
             end.fed_by.close()
         if end is self._client_end and self._server_end.transport is None:
@@ -341,14 +340,14 @@ class _Relay:
             self._link.remove_relay(self)
 
     def ended(self) -> None:
-        """One direction has ended; if both have, close the connection."""
+        """Close the connection once both directions have ended."""
         if self.forward.ended and self.backward.ended:
             for end in (self._client_end, self._server_end):
                 if end.transport is not None:
                     end.transport.close()
 
     def shape(self, state: LinkState) -> None:
-        """Apply a new state; connect to the server once the forward direction is not held."""
+        """Apply a new state, and connect to the server unless the forward direction is held."""
         self.forward.shape(state.forward)
         self.backward.shape(state.backward)
         if (
@@ -364,10 +363,10 @@ class _Relay:
                 lambda: self._server_end, self._link.spec.host, self._link.spec.port
             )
         except OSError:
-            self._client_end.reset()  # the server's kernel would do the same: nothing listens there
+            self._client_end.reset()  # as the server's kernel would for a closed port
 
     def reset(self) -> None:
-        """Close both sides by RST."""
+        """Close both sockets with RST."""
         self._client_end.reset()
         self._server_end.reset()
         self.close()
@@ -381,7 +380,7 @@ class _Relay:
 
     @property
     def queued_bytes(self) -> int:
-        """Buffered bytes in both directions."""
+        """The number of bytes buffered in both directions."""
         return self.forward.pipe.queued_bytes + self.backward.pipe.queued_bytes
 
 
@@ -415,7 +414,7 @@ class Link:
                 relay.shape(state)
 
     def add_relay(self, relay: _Relay) -> None:
-        """A connection has come in."""
+        """Register a newly accepted connection."""
         self._connections += 1
         self._relays[relay] = None
         if self.state.reset:
@@ -425,7 +424,7 @@ class Link:
             relay.shape(self.state)
 
     def remove_relay(self, relay: _Relay) -> None:
-        """A connection is over."""
+        """Unregister a closed connection, and add its byte counts to the totals."""
         if self._relays.pop(relay, self) is self:
             return
         self._forward_bytes += relay.forward.passed_bytes

@@ -1,1 +1,1 @@
-"""What ``local``, ``docker`` and ``ssh`` share: nodes that are processes of an operating system."""
+"""Code shared by the substrates whose nodes are real operating system processes."""

@@ -1,13 +1,13 @@
-"""A node's data directory on a file system that has the faults of a disk.
+"""A node's data directory on a lossy disk, the file system that injects disk faults.
 
 ::
 
-    <run>/data/n1          where the program sees its files: the mount
-    <run>/data/n1.synced   the directory behind it: what a loss of power would leave
+    <run>/data/n1          the mount, where the program sees its files
+    <run>/data/n1.synced   the backing directory, which holds what a power loss would leave
 
-It loses what was not synced when power is lost, its syncs can be slow or fail, and it can be full.
-Only runs that may have such faults have these mounts, and only for programs that cannot simulate them
-themselves through a control socket.  The mount is journaled, so that ``heal`` can remove it.
+A lossy disk can discard unsynced data, delay or fail syncs, and report that it is full. It is
+mounted only if the run uses such faults, and only for programs that cannot simulate them through a
+control socket. The mount is recorded in the journal so that ``heal`` can remove it.
 """
 
 from __future__ import annotations
@@ -27,35 +27,35 @@ if TYPE_CHECKING:
 
 
 def needs_disk(run: RunInfo, program: Program) -> bool:
-    """Whether the program's data must be on a :class:`NodeDisk`."""
+    """Return whether the program's data must be on a :class:`NodeDisk`."""
     return (run.power or run.disk_faults) and not program.control
 
 
 class NodeDisk(abc.ABC):
-    """The mounted data directory of one node, from its first start to the end of the run."""
+    """A node's lossy disk, which stays mounted from the node's first start to the end of the run."""
 
     def __init__(self, disk: DiskClient) -> None:
         self._disk = disk
         self._extra_ms = 0.0
 
     async def lose_power(self, seed: int) -> LostData:
-        """Lose what was not synced; no process may use the disk meanwhile."""
+        """Discard unsynced data. No process may be using the disk."""
         lost = await self._disk.lose_power(seed)
         names = tuple(path.lstrip("/") or "." for path in lost.files)
         return LostData(files=names, size=lost.bytes, rest=await self._has_data())
 
     async def sync_all(self) -> None:
-        """Make everything durable that was written so far."""
+        """Make all data written so far durable."""
         await self._disk.sync_all()
 
     async def slow(self, extra_ms: float) -> None:
-        """Let each sync take that much longer; 0 ends it."""
+        """Add a delay to each sync, or remove it with 0."""
         self._extra_ms = extra_ms
         await self._disk.slow(extra_ms)
 
     @contextlib.asynccontextmanager
     async def without_delay(self) -> AsyncIterator[None]:
-        """Make syncs fast within the context, because a killed process ends only after its last one."""
+        """Suspend the sync delay, because a killed process cannot exit until its sync returns."""
         if self._extra_ms:
             await self._disk.slow(0)
         try:
@@ -65,24 +65,24 @@ class NodeDisk(abc.ABC):
                 await self._disk.slow(self._extra_ms)
 
     async def fail(self, error: str | None) -> None:
-        """Let syncs fail (``EIO``), or the disk be full (``ENOSPC``); None ends it."""
+        """Make syncs fail (``EIO``) or the disk full (``ENOSPC``). None heals the fault."""
         await self._disk.fail(error)
 
     async def sync_counts(self) -> Mapping[str, Any]:
-        """What programs have met: ``syncs``, ``sync_ns``, ``errors`` and ``error``."""
+        """Return the disk's counters: ``syncs``, ``sync_ns``, ``errors`` and ``error``."""
         return await self._disk.sync_counts()
 
     @abc.abstractmethod
     async def _has_data(self) -> bool:
-        """Whether any byte was synced."""
+        """Return whether any file has synced data."""
 
     @abc.abstractmethod
     async def close(self, *, keep: bool) -> None:
-        """Unmount it; with ``keep`` all data are in the data directory afterwards, synced or not."""
+        """Unmount the disk. With ``keep``, leave all data, synced or not, in the data directory."""
 
 
 class LocalDisk(NodeDisk):
-    """A disk that is mounted on this machine."""
+    """A node's lossy disk on this machine."""
 
     def __init__(self, data_dir: str, disk: MountedDisk, run: RunInfo, act: int) -> None:
         super().__init__(disk)
@@ -93,12 +93,12 @@ class LocalDisk(NodeDisk):
 
     @classmethod
     async def mount(cls, data_dir: str, run: RunInfo) -> LocalDisk:
-        """Mount it; files that are there already count as synced.
+        """Mount the disk. Existing files count as synced.
 
-        After a failure the act stays open in the journal, so that healing the run undoes what was done.
+        If this fails, the action stays open in the journal, so that healing the run cleans up.
 
         Raises:
-            HostError: it cannot be mounted.
+            HostError: the disk cannot be mounted.
         """
         from splitbrain.substrates.lossy_disk.client import MountedDisk
 
@@ -108,7 +108,9 @@ class LocalDisk(NodeDisk):
             os.rename(data_dir, synced)
             os.mkdir(data_dir)
         except OSError as error:
-            raise HostError(f"cannot make {error.filename}: {error.strerror}") from error
+            raise HostError(
+                f"cannot set up the data directory {error.filename}: {error.strerror}"
+            ) from error
         disk = await MountedDisk.mount(synced, data_dir)
         run.journal.done(act, pid=disk.pid, start=disk.process_start)
         return cls(data_dir, disk, run, act)
@@ -138,5 +140,5 @@ def _has_data(directory: str) -> bool:
 
 
 def synced_directory(data_dir: str) -> str:
-    """The directory behind the mount."""
+    """Return the backing directory for a mounted data directory."""
     return f"{data_dir}.synced"

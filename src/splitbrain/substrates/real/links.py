@@ -1,6 +1,6 @@
-"""The link faults that are in force between real nodes, by id, and their journal.
+"""Bookkeeping and journaling of the active link faults between real nodes.
 
-Subclasses of ``RealNet`` apply them, by proxies or by packet rules.
+Subclasses of ``RealNet`` apply the faults, using either proxies or firewall rules.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from splitbrain.contracts.fault import Cut, Shape
 from splitbrain.contracts.testbed import LinkCount, RunInfo
 
 CLIENT = "client"
-"""The name of all our clients as an end of a link."""
+"""The name that stands for all clients at one end of a link."""
 
 ECHO_BYTES_MIN = 30
-"""An echo has more bytes than this."""
+"""A lower bound on the size of an echo."""
 
 Link = tuple[str, str]
 
@@ -27,10 +27,10 @@ _RECEIVED = tuple(name for name in LinkCount.__struct_fields__ if name != "sent"
 
 
 class LinkFault(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault that is in force: a shape, or a cut if ``shape`` is None.
+    """An active link fault: a shape, or a cut if ``shape`` is None.
 
     Attributes:
-        reset: a cut resets connections, instead of holding their bytes.
+        reset: whether a cut resets connections instead of holding their bytes.
     """
 
     links: Cut
@@ -43,13 +43,13 @@ def link_name(link: Link) -> str:
 
 
 class RealNet(abc.ABC):
-    """The part of ``contracts.testbed.Net`` that all substrates with real nodes share.
+    """The part of ``contracts.testbed.Net`` that is common to all substrates with real nodes.
 
     Args:
-        undo: the journal's name for how link faults end if the run dies.
+        undo: the journal's ``undo`` value, which names how the faults end if the run dies.
     """
 
-    counts_at_once = False  # asking each node or its agent takes time
+    counts_at_once = False  # querying each node or agent takes time
 
     def __init__(self, run: RunInfo, undo: str) -> None:
         self._run = run
@@ -60,18 +60,18 @@ class RealNet(abc.ABC):
 
     @property
     def faults(self) -> Sequence[str]:
-        """The ids of all faults in force."""
+        """The IDs of all active faults."""
         return tuple(self._faults)
 
     async def cut(self, id: str, links: Cut) -> None:  # noqa: A002
         await self._add(id, LinkFault(links=tuple(links)), "drop")
 
     async def shape(self, id: str, links: Cut, shape: Shape) -> None:  # noqa: A002
-        """Delay, lose, duplicate ... messages on these directed links.
+        """Apply a shape, such as delay, loss or duplication, to these directed links.
 
         Raises:
-            UnknownName: an end is neither a node nor ``client``.
-            Unsupported: this fault is not possible here.
+            UnknownName: an end of a link is neither a node nor ``client``.
+            Unsupported: the substrate cannot inject this fault.
         """
         self._check_shape(shape)
         await self._add(id, LinkFault(links=tuple(links), shape=shape), "shape")
@@ -101,30 +101,30 @@ class RealNet(abc.ABC):
 
     @abc.abstractmethod
     def _check(self, links: Cut) -> None:
-        """Refuse links that are unknown (UnknownName) or cannot have faults (Unsupported)."""
+        """Raise UnknownName for an unknown link, or Unsupported if it cannot have faults."""
 
     @abc.abstractmethod
     def _check_shape(self, shape: Shape) -> None:
-        """Refuse (Unsupported) what is not possible here."""
+        """Raise Unsupported if the substrate cannot apply the shape."""
 
     @abc.abstractmethod
     async def _apply(self) -> None:
-        """Apply all of ``self._faults`` together, and nothing else."""
+        """Make the network reflect exactly the faults in ``self._faults``."""
 
     async def reach(self, links: Cut, *, timeout_s: float = 0.5) -> Mapping[Link, bool | None]:
-        """One-way probes, all at once."""
+        """Send a one-way probe over each link, concurrently."""
         answers = await asyncio.gather(*(self._probe(link, timeout_s) for link in links))
         return dict(zip(links, answers, strict=True))
 
     @abc.abstractmethod
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:
-        """Whether a probe arrives; None if that cannot be tested."""
+        """Return whether a probe arrives, or None if that cannot be tested."""
 
 
 def link_counts(
     nodes: Iterable[str], readings: Iterable[tuple[str, Mapping[str, Any]]]
 ) -> Mapping[Link, LinkCount]:
-    """The counts of each link, from the counters (node, reading) of both ends."""
+    """Combine the (node, reading) counters from both ends into the counts for each link."""
     sent: dict[Link, int] = {}
     received: dict[Link, dict[str, int]] = {}
     for name, reading in readings:

@@ -1,11 +1,11 @@
-"""A node that is a process of an operating system, on whichever machine.
+"""Nodes that are operating system processes, on this machine or another.
 
-Substrates differ in the node's *host*: this machine, a container, or a machine reached by SSH.  The
-host launches the node's program, repeatedly; each launch gives an *instance*, one incarnation of the
-node, which ends once.
+Substrates differ in the node's *host*, which is this machine, a container, or a machine reached
+over SSH. The host can launch the node's program many times. Each launch creates an *instance*,
+which is one incarnation of the node and exits only once.
 
-``state`` is what splitbrain did to the node.  ``observe`` is what the kernel says of its processes,
-so that proofs never depend on the code that injected the fault.
+``state`` reports what splitbrain has done to the node. ``observe`` reports what the kernel shows
+about its processes, so that a proof of effect never depends on the code that injected the fault.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.tools.child import describe_exit
 
-LIMITS_NEED = "processor time and memory are limited by a cgroup of one's own; use --on docker"
+LIMITS_NEED = "limiting a node's CPU time or memory requires a container. Use --on docker"
 
 READY_S = 30.0
-"""How long a node's control socket may take to answer after a start, on a busy machine."""
+"""How long to wait for a node's control socket after a start. This allows for a busy machine."""
 _SURVIVE_S = 0.1
 _TEAR_TIMEOUT_S = 0.15
 _SIGNAL_S = 2.0
@@ -54,14 +54,14 @@ H = TypeVar("H", bound="Host")
 
 
 class ProcessState(msgspec.Struct, frozen=True):
-    """A node's processes, as the kernel shows them.
+    """The state of a node's processes according to the kernel.
 
     Attributes:
         started: identifies the incarnation.
-        stopped: every process is stopped or frozen.
-        throttled_ns: how long the kernel has throttled them.
-        used_ns: how much CPU time they have used.
-        processes: their number; 0 if unknown.
+        stopped: whether every process is stopped or frozen.
+        throttled_ns: how long the kernel has throttled the processes.
+        used_ns: the CPU time that they have used.
+        processes: the number of processes, or 0 if unknown.
     """
 
     started: str
@@ -72,15 +72,16 @@ class ProcessState(msgspec.Struct, frozen=True):
 
 
 class Instance(abc.ABC):
-    """One incarnation of a node's program, with all processes that it has started.
+    """One incarnation of a node's program, including all processes that it has started.
 
-    It ends with its first process.  Processes that outlive the first one are observed, frozen and
-    killed, too.
+    The instance ends when its main process exits. Any processes that outlive the main process are
+    still observed, frozen and killed.
 
     Attributes:
-        journal_fields: identifies it in the journal.
-        returncode: None while it runs, as far as we know; negative: ended by that signal.
-        ended_by: why it has ended, if the kernel or the engine says so.
+        journal_fields: the fields that identify the instance in the journal.
+        returncode: None until an exit has been detected. A negative value is the signal that killed
+            the process.
+        ended_by: the reason for the exit, if the kernel or Docker reports one.
     """
 
     def __init__(self, **journal_fields: Any) -> None:
@@ -91,7 +92,7 @@ class Instance(abc.ABC):
         self._listeners: list[Callable[[], None]] = []
 
     def set_ended(self, code: int) -> None:
-        """Record that its first process has ended; later calls change nothing."""
+        """Record that the main process has exited. Later calls are ignored."""
         if self.returncode is None:
             self.returncode = code
             self._ended.set()
@@ -99,14 +100,14 @@ class Instance(abc.ABC):
                 listener()
 
     def on_end(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` on the event loop once it has ended."""
+        """Call ``listener`` on the event loop once the instance has exited."""
         if self.returncode is not None:
             asyncio.get_running_loop().call_soon(listener)
         else:
             self._listeners.append(listener)
 
     async def wait(self, timeout_s: float) -> bool:
-        """Wait for its end; False if it did not come in time."""
+        """Wait for the instance to exit. Return False on a timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._ended.wait()
@@ -116,27 +117,27 @@ class Instance(abc.ABC):
 
     @abc.abstractmethod
     async def observe(self) -> ProcessState | None:
-        """Its processes as the kernel shows them now; None if there are none."""
+        """Return the current state of the instance's processes, or None if there are none."""
 
     @abc.abstractmethod
     async def stop(self, timeout_s: float) -> None:
-        """Ask it to end, and kill it if that takes longer than ``timeout_s``."""
+        """Request a graceful shutdown, and kill the instance after ``timeout_s``."""
 
     @abc.abstractmethod
     async def kill(self) -> None:
-        """SIGKILL all processes, and wait until they are gone."""
+        """Send SIGKILL to all processes, and wait until they have exited."""
 
     async def kill_leftovers(self) -> None:
-        """End processes that have outlived the program."""
+        """Kill any processes that have outlived the main process."""
         await self.kill()
 
     @abc.abstractmethod
     async def freeze(self) -> None:
-        """Stop all processes until ``thaw``."""
+        """Suspend all processes until ``thaw`` is called."""
 
     @abc.abstractmethod
     async def thaw(self) -> None:
-        """Let all processes continue."""
+        """Resume all processes."""
 
 
 class Paths(msgspec.Struct, frozen=True, kw_only=True):
@@ -144,12 +145,13 @@ class Paths(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         address: the advertised host:port.
-        ports: the addresses of further ports, by name.
-        data_dir: as the program sees it, like ``config_dir``, ``control_path``, ``events_path``.
-        python: the interpreter there that has splitbrain.
-        log: file on this machine with the node's output.
-        events: file on this machine with the events that the node reports.
-        control_file: the control socket on this machine.
+        ports: the addresses of additional ports, by name.
+        data_dir: the data directory as the program sees it. ``config_dir``, ``control_path`` and
+            ``events_path`` are also paths on the node's host.
+        python: an interpreter on the node's host that can import splitbrain.
+        log: the local file that receives the node's output.
+        events: the local file that receives the node's events.
+        control_file: the local path of the control socket.
     """
 
     address: str
@@ -168,7 +170,7 @@ class Host(abc.ABC):
     """Where one node runs: this machine, a container, or another machine.
 
     Attributes:
-        disk: its data directory, if that is on a disk with faults of its own.
+        disk: the node's lossy disk, if it has one.
     """
 
     disk: NodeDisk | None = None
@@ -179,57 +181,58 @@ class Host(abc.ABC):
 
     @abc.abstractmethod
     async def launch(self, program: Program, environment: Mapping[str, str]) -> Instance:
-        """Write the program's files and run it.
+        """Write the program's files and start it.
 
         Raises:
-            HostError: it cannot be run here.
+            HostError: the program cannot be started on this host.
         """
 
     async def throttle(self, cores: float | None) -> None:
-        """Limit the node's CPU time; raises Unsupported if that is not possible."""
+        """Limit the node's CPU time. Raise Unsupported if the host cannot do this."""
         if cores is not None:
             raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
 
     async def starve(self) -> None:
-        """Use up its memory until the kernel kills it; raises Unsupported if that is not possible."""
+        """Exhaust the node's memory until the kernel kills it, or raise Unsupported."""
         raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
 
     async def lose_power(self, seed: int) -> LostData | None:
-        """Lose the data that are not synced; None if its disk cannot do that.
+        """Discard unsynced data. Return None if the node has no lossy disk.
 
-        Call it while no process of the node is left.  ``seed`` decides which part of them survives.
+        All of the node's processes must have exited. ``seed`` determines which unsynced data
+        survives.
         """
         return None if self.disk is None else await self.disk.lose_power(seed)
 
     async def unmount_disk(self, *, keep: bool) -> None:
-        """Unmount the node's disk, if it has its own; with ``keep`` its data stay."""
+        """Unmount the node's lossy disk, if it has one. With ``keep``, preserve its data."""
         if self.disk is not None:
             disk, self.disk = self.disk, None
             await disk.close(keep=keep)
 
     @abc.abstractmethod
     async def exec(self, argv: Sequence[str], *, timeout_s: float) -> ExecResult:
-        """Run a command beside the program; it is ended after ``timeout_s``.
+        """Run a command on the node's host, and kill it after ``timeout_s``.
 
         Raises:
-            HostError: it cannot be started.
-            TimeoutError: it took longer than ``timeout_s``.
+            HostError: the command cannot be started.
+            TimeoutError: the command took longer than ``timeout_s``.
         """
 
     @abc.abstractmethod
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file as the program sees it."""
+        """Write a file on the node's host."""
 
     @abc.abstractmethod
     async def get(self, path: str) -> bytes:
-        """Read a file as the program sees it; FileNotFoundError if there is none."""
+        """Read a file on the node's host. Raise FileNotFoundError if it does not exist."""
 
 
 def write_files(node: str, directory: str, files: Mapping[str, bytes]) -> None:
-    """Write a program's files below a directory of this machine.
+    """Write a program's files to a local directory.
 
     Raises:
-        HostError: it cannot be done; the message names the node and the file.
+        HostError: a file cannot be written. The message names the node and the file.
     """
     try:
         for name, content in files.items():
@@ -242,21 +245,21 @@ def write_files(node: str, directory: str, files: Mapping[str, bytes]) -> None:
 
 def _not_written(node: str, path: object, error: OSError) -> HostError:
     return HostError(
-        f"node {node}: cannot write {path}: {error.strerror}; "
-        "free space, or choose another --store"
+        f"node {node}: cannot write {path}: {error.strerror}. Free some disk space, or "
+        "choose another directory with --results-dir"
     )
 
 
 class RealNode(Generic[H]):
-    """A node; see ``contracts.testbed.Node``.
+    """A node that runs as real processes. See ``contracts.testbed.Node``.
 
-    If a node ends while it *re*starts, that raises ``NodeFailed`` and is also reported as a crash,
-    because the run is responsible for what is on its disk.
+    If a node exits during a restart, ``NodeFailed`` is raised and the exit is also reported as a
+    crash, because the run produced the data that the node failed to recover from.
 
     Args:
-        run: the run that it belongs to.
-        time_ns: nanoseconds since the test began.
-        on_crash: called when the node ends by itself.
+        run: the run that the node belongs to.
+        time_ns: returns the nanoseconds since the test began.
+        on_crash: called when the node exits by itself.
     """
 
     def __init__(
@@ -311,26 +314,29 @@ class RealNode(Generic[H]):
 
     @property
     def controllable(self) -> bool:
-        """True if its program opens the control socket."""
+        """Whether the node's program has a control socket."""
         return self._program is not None and self._program.control
 
     def state(self) -> NodeState:
         return NodeState(status=self._status, incarnation=self._incarnation)
 
     async def start(self, program: Program) -> None:
-        """Start ``program`` and wait until its control socket answers; do nothing if it runs.
+        """Start ``program`` and wait for its control socket. Do nothing if it is already running.
 
         Raises:
-            NodeFailed: it ended, or did not answer; has the end of its log.
+            NodeFailed: the program exited or did not respond. The error includes the end of its
+                log.
             HostError: the port is in use, the program cannot be run, or a file cannot be written.
         """
         self._program = program
         await self.restart()
 
     async def restart(self) -> None:
-        """Start the last program again, unless it runs; processes that outlived it are ended first."""
+        """Restart the last program unless it is running, first killing any leftover processes."""
         if self._program is None:
-            raise HarnessError(f"node {self.name}: restart before any start; start it first")
+            raise HarnessError(
+                f"cannot restart node {self.name}, because it has never been started"
+            )
         async with self._launch_lock:
             if self._instance is not None:
                 if self._instance.returncode is None:
@@ -340,7 +346,7 @@ class RealNode(Generic[H]):
         await self._wait_ready(instance, self._program)
 
     async def stop(self) -> None:
-        """SIGTERM; SIGKILL when it takes too long."""
+        """Send SIGTERM, followed by SIGKILL if the node does not exit in time."""
         instance = await self._launched_instance()
         if instance is None or instance.returncode is not None:
             return
@@ -349,7 +355,7 @@ class RealNode(Generic[H]):
         self._mark_killed()
 
     async def kill(self) -> None:
-        """SIGKILL all its processes; everything that it has written stays."""
+        """Send SIGKILL to all of the node's processes. Everything that it has written is kept."""
         instance = await self._launched_instance()
         if instance is None:
             return
@@ -365,22 +371,22 @@ class RealNode(Generic[H]):
         self._mark_killed()
 
     async def power(self) -> None:
-        """Kill it, and lose what is not synced.
+        """Kill the node and discard its unsynced data.
 
-        A node with a control socket drops such data itself, before it is killed.
+        A node with a control socket discards that data itself, before it is killed.
         """
         if self.controllable and self._status == "running":
             seed = self._random.draw("tear", self.name, self._incarnation) >> 12
-            # Best effort: it may be hung or dead.
+            # This is best effort, because the node may be hung or dead.
             with contextlib.suppress(OSError, ValueError):
                 await self.control("tear", {"seed": seed}, timeout_s=_TEAR_TIMEOUT_S)
         await self.kill()
-        async with self._launch_lock:  # nothing may start before its disk has lost them
+        async with self._launch_lock:  # the node must not restart until the data is discarded
             seed = self._random.draw("forget", self.name, self._incarnation) >> 12
             self._lost_data = await self.host.lose_power(seed)
 
     async def pause(self) -> None:
-        """Stop its processes, and wait until the kernel shows them as stopped."""
+        """Suspend the node's processes, and wait until the kernel shows them as stopped."""
         instance = await self._launched_instance()
         if instance is None or instance.returncode is not None or self._status == "paused":
             return
@@ -389,7 +395,7 @@ class RealNode(Generic[H]):
         )
         self._status = "paused"
         await instance.freeze()
-        if self._pause_act is not None:  # it may have ended meanwhile
+        if self._pause_act is not None:  # the node may have exited during the freeze
             self._run.journal.done(self._pause_act)
         await self._wait_for_signals(instance, stopped=True)
 
@@ -403,7 +409,7 @@ class RealNode(Generic[H]):
         await self._wait_for_signals(instance, stopped=False)
 
     async def throttle(self, cores: float | None) -> None:
-        """Limit it to so many cores; None: the limit at its start."""
+        """Limit the node to this many CPU cores. None restores the original limit."""
         if cores is None:
             if self._throttle_act is not None:
                 await self.host.throttle(None)
@@ -421,7 +427,7 @@ class RealNode(Generic[H]):
         self._run.journal.done(act)
 
     async def starve(self) -> None:
-        """Use up its memory until the kernel kills it."""
+        """Exhaust the node's memory until the kernel kills it."""
         instance = self._instance
         if instance is None or instance.returncode is not None:
             return
@@ -432,43 +438,43 @@ class RealNode(Generic[H]):
         self._mark_killed()
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float = 10.0) -> ExecResult:
-        """Run a command beside the node's program."""
+        """Run a command on the node's host."""
         return await self.host.exec(argv, timeout_s=timeout_s)
 
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file, by its path as the node sees it."""
+        """Write a file on the node's host."""
         await self.host.put(path, content)
 
     async def get(self, path: str) -> bytes:
-        """Read a file, by its path as the node sees it; FileNotFoundError if there is none."""
+        """Read a file on the node's host. Raise FileNotFoundError if it does not exist."""
         return await self.host.get(path)
 
     async def control(
         self, verb: str, arguments: Mapping[str, Any], *, timeout_s: float = 1.0
     ) -> Mapping[str, Any]:
-        """Ask the node's control socket.
+        """Send a request to the node's control socket.
 
-        A mounted disk answers ``disk-seen`` itself, also while the node is down.
+        If the node has a lossy disk, the disk handles ``disk-seen``, even while the node is down.
 
         Raises:
             ConnectionError: the node is down.
-            TimeoutError: no answer in time.
+            TimeoutError: no response arrived in time.
             Unsupported: the program has no control socket.
-            ValueError: the node refuses, with its own message.
+            ValueError: the node rejected the request. The message comes from the node.
         """
         if verb == "disk-seen" and self.host.disk is not None:
             return await self.host.disk.sync_counts()
         if not self.controllable:
             raise Unsupported(
-                f"node {self.name}: its program has no control socket for {verb!r}; "
-                "use a system whose nodes open one"
+                f"cannot send {verb!r} to node {self.name}, because its program has no "
+                "control socket. Use a system whose nodes provide one"
             )
         if self._instance is None or self._instance.returncode is not None:
             raise ConnectionRefusedError(f"node {self.name} is down")
         return await control_call(self.host.paths.control_file, verb, arguments, timeout_s)
 
     async def observe(self) -> Observation:
-        """The state of its processes, and its clocks compared with ours."""
+        """Return the state of the node's processes, and its clocks relative to this machine's."""
         state = await self._instance.observe() if self._instance is not None else None
         if state is None:
             ended = self._instance.ended_by if self._instance is not None else ""
@@ -484,7 +490,10 @@ class RealNode(Generic[H]):
         )
 
     async def _read_clocks(self) -> dict[str, Any]:
-        """The fastest, so most precise of a few readings; empty if the node does not answer."""
+        """Read the clocks a few times, and return the fastest and therefore most precise reading.
+
+        The result is empty if the node does not respond.
+        """
         clocks: dict[str, int] = {}
         shortest_ns = 1 << 62
         for _ in range(_CLOCK_TRIES):
@@ -510,11 +519,11 @@ class RealNode(Generic[H]):
         return clocks
 
     async def log_tail(self, lines: int = 20) -> Sequence[str]:
-        """The last lines of the node's log, over all its incarnations."""
+        """Return the last lines of the node's log, across all incarnations."""
         return self._tail(lines, 0)
 
     async def _launched_instance(self) -> Instance | None:
-        """The latest instance; waits for one that is being launched."""
+        """Return the latest instance, after waiting for any launch in progress."""
         async with self._launch_lock:
             return self._instance
 
@@ -537,7 +546,7 @@ class RealNode(Generic[H]):
         return instance
 
     def _end_torn_line(self) -> None:
-        """End a line that a kill has cut off, so that the next event starts a new one."""
+        """Terminate a line truncated by a kill, so that the next event starts on a new line."""
         path = Path(self.host.paths.events)
         try:
             data = path.read_bytes()[-1:] if path.exists() else b""
@@ -548,7 +557,7 @@ class RealNode(Generic[H]):
             raise _not_written(self.name, path, error) from error
 
     async def _wait_ready(self, instance: Instance, program: Program) -> None:
-        """Wait until it answers; it is no failure if it is stopped or killed meanwhile."""
+        """Wait until the node is ready. Being stopped or killed while starting is not a failure."""
         deadline = time.monotonic() + (READY_S if program.control else _SURVIVE_S)
         while self._last_command == "start" and instance.returncode is None:
             if program.control and await self._is_answering():
@@ -559,13 +568,15 @@ class RealNode(Generic[H]):
                 tail = self._tail(_CRASH_LINES, self._log_start)
                 await self.kill()
                 raise NodeFailed(
-                    self.name, f"its control socket did not answer in {READY_S:.0f} s", tail
+                    self.name,
+                    f"its control socket did not respond within {READY_S:.0f} s",
+                    tail,
                 )
             await asyncio.sleep(0.02)
         if self._last_command == "start" and instance.returncode is not None:
-            reason = f"ended with {describe_exit(instance.returncode)} before it was ready"
+            reason = f"exited with {describe_exit(instance.returncode)} before it was ready"
             if instance.returncode == 0:
-                reason += "; a program must stay in the foreground"
+                reason += ". The program must stay in the foreground instead of daemonizing"
             tail = self._tail(_CRASH_LINES, self._log_start)
             raise NodeFailed(self.name, reason, tail)
         if self._last_command == "start":
@@ -579,7 +590,7 @@ class RealNode(Generic[H]):
         return True
 
     def _on_end(self, instance: Instance) -> None:
-        """The program has ended; report a crash unless it was stopped or killed."""
+        """Handle the program's exit, and report a crash unless splitbrain stopped or killed it."""
         if instance is not self._instance or instance.returncode is None:
             return
         self._end_pause_act()
@@ -604,7 +615,7 @@ class RealNode(Generic[H]):
             self._report_task = asyncio.create_task(self._report(crash, self.host.disk))
 
     async def _report(self, crash: NodeCrash, disk: NodeDisk) -> None:
-        """Report a crash with the last error of the node's disk, which may be the reason."""
+        """Report a crash together with the disk's last error, which may have caused it."""
         with contextlib.suppress(HostError):
             error = str((await disk.sync_counts())["error"])
             crash = msgspec.structs.replace(crash, disk_error=error)
@@ -620,7 +631,7 @@ class RealNode(Generic[H]):
             self._pause_act = None
 
     async def _wait_for_signals(self, instance: Instance, *, stopped: bool) -> None:
-        """Wait until signals have taken effect, which may take long on a busy machine."""
+        """Wait for a stop or continue signal to take effect, which can be slow on a busy machine."""
         deadline = time.monotonic() + _SIGNAL_S
         while time.monotonic() < deadline:
             state = await instance.observe()
@@ -629,7 +640,7 @@ class RealNode(Generic[H]):
             await asyncio.sleep(0.002)
 
     def _tail(self, lines: int, start: int) -> tuple[str, ...]:
-        """The last lines of the log after byte ``start``; none if it cannot be read."""
+        """Return the last lines of the log after byte ``start``, or nothing if it is unreadable."""
         try:
             with open(self.host.paths.log, "rb") as file:
                 end = file.seek(0, 2)

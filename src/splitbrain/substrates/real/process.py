@@ -1,4 +1,4 @@
-"""A node that is a process of this machine, with all processes that it has started."""
+"""Nodes that run as local processes, including all of their descendants."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _END_S = 5.0
 
 
 class _KeeperMessage(msgspec.Struct):
-    """One line of a keeper: the program's pid, its exit code, or why it could not be started."""
+    """A line from a keeper, with the program's PID, its exit code, or the errno of a failed start."""
 
     pid: int = 0
     code: int | None = None
@@ -60,10 +60,10 @@ class ProcessInstance(Instance, asyncio.Protocol):
         log: str,
         environment: Mapping[str, str],
     ) -> ProcessInstance:
-        """Run ``argv`` under a keeper, in that cgroup if it is given; for the rest see ``spawn``.
+        """Run ``argv`` under a keeper, in ``cgroup`` if set. See ``spawn`` for the other arguments.
 
         Raises:
-            HostError: it cannot be started.
+            HostError: the program cannot be started.
         """
         keeper = spawn(
             (*command_prefix, *command(argv)),
@@ -84,12 +84,15 @@ class ProcessInstance(Instance, asyncio.Protocol):
         if not message.pid:
             await keeper.wait(_END_S)
             why = (
-                os.strerror(message.errno) if message.errno else f"its keeper ended; see {log}"
+                os.strerror(message.errno)
+                if message.errno
+                else f"its keeper process exited (see {log})"
             )
             raise HostError(
-                f"{target}: cannot start {argv[0]!r}: {why}; is it installed and executable?"
+                f"{target}: cannot start {argv[0]!r}: {why}. Check that it is installed and "
+                "executable"
             )
-        process = procfs.read_process(message.pid)  # None if it has ended already
+        process = procfs.read_process(message.pid)  # None if it has already exited
         instance.pid, instance._start = message.pid, process.start if process is not None else 0
         instance.journal_fields = {"pid": instance.pid}
         return instance
@@ -104,31 +107,31 @@ class ProcessInstance(Instance, asyncio.Protocol):
                 self._launched.set_result(message)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The keeper has ended, so no process of the node is left, unless the keeper was killed."""
+        """Handle the keeper's exit. Unless it was killed, all of the node's processes have exited."""
         if not self._launched.done():
             self._launched.set_result(_KeeperMessage())
         self.set_ended(-signal.SIGKILL)
 
     def members(self) -> tuple[int, ...]:
-        """The pids of the program and of all processes that it has started."""
+        """Return the PIDs of the program and all of its descendants."""
         return tuple(process.pid for process in self._tree.members())
 
     def program_state(self) -> str:
-        """The state of the first process alone: ``running``, ``stopped`` or ``absent``."""
+        """Return the state of the main process: ``running``, ``stopped`` or ``absent``."""
         process = procfs.read_process(self.pid) if self.returncode is None else None
         if process is None or not process.alive or process.start != self._start:
             return "absent"
         return "stopped" if process.state in ("T", "t") or is_frozen(self.pid) else "running"
 
     async def observe(self) -> ProcessState | None:
-        """All its processes, as /proc shows them."""
+        """Return the combined state of all of the node's processes, according to /proc."""
         state = await asyncio.to_thread(self._tree.state)
         if not state.alive:
             return None
         return ProcessState(f"{self.pid}:{self._start}", state.still, processes=state.alive)
 
     async def stop(self, timeout_s: float) -> None:
-        """SIGTERM to the program's process group; after its end or ``timeout_s``, SIGKILL to all."""
+        """Send SIGTERM to the process group, then kill whatever remains after exit or timeout."""
         if self.program_state() != "absent":
             await self.thaw()
             with contextlib.suppress(ProcessLookupError):
@@ -138,14 +141,19 @@ class ProcessInstance(Instance, asyncio.Protocol):
         await self.kill()
 
     async def kill(self) -> None:
-        """SIGKILL to all processes, until none is left."""
+        """Send SIGKILL to all processes until none is left."""
         try:
             surviving = await asyncio.to_thread(self._tree.kill)
         except PermissionError as error:
-            raise HostError(f"a process below pid {self.pid} is another user's") from error
+            raise HostError(
+                f"cannot kill the node's processes: a descendant of pid {self.pid} belongs "
+                "to another user"
+            ) from error
         if surviving or not await self._keeper.wait(_END_S):
             pids = ", ".join(map(str, surviving or (self._keeper.pid,)))
-            raise HostError(f"pid {pids} does not end by SIGKILL: a disk that hangs?")
+            raise HostError(
+                f"pid {pids} did not exit after SIGKILL. It may be blocked on a hung disk"
+            )
         await self._ended.wait()
 
     async def freeze(self) -> None:
@@ -156,10 +164,11 @@ class ProcessInstance(Instance, asyncio.Protocol):
 
 
 class ProcessHost(Host):
-    """This machine as the host of a node.
+    """A node's host on this machine.
 
     Attributes:
-        command_prefix: of commands that run in the node's network namespace; empty if it has none.
+        command_prefix: the prefix that runs a command in the node's network namespace, or empty if
+            the node has no namespace of its own.
     """
 
     command_prefix: tuple[str, ...] = ()
@@ -170,10 +179,10 @@ class ProcessHost(Host):
         self.instance: ProcessInstance | None = None
 
     async def launch(self, program: Program, environment: Mapping[str, str]) -> ProcessInstance:
-        """Start the program, in a cgroup of its own if we may create one.
+        """Start the program, in a separate cgroup if one can be created.
 
-        If the run may have faults of disks that the program cannot cause itself, its first start mounts
-        a disk that has them.
+        If the run uses disk faults that the program cannot simulate itself, the first start also
+        mounts a lossy disk.
         """
         if self.disk is None and needs_disk(self._run, program):
             self.disk = await LocalDisk.mount(self.paths.data_dir, self._run)
@@ -190,20 +199,20 @@ class ProcessHost(Host):
         return self.instance
 
     def _cgroup(self) -> str:
-        """The path of the node's cgroup, which depends only on the run and the node."""
+        """Return the path of the node's cgroup, which is derived from the run and the node name."""
         digest = hashlib.sha256(f"{self._run.label}\0{self.name}".encode()).hexdigest()[:16]
         return next((f"{parent}/splitbrain-{digest}" for parent in cgroup_places()), "")
 
     def program_state(self) -> str:
-        """``running``, ``stopped`` or ``absent``: the state of the program's first process."""
+        """Return the state of the main process: ``running``, ``stopped`` or ``absent``."""
         return self.instance.program_state() if self.instance is not None else "absent"
 
     def pids(self) -> tuple[int, ...]:
-        """The pids of the program and of all processes that it has started."""
+        """Return the PIDs of the program and all of its descendants."""
         return self.instance.members() if self.instance is not None else ()
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float) -> ExecResult:
-        """Run a command in the node's data directory, beside the program."""
+        """Run a command in the node's data directory and network namespace."""
         try:
             process = await asyncio.create_subprocess_exec(
                 *self.command_prefix,
@@ -215,7 +224,8 @@ class ProcessHost(Host):
             )
         except OSError as error:
             raise HostError(
-                f"node {self.name}: cannot run {argv[0]!r}: {error.strerror}; is it installed?"
+                f"node {self.name}: cannot run {argv[0]!r}: {error.strerror}. Check that it "
+                "is installed"
             ) from error
         try:
             async with asyncio.timeout(timeout_s):

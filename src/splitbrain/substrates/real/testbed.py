@@ -1,12 +1,12 @@
-"""The base of all testbeds with real nodes: files, ports, events, clocks, and closing everything.
+"""The base of all testbeds with real nodes, covering files, ports, events, clocks and cleanup.
 
 ::
 
-    <run>/logs/n1.log      standard output and error of n1; also logs of the proxies
-    <run>/data/n1/         data of n1; removed at the end unless ``keep-data``
-    <run>/config/n1/       the program's files
-    <run>/events/n1.jsonl  events that n1 reports
-    <sockets>/n1           n1's control socket, in a short private directory
+    <run>/logs/n1.log      n1's standard output and error (the proxies also log to logs/)
+    <run>/data/n1/         n1's data, removed after the run unless ``keep-data`` is set
+    <run>/config/n1/       the program's configuration files
+    <run>/events/n1.jsonl  events reported by n1
+    <sockets>/n1           n1's control socket, in a private directory with a short path
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class RealOptions(Options, owner="local, netns, docker, ssh"):
 
     @classmethod
     def from_spec(cls, spec: TestSpec) -> Self:
-        """The options of a test.  Raises RequestError if they are invalid for that test."""
+        """Read the options from a test spec. Raise RequestError if they are invalid for that test."""
         declarations = cls.declarations()
         for name, value in spec.options.items():
             if name in declarations:
@@ -62,15 +62,15 @@ class RealOptions(Options, owner="local, netns, docker, ssh"):
         return options
 
     def validate(self, spec: TestSpec) -> None:
-        """Reject values that the declarations allow, but that conflict or do not fit the test."""
+        """Reject values that are valid individually, but conflict with each other or the test."""
 
 
 class ReservedPort:
-    """A loopback port that is reserved for one node: ``port``, or any free one if that is 0.
+    """A loopback port reserved for one node. If ``port`` is 0, any free port is chosen.
 
-    A bound socket that does not listen reserves it for the whole run.  So the kernel gives the port
-    to no other program, not even while the node is dead.  The node can still listen there, because
-    both sockets have SO_REUSEADDR.
+    A socket that is bound but not listening holds the port for the whole run, so the kernel does
+    not assign it to another program even while the node is down. The node can still listen on the
+    port, because both sockets use SO_REUSEADDR.
     """
 
     def __init__(self, port: int = 0) -> None:
@@ -79,12 +79,13 @@ class ReservedPort:
         except OSError as error:
             if port:
                 raise HostError(
-                    f"port {port} of {HOST} is not available: {error.strerror}; find out who uses it "
-                    f"with 'ss -tanp sport = :{port}', or choose another port-base"
+                    f"port {port} on {HOST} is not available: {error.strerror}. Run 'ss "
+                    f"-tanp sport = :{port}' to see what is using it, or choose another "
+                    "port-base"
                 ) from error
             raise HostError(
-                f"no free port on {HOST}: {error.strerror}; 'ss -tan' lists the connections that use "
-                "them"
+                f"no free port on {HOST}: {error.strerror}. Run 'ss -tan' to list the "
+                "connections that are using ports"
             ) from error
         self.number: int = self._socket.getsockname()[1]
 
@@ -95,8 +96,8 @@ class ReservedPort:
         except OSError as error:
             raise HostError(
                 f"node {node}: port {self.number} is in use by another program "
-                f"({error.strerror}); find "
-                f"it with 'ss -ltnp sport = :{self.number}' and end it, or try again"
+                f"({error.strerror}). Find it with 'ss -ltnp sport = :{self.number}' and "
+                "stop it, or try again"
             ) from error
 
     def close(self) -> None:
@@ -115,7 +116,7 @@ def _bind(port: int) -> socket.socket:
 
 
 class RunFiles:
-    """The files of one run; directories outside the run directory are journaled."""
+    """The files of one run. Directories outside the run directory are recorded in the journal."""
 
     def __init__(self, run: RunInfo) -> None:
         self._run = run
@@ -133,11 +134,12 @@ class RunFiles:
         except OSError as error:
             self.remove(keep_data=True)
             raise HostError(
-                f"cannot make {error.filename}: {error.strerror}; choose another --store"
+                f"cannot create {error.filename}: {error.strerror}. Choose another directory "
+                "with --results-dir"
             ) from error
 
     def log(self, name: str) -> str:
-        """The log of a node, or of the proxies."""
+        """Return the log path for a node or a helper process, such as the proxies."""
         return f"{self.directory}/logs/{name}.log"
 
     def data(self, node: str) -> str:
@@ -147,14 +149,14 @@ class RunFiles:
         return f"{self.directory}/config/{node}"
 
     def events(self, node: str) -> str:
-        """The file to which the node appends its events."""
+        """Return the path of the file to which the node appends its events."""
         return f"{self.directory}/events/{node}.jsonl"
 
     def control(self, node: str) -> str:
         return f"{self.sockets}/{node}"
 
     def paths(self, node: str, address: str, ports: Mapping[str, str]) -> Paths:
-        """The paths of a node that uses this machine's files."""
+        """Return the paths for a node that uses the local file system."""
         return Paths(
             address=address,
             ports=ports,
@@ -169,14 +171,15 @@ class RunFiles:
         )
 
     def remove(self, *, keep_data: bool) -> None:
-        """Remove the directories outside the run directory, and the nodes' data."""
+        """Remove the run's private directories and, unless ``keep_data`` is set, the nodes' data."""
         if not keep_data:
             shutil.rmtree(f"{self.directory}/data", ignore_errors=True)
         while self._created:
             act, path = self._created.pop()
             if not remove_private(path, self._run.label):
                 raise HostError(
-                    f"cannot remove {path}: this run did not create it; check it yourself"
+                    f"{path} was not removed because this run did not create it. Inspect it "
+                    "and remove it manually"
                 )
             self._run.journal.undone(act)
 
@@ -197,13 +200,13 @@ class RunFiles:
 class _EventReader:
     """Reads the events that nodes append to their files.
 
-    A node appends JSON objects with ``base_monotonic_ns``, the machine's CLOCK_MONOTONIC, which all its
-    processes share.  That becomes ``time_ns`` since the test began.  Lines that were torn by a kill are
-    skipped.
+    Each event is a JSON object whose ``base_monotonic_ns`` is a reading of CLOCK_MONOTONIC, which
+    all processes on a machine share. The reader converts it to ``time_ns``, the time since the test
+    began. Lines truncated by a kill are skipped.
 
     Args:
-        files: path by node.
-        start_ns: CLOCK_MONOTONIC when the test began.
+        files: the path of each node's events file.
+        start_ns: the value of CLOCK_MONOTONIC when the test began.
         sink: called with each event.
     """
 
@@ -217,7 +220,7 @@ class _EventReader:
         self._partial_lines: dict[str, bytes] = {}
 
     def poll(self) -> None:
-        """Pass on all new events."""
+        """Deliver all new events to the sink."""
         for node, path in self._files.items():
             self._poll(node, path)
 
@@ -249,11 +252,11 @@ class _EventReader:
 
 
 class RealClocks(Generic[H]):
-    """Clock and disk faults, set through the nodes' control sockets.
+    """Injects clock and disk faults through the nodes' control sockets.
 
-    They are part of the node's process, so a restarted node has correct clocks and a working disk.
-    A dead node raises ``ConnectionError``, a paused one ``TimeoutError``.  Programs without a
-    control socket never have such faults, and healing them does nothing.
+    These faults live in the node's process, so a restarted node has correct clocks and a working
+    disk. Methods raise ``ConnectionError`` for a dead node and ``TimeoutError`` for a paused one. A
+    program without a control socket cannot have these faults, so healing them does nothing.
     """
 
     def __init__(self, nodes: Mapping[str, RealNode[H]], run: RunInfo) -> None:
@@ -278,17 +281,17 @@ class RealClocks(Generic[H]):
         await self.command(node, "clock-set", arguments)
 
     async def command(self, node: str, verb: str, arguments: Mapping[str, Any]) -> None:
-        # The fault ends with the node's process, so it need not be undone.
+        # The fault disappears when the node's process exits, so there is nothing to undo.
         act = self._run.intend(verb, node, arguments=dict(arguments), undo="")
         await self._nodes[node].control(verb, arguments, timeout_s=_CONTROL_S)
         self._run.journal.done(act)
 
 
 class RealTestbed(abc.ABC, Generic[H]):
-    """The part of ``contracts.testbed.Testbed`` that all substrates with real nodes share.
+    """The part of ``contracts.testbed.Testbed`` that is common to all substrates with real nodes.
 
     Args:
-        keep_data: leave the nodes' data in the run directory.
+        keep_data: whether to leave the nodes' data in the run directory.
     """
 
     net: Net
@@ -308,11 +311,11 @@ class RealTestbed(abc.ABC, Generic[H]):
         self._events = _EventReader(files, self._start_ns, run.events)
 
     async def open(self) -> Self:
-        """Open the testbed and return it; on failure it is closed again."""
+        """Open the testbed and return it. If opening fails, the testbed is closed."""
         try:
             await self._open()
         except BaseException:
-            # Report why it cannot be opened, not why it cannot be closed.
+            # An error during cleanup must not hide the original error.
             with contextlib.suppress(Exception):
                 await self.close()
             raise
@@ -320,18 +323,19 @@ class RealTestbed(abc.ABC, Generic[H]):
 
     @abc.abstractmethod
     async def _open(self) -> None:
-        """Make the nodes' hosts and ``add`` them, make the links, then ``start_event_reader``."""
+        """Create and ``add`` the hosts, set up the network, and call ``start_event_reader``."""
 
     def add(self, host: H) -> None:
-        """Add a node; call this in the spec's order."""
+        """Add a node. Nodes must be added in the order of the spec."""
         self.nodes[host.name] = RealNode(
             host, self.run, time_ns=self.time_ns, on_crash=self._crashes.append
         )
 
     def start_event_reader(self) -> None:
-        """Begin to read the nodes' events.
+        """Start reading the nodes' events.
 
-        An event ``test-start`` has the time of day, by which logs can be compared.
+        This also emits a ``test-start`` event with the wall-clock time, which is used to align logs
+        with the history.
         """
         self.run.events(
             {"kind": "test-start", "time_ns": self.time_ns(), "wall_ns": time.time_ns()}
@@ -349,30 +353,30 @@ class RealTestbed(abc.ABC, Generic[H]):
         return self.nodes[name]
 
     def links(self, node: str) -> Links:
-        """For each other node the address that ``node`` connects to: here the node's own."""
+        """Return the addresses that ``node`` uses to reach its peers. By default, they are direct."""
         return Links.direct(self.nodes, node)
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         return self.node(node).ports[port] if port else self.node(node).address
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
-        """None: clients use the network."""
+        """Return None, because clients use the network."""
         return None
 
     def time_ns(self) -> int:
-        """CLOCK_MONOTONIC since the testbed was opened."""
+        """Return the monotonic time since the testbed was opened."""
         return time.monotonic_ns() - self._start_ns
 
     async def settle(self) -> None:
-        """Make durable what the nodes have written so far, as if they had been set up long ago.
+        """Make everything written so far durable, as if the nodes had been set up long ago.
 
-        Servers do not sync everything that they write while they are being installed.
+        Servers do not sync everything that they write during installation.
         """
         disks = [node.host.disk for node in self.nodes.values()]
         await gather_all(disk.sync_all() for disk in disks if disk is not None)
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
-        """Let each fsync of ``node`` take ``extra_ms`` longer; 0 heals."""
+        """Add ``extra_ms`` to each of the node's fsyncs. 0 heals the fault."""
         disk = self.node(node).host.disk
         if disk is not None:
             await disk.slow(extra_ms)
@@ -380,7 +384,7 @@ class RealTestbed(abc.ABC, Generic[H]):
             await self.clock.command(node, "disk-slow", {"extra_ms": extra_ms})
 
     async def fail_disk(self, node: str, error: str | None) -> None:
-        """Let the disk of ``node`` fail with ``error``; None heals."""
+        """Make the node's disk fail with ``error``. None heals the fault."""
         disk = self.node(node).host.disk
         if disk is not None:
             await disk.fail(error)
@@ -388,17 +392,18 @@ class RealTestbed(abc.ABC, Generic[H]):
             await self.clock.command(node, "disk-fail", {"error": error})
 
     def crashes(self) -> Sequence[NodeCrash]:
-        """The crashes since the last call."""
+        """Return the crashes since the previous call."""
         crashes = tuple(self._crashes)
         self._crashes.clear()
         return crashes
 
-    # -- the end -----------------------------------------------------------------------------
+    # -- shutdown ----------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """End every node, read the last events, and remove everything that the testbed has made.
+        """Kill every node, read the last events, and remove everything that the testbed created.
 
-        Each step is tried, even if others fail; then the first failure is raised.
+        Every step is attempted even if an earlier one fails. The first failure is raised at the
+        end.
         """
         if self._closed:
             return
@@ -414,7 +419,7 @@ class RealTestbed(abc.ABC, Generic[H]):
         ):
             try:
                 await step()
-            except Exception as error:  # noqa: BLE001 - the rest must be closed; raised below
+            except Exception as error:  # noqa: BLE001 - finish closing, then raise it
                 failures.append(error)
         if failures:
             raise failures[0]
@@ -424,10 +429,10 @@ class RealTestbed(abc.ABC, Generic[H]):
 
     @abc.abstractmethod
     async def _end_links(self) -> None:
-        """Heal the links, and end the proxies or agents."""
+        """Heal the links, and stop the proxies or agents."""
 
     async def _clean_hosts(self) -> None:
-        """Copy the nodes' data if they are to be kept, and clean up the nodes' hosts."""
+        """Copy the nodes' data if it is to be kept, and clean up the hosts."""
 
     async def _stop_event_reader(self) -> None:
         if self._event_task is not None:
@@ -444,7 +449,7 @@ class RealTestbed(abc.ABC, Generic[H]):
 
 
 async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
-    """Await all at the same time, even if some fail; then raise the first failure."""
+    """Await everything concurrently, and raise the first failure only after all have finished."""
     results = await asyncio.gather(*awaitables, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):
@@ -454,56 +459,56 @@ async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
 
 @functools.cache
 def _why_no_mounts() -> str | None:
-    """Cached, because it starts a process."""
+    """Check whether lossy disks can be mounted. This starts a process, so the result is cached."""
     from splitbrain.substrates.lossy_disk.client import why_impossible
 
     return why_impossible()
 
 
-_STALE_NEEDS = "single messages are held back for seconds in simulation only; use --on sim"
+_STALE_NEEDS = "only the simulator can hold back individual messages for seconds. Use --on sim"
 
 
 class RealSubstrate(abc.ABC):
-    """The part of ``contracts.testbed.Substrate`` that all substrates with real nodes share."""
+    """The part of ``contracts.testbed.Substrate`` that is common to substrates with real nodes."""
 
     name: str
 
     @property
     def supports(self) -> frozenset[Fault]:
-        """The faults that can be injected here and now."""
+        """The faults that this substrate can inject on this machine."""
         return frozenset(Fault) - self.missing.keys()
 
     @property
     def missing(self) -> Mapping[Fault, str]:
-        """The other faults, and how to make each possible."""
+        """The unavailable faults, each with a reason and a remedy."""
         return {Fault.STALE: _STALE_NEEDS, **self.missing_here}
 
     @property
     @abc.abstractmethod
     def missing_here(self) -> Mapping[Fault, str]:
-        """The faults that are possible on some real nodes, but not here, and what would help."""
+        """The faults that only other substrates with real nodes can inject, each with a remedy."""
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
-        """Why programs cannot have disks with faults, and what would help; None if they can.
+        """Return the reason why lossy disks cannot be mounted and a remedy, or None if they can.
 
-        Such a disk is a file system of ours, see ``substrates.lossy_disk``, here on this machine.
+        By default this checks the local machine. See ``substrates.lossy_disk``.
         """
         return _why_no_mounts()
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run ``main`` to its end on a new asyncio event loop."""
+        """Run ``main`` to completion on a new asyncio event loop."""
         return asyncio.run(cast("Coroutine[Any, Any, T]", main()))
 
     async def open(self, run: RunInfo) -> RealTestbed[Any]:
-        """Make and open the testbed.  Call ``heal`` before, to undo what dead runs have left behind.
+        """Create and open the testbed. Call ``heal`` first, to clean up after dead runs.
 
         Raises:
-            HostError: something that it needs is missing, or fails.
-            RequestError: an option of the substrate is malformed.
+            HostError: a prerequisite is missing or has failed.
+            RequestError: a substrate option is invalid.
         """
         testbed = await self._testbed(run)
         return await testbed.open()
 
     @abc.abstractmethod
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
-        """Make the testbed, without opening it."""
+        """Create the testbed without opening it."""

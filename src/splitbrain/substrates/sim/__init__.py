@@ -1,7 +1,8 @@
-"""The simulator: all nodes, links, disks, clocks and clients in one process, on virtual time.
+"""The simulator, which runs all nodes, links, disks and clients in one process on virtual time.
 
-``loop`` is the event loop, ``network`` has the links, their faults and the clients' calls, ``disk``
-the disks, and ``node`` the nodes.  ``testbed`` combines them, and ``knobs`` has the options.
+``loop`` is the event loop. ``network`` simulates links, link faults and client calls. ``disk`` and
+``node`` simulate disks and nodes. ``testbed`` ties them together, and ``knobs`` defines the
+options.
 """
 
 from __future__ import annotations

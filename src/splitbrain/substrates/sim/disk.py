@@ -1,17 +1,18 @@
-"""The disk of a simulated node: visible data, and durable data.
+"""The disk of a simulated node, which distinguishes visible data from durable data.
 
-Each file has two contents: the visible one, and the durable one.  They differ by what was appended,
-replaced or removed and not yet synced.
+Each file has visible contents and durable contents. They differ by the appends, replacements and
+removals that have not been synced yet.
 
-- **kill**: the visible data stay, as in the page cache, but are still not durable.
-- **power**: the durable data stay, and a random prefix of the bytes that were appended and not
-  synced: all, none, or any number.
-- Of the pending requests, the first few (a random number, often none) have taken effect, although
-  the node was not notified; later ones have not.  So a replace is atomic, and nothing is durable
-  unless everything before it is.
+- After a **kill**, the visible data remains, as it would in the page cache, but is still not
+  durable.
+- After a **power** loss, the durable data remains, plus a random prefix of the unsynced appended
+  bytes. The prefix can be empty or complete.
+- In both cases, a random prefix of the pending requests (often empty) has taken effect without the
+  node being notified. A replacement is therefore atomic, and a request is durable only if all
+  earlier requests are.
 
-Syncs take time, and the disk does one at a time.  All requests that arrive meanwhile share the next one
-(group commit), and complete in their order.
+Syncs take time and run one at a time. All requests that arrive during a sync share the next one
+(group commit), and complete in order.
 
     >>> from splitbrain.env.random import Random
     >>> from splitbrain.substrates.sim.loop import SimLoop
@@ -36,7 +37,7 @@ _MS = 1_000_000
 
 
 class SimDiskCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """The numbers of requests, and of the syncs that they have shared."""
+    """Request counts, and the number of syncs that served those requests."""
 
     appends: int
     fsyncs: int
@@ -44,11 +45,12 @@ class SimDiskCounts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _File:
-    """A file: its visible content (``data``, ``exists``) and its durable one.
+    """A file's visible contents (``data``, ``exists``) and its durable contents.
 
-    If ``extends_durable``, the durable content is ``data[:synced]``, and the name itself is durable if
-    ``is_name_durable``.  Otherwise the durable content is ``old_durable``, from before a replace or a
-    removal; None: there was no file.
+    If ``extends_durable`` is true, the durable contents are ``data[:synced]``, and
+    ``is_name_durable`` records whether the directory entry is durable. Otherwise the file has been
+    replaced or removed, and the durable contents are ``old_durable``, where None means that no file
+    existed.
     """
 
     __slots__ = (
@@ -71,7 +73,7 @@ class _File:
         self.error: OSError | None = None
 
     def detach_durable(self) -> None:
-        """Start a new visible content, and keep the durable one."""
+        """Start new visible contents, preserving the durable contents."""
         if self.extends_durable:
             self.old_durable = bytes(self.data[: self.synced]) if self.is_name_durable else None
             self.extends_durable = False
@@ -79,7 +81,7 @@ class _File:
         self.synced = 0
 
     def mark_durable(self, data: bytearray, length: int) -> None:
-        """``data[:length]`` has become durable, even if it is not visible any more."""
+        """Record that ``data[:length]`` is durable, even if it is no longer visible."""
         if self.data is data and self.exists:
             self.extends_durable = self.is_name_durable = True
             self.synced = max(self.synced, length)
@@ -87,7 +89,7 @@ class _File:
             self.old_durable = bytes(data[:length])
 
     def mark_removed(self, data: bytearray) -> None:
-        """The removal that left ``data`` has become durable."""
+        """Record that the removal that created the buffer ``data`` is durable."""
         if self.data is data and not self.exists:
             self.extends_durable, self.is_name_durable, self.synced = True, False, 0
         elif not self.extends_durable:
@@ -95,7 +97,7 @@ class _File:
 
 
 class _DiskRequest:
-    """A sync of the bytes so far, or a replace."""
+    """A pending sync or replacement."""
 
     __slots__ = ("data", "done", "existed", "file", "length", "old_data", "removed")
 
@@ -111,19 +113,19 @@ class _DiskRequest:
         self.length = len(file.data)
         self.done = done
         self.old_data = old_data
-        """For a replace: the visible content before it, if the file ``existed``."""
+        """For a replacement, the previous visible contents, if the file ``existed``."""
         self.existed = existed
         self.removed: list[tuple[_File, bytearray]] = []
 
 
 class SimDisk:
-    """A node's disk, which all incarnations of the node share.
+    """A node's disk, shared by all incarnations of the node.
 
     Args:
-        random: the random numbers of this disk.
-        fsync_ns: least duration of a sync.
-        jitter_ns: the limit of a further random duration.
-        grid_ns: ends of syncs are rounded up to multiples of this; 0 for none.
+        random: the source of randomness for this disk.
+        fsync_ns: the minimum duration of a sync.
+        jitter_ns: the maximum additional random duration.
+        grid_ns: if nonzero, completion times are rounded up to a multiple of this.
     """
 
     def __init__(
@@ -146,16 +148,16 @@ class SimDisk:
         self._incarnation = 0
         self._death_count = 0
         self.on_completion: Callable[[tuple[DiskDone, Exception | None]], None] = _without_node
-        """Runs a completion on the node."""
+        """Delivers a completion to the node."""
         self._appends = self._fsyncs = self._syncs = 0
         self.extra_ns = 0
-        """The additional duration of syncs: the fault ``disk-slow``."""
+        """The delay that the ``disk-slow`` fault adds to each sync."""
         self.error: int | None = None
-        """The errno of every write and sync, such as ENOSPC or EIO; None: they succeed."""
+        """An injected errno, such as ENOSPC or EIO, that fails every write and sync."""
 
     @property
     def has_unreported_error(self) -> bool:
-        """Whether a write has failed that the next sync will report to the node."""
+        """Whether a write has failed, and the next sync has yet to report the error."""
         return any(file.error is not None for file in self._files.values())
 
     # -- the Disk protocol -------------------------------------------------------------------
@@ -164,12 +166,12 @@ class SimDisk:
         return tuple(sorted(name for name, file in self._files.items() if file.exists))
 
     def read(self, name: str) -> bytes:
-        """The visible content of the file; empty if there is none."""
+        """Return the file's visible contents. A missing file reads as empty."""
         file = self._files.get(name)
         return bytes(file.data) if file is not None else b""
 
     def append(self, name: str, data: bytes) -> None:
-        """Append to the file; the next fsync of the file reports errors."""
+        """Append to the file. Any error is reported by the file's next fsync."""
         self._appends += 1
         file = self._open(name)
         if self.error is not None:
@@ -178,12 +180,12 @@ class SimDisk:
             file.data += data
 
     def fsync(self, name: str, done: DiskDone) -> None:
-        """Make durable what was appended so far, then call ``done``."""
+        """Make all earlier appends to the file durable, then call ``done``."""
         self._fsyncs += 1
         self._submit(_DiskRequest(self._open(name), done))
 
     def replace(self, name: str, data: bytes, done: DiskDone) -> None:
-        """Make ``data`` the content, atomically and durably, then call ``done``."""
+        """Replace the file's contents atomically and durably, then call ``done``."""
         self._fsyncs += 1
         existed = name in self._files and self._files[name].exists
         file = self._open(name)
@@ -194,7 +196,7 @@ class SimDisk:
         self._submit(_DiskRequest(file, done, old_data, existed))
 
     def remove(self, name: str) -> None:
-        """Remove the file; the next sync makes that durable."""
+        """Remove the file. The next sync makes the removal durable."""
         file = self._files.get(name)
         if file is None or not file.exists:
             return
@@ -204,7 +206,7 @@ class SimDisk:
         self._removed.append((file, file.data))
 
     def plant(self, name: str, data: bytes) -> None:
-        """Write a file from outside the node; it is durable at once."""
+        """Write a file from outside the node. It is durable immediately."""
         file = self._open(name)
         file.detach_durable()
         file.data += data
@@ -214,14 +216,14 @@ class SimDisk:
     def _open(self, name: str) -> _File:
         file = self._files.get(name)
         if file is None:
-            assert name, "a file needs a name"
-            assert "/" not in name, f"not a flat name: {name!r}"
+            assert name, "the file name is empty"
+            assert "/" not in name, f"invalid file name {name!r}"
             file = self._files[name] = _File()
         file.exists = True
         return file
 
     def durable(self, name: str) -> bytes:
-        """What a loss of power now would leave of the file at least."""
+        """Return the bytes of the file that are guaranteed to survive a power loss now."""
         file = self._files.get(name)
         if file is None:
             return b""
@@ -275,14 +277,14 @@ class SimDisk:
         code = self.error or errno.EIO
         return OSError(code, f"{os.strerror(code)} (injected): {what}")
 
-    # -- deaths ------------------------------------------------------------------------------
+    # -- kills and power loss ----------------------------------------------------------------
 
     def kill(self) -> None:
-        """The node was killed: its data stay visible, and pending requests do not complete."""
+        """Simulate a kill: data stays visible, and pending requests never complete."""
         self._die(durable=False)
 
     def power(self) -> None:
-        """The node has lost power: only durable data stay, and perhaps a part of the others."""
+        """Simulate a power loss: durable data survives, and possibly some unsynced data."""
         self._die(durable=True)
         for name in sorted(self._files):
             file = self._files[name]
@@ -327,11 +329,11 @@ class SimDisk:
         ]
         self._running, self._queue = [], []
         for file in self._files.values():
-            file.error = None  # only the program that has died would have got it
+            file.error = None  # the error belonged to the dead incarnation
         self._death_count += 1
 
     def _surviving_bytes(self, name: str, unsynced: int) -> int:
-        """How many of the unsynced bytes have reached the disk nevertheless."""
+        """Choose how many unsynced bytes reached the disk anyway."""
         if not unsynced:
             return 0
         draw = self._fraction("tear", name)
@@ -349,10 +351,10 @@ class SimDisk:
 
 
 def _undo_replace(request: _DiskRequest) -> None:
-    """Undo a replace that did not take effect, and everything after it."""
+    """Undo a replacement that did not take effect, along with all later writes."""
     if request.old_data is not None:
         request.file.data, request.file.exists = request.old_data, request.existed
 
 
 def _without_node(completion: tuple[DiskDone, Exception | None]) -> None:
-    raise AssertionError("a disk without a node completed a request")
+    raise AssertionError("a request completed on a disk that is not attached to a node")

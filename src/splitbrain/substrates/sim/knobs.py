@@ -1,7 +1,8 @@
-"""The options of the simulator.
+"""The simulator's options.
 
-*Knobs* are timing settings that make rare interleavings more likely.  Unless an option sets a knob,
-the run's seed chooses it: usually the value in ``Knobs``, and sometimes another one.
+*Knobs* are timing settings that make rare interleavings more likely. A knob that is not set by an
+option is chosen from the run's seed. It usually gets the default value in ``Knobs``, and
+occasionally another.
 """
 
 from __future__ import annotations
@@ -23,49 +24,54 @@ _MILLISECONDS = (0.0, 60_000.0)
 class KnobOptions(Options, owner="sim"):
     sim_delay_ms: float | None = option(
         None,
-        "Minimum delay of a simulated message, in milliseconds. By default the seed chooses it.",
+        "Minimum delay of a simulated message, in milliseconds. By default it is derived "
+        "from the seed.",
         between=_MILLISECONDS,
     )
     sim_jitter_ms: float | None = option(
         None,
-        "Maximum random delay that is added to a simulated message, in milliseconds. By default "
-        "the seed chooses it.",
+        "Maximum random delay added to each simulated message, in milliseconds. By default "
+        "it is derived from the seed.",
         between=_MILLISECONDS,
     )
     sim_fsync_ms: float | None = option(
         None,
-        "Minimum duration of a simulated fsync, in milliseconds; up to as much is added at random. "
-        "By default the seed chooses it.",
+        "Minimum duration of a simulated fsync, in milliseconds. Each fsync takes up to "
+        "twice this long. By default it is derived from the seed.",
         between=_MILLISECONDS,
     )
     sim_order: Literal["time", "shuffled"] | None = option(
         None,
-        "Order of simulated events. With shuffled, times are rounded to 1 ms and simultaneous "
-        "events are shuffled, except the messages of one link. By default the seed chooses it.",
+        "Order of simulated events. With time, events run in time order. With shuffled, "
+        "times are rounded to 1 ms and simultaneous events run in random order, although "
+        "each link's messages stay in order. By default it is derived from the seed.",
     )
 
 
 class SimOptions(Options, owner="sim"):
-    """Permanent imperfections of links and clocks, which other substrates reject."""
+    """Permanent imperfections of links and clocks. Other substrates reject these options."""
 
     sim_duplicates: float = option(
         0.0,
-        "Each link between nodes duplicates a random share of its messages, up to this share.",
+        "Maximum fraction of messages that a link between nodes duplicates. Each link gets "
+        "a random rate up to this value.",
         between=(0.0, 1.0),
     )
     sim_reordering: float = option(
         0.0,
-        "Each link between nodes reorders a random share of its messages, up to this share.",
+        "Maximum fraction of messages that a link between nodes reorders. Each link gets a "
+        "random rate up to this value.",
         between=(0.0, 1.0),
     )
     sim_client_loss: float = option(
         0.0,
-        "Each link between clients and a node loses a random share of its messages, up to this "
-        "share, and delivers a similar share late.",
+        "Maximum fraction of messages that a link between clients and a node loses. Each "
+        "link gets a random rate up to this value, and delivers a similar fraction late.",
         between=(0.0, 0.5),
     )
     clocks_ahead: str = option(
-        "", "Nodes whose wall clocks are ahead from the start, in milliseconds, such as n2=300."
+        "",
+        "Nodes whose wall clocks start ahead, with the offset in milliseconds, such as n2=300.",
     )
 
 
@@ -86,18 +92,18 @@ _HUNT_VALUES: Mapping[str, tuple[Any, ...]] = {
     "sim-client-loss": (0.0, 0.05, 0.1, 0.1),
     "link-jitter-ms": (0, 5, 20),
 }
-"""The values from which a hunt draws."""
+"""The values that a hunt chooses from."""
 
 
 def clocks_ahead_ms(spec: TestSpec) -> Mapping[str, float]:
-    """The option ``clocks-ahead`` by node.  Raises RequestError if it is malformed."""
+    """Parse the ``clocks-ahead`` option by node. Raise RequestError if it is malformed."""
     return milliseconds_by_node("clocks-ahead", SimOptions.of(spec).clocks_ahead, spec.nodes)
 
 
 def permanent_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
-    """What a link between nodes always does to messages; None: nothing.
+    """Return the shape that always applies to a link between nodes, or None.
 
-    Each directed link has its own random share of the options' values.
+    Each directed link gets its own random fraction of the option values.
 
     >>> spec = TestSpec(workload="append", options={"sim-duplicates": 0.1}, seed=1)
     >>> permanent_shape(spec, "n1", "n2").duplicate < 0.1
@@ -115,11 +121,11 @@ def permanent_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
 
 
 _LATE_MS = 2000.0
-"""How late a request may arrive at most: a connection may keep it after its client has given up."""
+"""The maximum lateness of a request. A connection can still deliver one after its client times out."""
 
 
 def permanent_client_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
-    """What a link between clients and a node always does, to requests and to answers; None: nothing."""
+    """Return the shape that always applies to a link between clients and a node, or None."""
     loss = SimOptions.of(spec).sim_client_loss
     if not loss:
         return None
@@ -135,7 +141,7 @@ _AHEAD_MS = (20, 300, 3000)
 
 
 def drawn_world(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
-    """The options of one run of a hunt; in every second one a node's wall clock is ahead."""
+    """Choose the options for one run of a hunt. In half the runs, one node's wall clock is ahead."""
     options: dict[str, Scalar] = {
         name: choices.choice(name, values) for name, values in _HUNT_VALUES.items()
     }
@@ -147,7 +153,7 @@ def drawn_world(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
 
 
 class Knobs(msgspec.Struct, frozen=True, kw_only=True):
-    """The values of the knobs in one run."""
+    """The knob values for one run."""
 
     delay_ms: float = 0.5
     jitter_ms: float = 1.0
@@ -156,10 +162,10 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def draw(cls, random: Random, options: Mapping[str, Any]) -> Knobs:
-        """Take the values of ``options``, and random ones for the others.
+        """Use the values in ``options``, and choose the remaining knobs at random.
 
         Raises:
-            RequestError: an option is malformed.
+            RequestError: an option is invalid.
         """
         drawn = {
             name: random.stream("knob", name).choice(choices)

@@ -1,8 +1,8 @@
-"""An asyncio event loop of virtual time: it never sleeps, it jumps to the next timer.
+"""An asyncio event loop with virtual time. Instead of sleeping, it jumps to the next timer.
 
-The harness and its clients are ordinary asyncio code.  Ten simulated minutes take only as long as their
-callbacks.  Nodes are plain callbacks on the same heap, without tasks, futures and contexts:
-:meth:`SimLoop.schedule_ns` and :meth:`SimLoop.post_ns`.
+The harness and its clients are ordinary asyncio code, and ten simulated minutes take only as long
+as their callbacks take to run. Nodes are scheduled on the same heap as plain callbacks, without
+tasks, futures or contexts (see :meth:`SimLoop.schedule_ns` and :meth:`SimLoop.post_ns`).
 
     >>> import asyncio
     >>> async def main() -> float:
@@ -11,23 +11,26 @@ callbacks.  Nodes are plain callbacks on the same heap, without tasks, futures a
     >>> SimLoop().run(main)
     3600.0
 
-Contract:
+The loop guarantees the following:
 
-- Callbacks that are due at the same instant run in the order in which they were scheduled.  What they
-  schedule for the same instant runs after them.  With a *shuffle* stream, events that become due at one
-  instant are shuffled instead, but those of one lane keep their order, such as the messages of a link.
-- Time is an integer of nanoseconds; ``time()`` is the same in seconds.  A timer never fires early, not
-  even by a rounding error.
-- If nothing is ready and no timer is left, nothing can ever happen.  :class:`Deadlock` is raised at
-  once, and says which tasks wait, and where.  Nodes with periodic timers hide such a deadlock.  So the
-  loop also ends in the same way after a *horizon*, and if too many callbacks run at one instant.
-- There are no threads, processes, signals and sockets: their methods raise, and say what to do instead.
-- Runs are deterministic.  Tasks are hashed by their number, not by their address, so that sets of tasks
-  (TaskGroup, as_completed, wait) have the same order in each run.  Garbage is collected after fixed
-  numbers of events.
+- Callbacks that are due at the same instant run in the order in which they were scheduled. Anything
+  that they schedule for the same instant runs after them. With a *shuffle* stream, simultaneous
+  events run in random order instead, except that events in the same *lane*, such as the messages on
+  one link, stay in order.
+- Time is an integer number of nanoseconds, which ``time()`` returns in seconds. A timer never fires
+  early, not even by a rounding error.
+- If nothing is ready and no timer is pending, the loop immediately raises :class:`Deadlock`, which
+  lists the waiting tasks and their locations. Nodes with periodic timers would hide such a
+  deadlock, so it is also raised when the time *horizon* is reached, or when too many callbacks run
+  at one instant.
+- Threads, processes, signals and sockets are not supported. Their methods raise an error that
+  suggests an alternative.
+- Runs are deterministic. Tasks are hashed by number instead of by address, so sets of tasks (in
+  TaskGroup, as_completed and wait) have the same order in every run. Garbage is collected after a
+  fixed number of events.
 
-``async-solipsism`` and ``looptime`` have the same idea, on top of asyncio's own selector loop.  This
-loop has no selector below it.
+``async-solipsism`` and ``looptime`` implement the same idea on top of asyncio's selector loop. This
+loop does not use a selector.
 """
 
 from __future__ import annotations
@@ -49,11 +52,11 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 
 _Entry = tuple[int, int, Callable[[Any], None] | None, Any]
-"""(when_ns, sequence, function of one argument, argument); for None the argument is a _Handle."""
+"""(when_ns, sequence, function, argument). If the function is None, the argument is a _Handle."""
 
 
 class _Handle:
-    """A pending callback: asyncio's Handle and TimerHandle, and a node's timer."""
+    """A pending callback, which serves as asyncio's Handle and TimerHandle and as a node timer."""
 
     __slots__ = ("_args", "_callback", "_context", "_when_ns")
 
@@ -70,7 +73,7 @@ class _Handle:
         self._when_ns = when_ns
 
     def cancel(self) -> None:
-        """Cancel the callback, unless it has run."""
+        """Cancel the callback if it has not run yet."""
         self._callback = None
         self._args = ()
 
@@ -78,12 +81,12 @@ class _Handle:
         return self._callback is None
 
     def when(self) -> float:
-        """The loop time, in seconds, at which it is due."""
+        """Return the loop time at which the callback is due, in seconds."""
         return self._when_ns / 1e9
 
 
 def _shuffle_lanes(batch: list[_Entry], stream: Stream) -> list[_Entry]:
-    """Shuffle the entries, but keep the order within each lane; see ``_lane_of``."""
+    """Shuffle the entries, preserving the order within each lane (see ``_lane_of``)."""
     lanes: dict[int, list[_Entry]] = {}
     for entry in reversed(batch):
         lanes.setdefault(_lane_of(entry), []).append(entry)
@@ -103,20 +106,20 @@ _LISTED_MAX = 12
 
 
 class Deadlock(HarnessError):
-    """Nothing can ever happen again, or the horizon has passed; the message names the waiting tasks."""
+    """The simulation is stuck or has passed its horizon. The message lists the waiting tasks."""
 
 
 class _Task(asyncio.Task[T_co]):
-    """A task whose hash is its number: sets of tasks have the same order in each run.
+    """A task that is hashed by its number, so that sets of tasks have a deterministic order.
 
-    asyncio iterates over sets of tasks, such as when a TaskGroup cancels them.  With hashes by address,
-    that order would differ from process to process.
+    asyncio iterates over sets of tasks, for example when a TaskGroup cancels them. With the default
+    hash by address, that order would differ between processes.
     """
 
     __slots__ = ("number",)
 
     def __init__(self, number: int, coro: Coroutine[Any, Any, T_co], **options: Any) -> None:
-        self.number = number  # before the base class puts the task into its set of all tasks
+        self.number = number  # set first, because the base class hashes the task
         super().__init__(coro, **options)
 
     def __hash__(self) -> int:
@@ -128,17 +131,17 @@ def _waiting_tasks_text(tasks: Iterable[asyncio.Task[Any]]) -> str:
         f"{task.get_name()} in {_location(task)}" for task in tasks if not task.done()
     ]
     if not descriptions:
-        return "no task is left"
+        return "No tasks are waiting"
     omitted = (
         ""
         if len(descriptions) <= _LISTED_MAX
         else f", and {len(descriptions) - _LISTED_MAX} more"
     )
-    return "waiting: " + ", ".join(descriptions[:_LISTED_MAX]) + omitted
+    return "Waiting tasks: " + ", ".join(descriptions[:_LISTED_MAX]) + omitted
 
 
 def _location(task: asyncio.Task[Any]) -> str:
-    """``function (file:line)`` of the innermost coroutine in which the task is suspended."""
+    """Return ``function (file:line)`` for the innermost coroutine of a suspended task."""
     coro: Any = task.get_coro()
     location = "its first step"
     for _ in range(100):
@@ -152,19 +155,21 @@ def _location(task: asyncio.Task[Any]) -> str:
 
 
 class _NoOutsideWorld(asyncio.AbstractEventLoop):
-    """The methods of a loop that need the operating system; each raises, and names an alternative."""
+    """The event loop methods that need the operating system. They raise an explanatory error."""
 
     get_debug = staticmethod(bool)
-    """``bool()`` is False: debug mode would read real clocks.  Every future calls it, so it is fast."""
+    """Always False, because debug mode reads real clocks. Every future calls this, so it must be
+    fast.
+    """
 
     def set_debug(self, enabled: bool) -> None:
-        """Ignored."""
+        """Ignore the request, because debug mode is not supported."""
 
     async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        """Nothing: there is no executor."""
+        """Do nothing, because there is no executor."""
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Log an exception of a callback with asyncio's logger, as other loops do."""
+        """Log a callback's exception to asyncio's logger, as other event loops do."""
         error = context.get("exception")
         exception = (type(error), error, error.__traceback__) if error else None
         logging.getLogger("asyncio").error("%s", context.get("message"), exc_info=exception)
@@ -172,27 +177,27 @@ class _NoOutsideWorld(asyncio.AbstractEventLoop):
 
 _REMEDIES: dict[str, tuple[str, str]] = {
     "run_in_executor set_default_executor": (
-        "a thread or executor",
-        "use an async client, or --on local",
+        "threads and executors",
+        "Use an async client, or run with --on local",
     ),
     "add_signal_handler remove_signal_handler": (
-        "a signal handler of the loop",
-        "use signal.signal and loop.call_soon_threadsafe",
+        "event loop signal handlers",
+        "Use signal.signal and loop.call_soon_threadsafe",
     ),
     "subprocess_exec subprocess_shell connect_read_pipe connect_write_pipe": (
-        "a subprocess",
-        "use --on local",
+        "subprocesses",
+        "Run with --on local",
     ),
     "add_reader remove_reader add_writer remove_writer": (
-        "a file descriptor to watch",
-        "use --on local",
+        "file descriptor watchers",
+        "Run with --on local",
     ),
     "create_connection create_server create_unix_connection create_unix_server "
     "create_datagram_endpoint connect_accepted_socket start_tls sendfile getaddrinfo getnameinfo "
     "sock_accept sock_connect sock_recv sock_recv_into sock_recvfrom sock_recvfrom_into "
     "sock_sendall sock_sendto sock_sendfile": (
-        "a socket",
-        "call nodes through testbed.caller(), or use --on local",
+        "sockets",
+        "Call nodes through testbed.caller(), or run with --on local",
     ),
 }
 
@@ -200,7 +205,7 @@ _REMEDIES: dict[str, tuple[str, str]] = {
 def _refusal(method: str, what: str, remedy: str) -> Callable[..., NoReturn]:
     def refuse(*_: Any, **__: Any) -> NoReturn:
         raise HarnessError(
-            f"simulation: {what} ({method}) does not exist in virtual time; {remedy}"
+            f"{what} are not available in a simulation ({method} was called). {remedy}"
         )
 
     return refuse
@@ -213,17 +218,18 @@ for _methods, (_what, _remedy) in _REMEDIES.items():
 
 T = TypeVar("T")
 _EVENTS_PER_GC = 200_000
-_GCS_PER_FULL_GC = 25  # the others collect only young garbage
-_INSTANT_MAX = 5_000_000  # more callbacks at one instant count as an endless loop
-_TASKS_PER_SWEEP = 256  # after so many new tasks, the finished ones are dropped from the list
+_GCS_PER_FULL_GC = 25  # other collections cover only the young generations
+_INSTANT_MAX = 5_000_000  # more callbacks than this at one instant indicate an infinite loop
+_TASKS_PER_SWEEP = 256  # how often finished tasks are dropped from the task list
 
 
 class SimLoop(_NoOutsideWorld):
-    """An event loop of virtual time; see the module.
+    """An event loop with virtual time. See the module docstring for its guarantees.
 
     Args:
-        shuffle: shuffles simultaneous events; None: they run in the order in which they were scheduled.
-        horizon_ns: the loop time at which a run is aborted; None: never.
+        shuffle: a stream for shuffling simultaneous events. If None, they run in the order in which
+            they were scheduled.
+        horizon_ns: the loop time at which the run is aborted, or None for no limit.
     """
 
     def __init__(self, *, shuffle: Stream | None = None, horizon_ns: int | None = None) -> None:
@@ -247,11 +253,11 @@ class SimLoop(_NoOutsideWorld):
     # -- scheduling callbacks ----------------------------------------------------------------
 
     def time(self) -> float:
-        """Virtual seconds since the loop was created."""
+        """Return the virtual seconds since the loop was created."""
         return self.now_ns / 1e9
 
     def post_ns(self, when_ns: int, function: Callable[[Any], None], argument: Any) -> None:
-        """Run ``function(argument)`` at ``when_ns``; cannot be cancelled, but costs the least."""
+        """Run ``function(argument)`` at ``when_ns``. This is cheapest, but cannot be canceled."""
         self._sequence = sequence = self._sequence + 1
         if when_ns <= self.now_ns:
             self._ready.append((when_ns, sequence, function, argument))
@@ -259,7 +265,7 @@ class SimLoop(_NoOutsideWorld):
             heappush(self._heap, (when_ns, sequence, function, argument))
 
     def schedule_ns(self, when_ns: int, callback: Callable[[], Any]) -> _Handle:
-        """Run ``callback`` at ``when_ns``, unless the returned timer is cancelled before."""
+        """Run ``callback`` at ``when_ns``, and return a timer that can cancel it."""
         timer = _Handle(callback, (), None, when_ns)
         self.post_ns(when_ns, None, timer)  # type: ignore[arg-type]
         return timer
@@ -270,7 +276,7 @@ class SimLoop(_NoOutsideWorld):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> _Handle:
-        """Run the callback at this instant, after everything that is ready."""
+        """Run the callback at the current instant, after everything that is already ready."""
         if context is None:
             context = contextvars.copy_context()
         handle = _Handle(callback, args, context, self.now_ns)
@@ -297,9 +303,7 @@ class SimLoop(_NoOutsideWorld):
         """Run the callback once ``time() >= when``."""
         when_ns = round(when * 1e9)
         if when_ns / 1e9 < when:
-            when_ns += (
-                1  # never early: code that waits until time() >= when must find that true
-            )
+            when_ns += 1  # round up, so that the timer never fires early
         if context is None:
             context = contextvars.copy_context()
         timer = _Handle(callback, args, context, when_ns)
@@ -312,11 +316,11 @@ class SimLoop(_NoOutsideWorld):
         *args: Any,
         context: contextvars.Context | None = None,
     ) -> _Handle:
-        """``call_soon`` for signal handlers; other threads are refused."""
+        """Like ``call_soon``, for use in signal handlers. Calls from other threads are rejected."""
         if threading.get_ident() != self._thread:
             raise HarnessError(
-                "simulation: call from another thread; on `sim` all code runs in one thread, "
-                "so use an async client, or --on local"
+                "the simulation was called from another thread, but it runs all code in one "
+                "thread. Use an async client, or run with --on local"
             )
         return self.call_soon(callback, *args, context=context)
 
@@ -328,7 +332,7 @@ class SimLoop(_NoOutsideWorld):
     def create_task(  # type: ignore[override]
         self, coro: Coroutine[Any, Any, T], *, name: object = None, context: Any = None
     ) -> asyncio.Task[T]:
-        """Create a task; tasks are numbered from 1."""
+        """Create a task. Tasks are numbered from 1."""
         if self._task_factory is not None:
             extra = {} if context is None else {"context": context}
             task: asyncio.Task[T] = self._task_factory(self, coro, **extra)
@@ -343,7 +347,7 @@ class SimLoop(_NoOutsideWorld):
         return task
 
     def set_task_factory(self, factory: Any) -> None:
-        """Let ``factory`` create the tasks; the caller must keep them deterministic."""
+        """Create tasks with ``factory``. The caller is responsible for determinism."""
         self._task_factory = factory
 
     def get_task_factory(self) -> Any:
@@ -352,7 +356,7 @@ class SimLoop(_NoOutsideWorld):
     # -- running -----------------------------------------------------------------------------
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run ``main()`` to its end, then cancel the remaining tasks and close the loop."""
+        """Run ``main()`` to completion, then cancel the remaining tasks and close the loop."""
         gc_was_enabled = gc.isenabled()
         gc.disable()
         try:
@@ -367,7 +371,7 @@ class SimLoop(_NoOutsideWorld):
                     gc.enable()
 
     def run_until_complete(self, future: Any) -> Any:
-        """Run until ``future`` is done; raises Deadlock if that can never happen."""
+        """Run until ``future`` is done. Raise Deadlock if that can never happen."""
         self._check_open()
         is_new_task = not asyncio.isfuture(future)
         task: asyncio.Future[Any] = asyncio.ensure_future(future, loop=self)
@@ -376,22 +380,25 @@ class SimLoop(_NoOutsideWorld):
             self.run_forever()
         except BaseException:
             if is_new_task and task.done() and not task.cancelled():
-                task.exception()  # or asyncio would report it as never retrieved
+                task.exception()  # otherwise asyncio reports it as never retrieved
             raise
         finally:
             task.remove_done_callback(self._stop_when_done)
         if not task.done():
-            raise HarnessError("simulation: the loop was stopped before its main task was done")
+            raise HarnessError("the simulation loop was stopped before its main task finished")
         return task.result()
 
     def _stop_when_done(self, _: asyncio.Future[Any]) -> None:
         self._stopping = True
 
     def run_forever(self) -> None:
-        """Run until :meth:`stop`; raises Deadlock if nothing can ever happen again."""
+        """Run until :meth:`stop` is called. Raise Deadlock if the simulation is stuck."""
         self._check_open()
         if self._running or events._get_running_loop() is not None:
-            raise HarnessError("simulation: another event loop runs already in this thread")
+            raise HarnessError(
+                "cannot start the simulation: another event loop is already running in this "
+                "thread"
+            )
         hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(
             firstiter=self._on_asyncgen_start, finalizer=self._on_asyncgen_finalize
@@ -433,15 +440,15 @@ class SimLoop(_NoOutsideWorld):
                     context.run(callback, *argument._args)
                 except (SystemExit, KeyboardInterrupt):
                     raise
-                except BaseException as error:  # noqa: BLE001 - asyncio's rule for callbacks
+                except BaseException as error:  # noqa: BLE001 - as in asyncio's own loops
                     self._report_exception(callback, argument, error)
         finally:
             self.events_run = count
 
     def _advance(self) -> _Entry:
-        """Jump to the next instant at which something is due; returns the first entry.
+        """Jump to the next instant at which something is due, and return its first entry.
 
-        The other entries of that instant become ready.
+        The other entries for that instant are added to the ready queue.
         """
         heap = self._heap
         if self._sequence >= self._next_gc_sequence:
@@ -450,11 +457,11 @@ class SimLoop(_NoOutsideWorld):
             entry = heappop(heap)
             now_ns = entry[0]
             if entry[2] is None and entry[3]._callback is None:
-                continue  # a cancelled timer does not advance the clock
+                continue  # a canceled timer does not advance the clock
             if self.horizon_ns is not None and now_ns > self.horizon_ns:
                 raise Deadlock(
-                    f"simulation: not done after {self.horizon_ns / 1e9:.0f} virtual seconds; "
-                    + _waiting_tasks_text(self._tasks)
+                    f"the simulation did not finish within {self.horizon_ns / 1e9:.0f} "
+                    "virtual seconds. " + _waiting_tasks_text(self._tasks)
                 )
             self.now_ns = now_ns
             if heap and heap[0][0] == now_ns:
@@ -467,7 +474,7 @@ class SimLoop(_NoOutsideWorld):
                 self._ready.extend(batch[1:])
             return entry
         raise Deadlock(
-            "simulation: deadlock, nothing is ready and no timer is left; "
+            "deadlock in the simulation: nothing is ready to run and no timer is pending. "
             + _waiting_tasks_text(self._tasks)
         )
 
@@ -478,8 +485,9 @@ class SimLoop(_NoOutsideWorld):
 
     def _raise_stuck(self) -> None:
         raise Deadlock(
-            f"simulation: time stands still, {_INSTANT_MAX:,} callbacks at one instant (a loop "
-            "around sleep(0)?); " + _waiting_tasks_text(self._tasks)
+            f"the simulation is stuck: {_INSTANT_MAX:,} callbacks ran without time "
+            "advancing, which suggests a loop around sleep(0). "
+            + _waiting_tasks_text(self._tasks)
         )
 
     def _report_exception(
@@ -494,32 +502,32 @@ class SimLoop(_NoOutsideWorld):
         )
 
     def stop(self) -> None:
-        """Let ``run_forever`` return after the current callback."""
+        """Make ``run_forever`` return after the current callback."""
         self._stopping = True
 
     def is_running(self) -> bool:
-        """Whether ``run_forever`` is running."""
+        """Return whether ``run_forever`` is running."""
         return self._running
 
     def is_closed(self) -> bool:
         return self._closed
 
     def close(self) -> None:
-        """Drop everything that is pending."""
+        """Close the loop, discarding all pending callbacks."""
         if self._running:
-            raise HarnessError("simulation: a running loop cannot be closed")
+            raise HarnessError("cannot close the simulation loop while it is running")
         self._closed = True
         self._heap.clear()
         self._ready.clear()
 
     def _check_open(self) -> None:
         if self._closed:
-            raise RuntimeError("simulation: this loop is closed; make a new SimLoop")
+            raise RuntimeError("this simulation loop is closed. Create a new SimLoop")
 
-    # -- the end -----------------------------------------------------------------------------
+    # -- shutdown ----------------------------------------------------------------------------
 
     def _end_tasks(self) -> None:
-        """Cancel the remaining tasks in the order of their numbers, and close async generators."""
+        """Cancel the remaining tasks in order of creation, and close async generators."""
         unfinished = [task for task in self._tasks if not task.done()]
         for task in unfinished:
             task.cancel()
@@ -537,13 +545,13 @@ class SimLoop(_NoOutsideWorld):
             self.create_task(generator.aclose())
 
     async def shutdown_asyncgens(self) -> None:
-        """Close the async generators that are still open, in the order in which they were started."""
+        """Close the open async generators, in the order in which they were started."""
         generators = list(self._asyncgens.values())
         self._asyncgens.clear()
         for generator in generators:
             await generator.aclose()
 
-    # -- exceptions of callbacks -------------------------------------------------------------
+    # -- exceptions in callbacks -------------------------------------------------------------
 
     def set_exception_handler(self, handler: Any) -> None:
         self._exception_handler = handler

@@ -1,26 +1,28 @@
-"""The simulated network: every message is one event, at the time of its arrival.
+"""The simulated network, in which each message is a single event at its arrival time.
 
-Without faults a link is like a TCP connection in a quiet LAN: each message takes the base delay
-plus a jitter, and the messages of a link keep their order.  Faults act on whole messages:
+Without faults, a link behaves like a TCP connection on a quiet LAN. Each message takes the base
+delay plus jitter, and messages stay in order. Faults apply to whole messages:
 
-- **cut**: a message is lost if its link is cut when it is sent *or* when it would arrive, so
-  messages in flight are lost, too.  Cuts have ids and may overlap: a link works again once the last
-  of its cuts is healed.
-- **loss**, **corruption**: the message does not arrive.  A corrupted one travels, and the receiver
-  counts and drops it because of its checksum.
-- **delay**, **jitter**: added; messages keep their order, as with TCP.
-- **reordering**: the message waits until one to three later ones of its link have been sent, and
-  arrives after them (after 200 ms if none is sent).
-- **duplication**: a copy with the same number follows.
-- **stale**: the message, or a copy of it, arrives up to seconds late, whatever the order of the link.
-  That happens when a connection is abandoned while its last bytes are still in flight.
-- **rate**: messages queue for a link of that many bits per second; beyond 5 s they are dropped.
+- **cut**: A message is lost if its link is cut either when it is sent or when it would arrive, so
+  messages in flight are lost too. Cuts have IDs and can overlap. A link works again once all of its
+  cuts are healed.
+- **loss** and **corruption**: The message is not delivered. A corrupted message reaches the
+  receiver, which counts it and drops it as having a bad checksum.
+- **delay** and **jitter**: These are added to the transit time. Messages stay in order, as with
+  TCP.
+- **reordering**: The message is held until one to three later messages have been sent on its link,
+  and arrives after them. It is held for at most 200 ms.
+- **duplication**: A copy with the same message number follows the original.
+- **stale**: The message or a copy of it arrives up to several seconds late, out of order. This
+  models a connection that is abandoned while its last bytes are still in flight.
+- **rate**: Messages are queued to fit the link's bandwidth. A message that would wait more than 5 s
+  is dropped.
 
-The fate of a message is a pure function of (seed, link, message number, purpose).  So removing a
-fault or an operation does not change the fate of other messages.
+Each random decision is a pure function of the seed, the link, the message number and the purpose.
+Removing a fault or an operation therefore does not change the decisions for other message numbers.
 
-Nodes receive each other's messages as they arrive, including duplicates.  Between a client and a
-node there is one connection for each call, as in gRPC: see ``SimCaller``.
+Nodes receive each other's messages as they arrive, including duplicates. Calls from clients behave
+like gRPC calls with a separate connection for each (see ``SimCaller``).
 """
 
 from __future__ import annotations
@@ -38,38 +40,39 @@ from splitbrain.errors import HarnessError
 from splitbrain.substrates.sim.loop import SimLoop
 
 CLIENT = "client"
-"""The name of all our clients as an end of a link."""
+"""The name that stands for all clients at one end of a link."""
 
 _HELD_MAX_NS = 200_000_000
 _QUEUE_MAX_NS = 5_000_000_000
 _LATE_ONLY_SHARE = 0.5
-"""The share of stale messages that arrive only late; the others arrive in time, and once more late."""
-_OVERHEAD_BYTES = 60  # headers of a packet
+"""The fraction of stale messages that arrive only late. The rest arrive on time and again later."""
+_OVERHEAD_BYTES = 60  # packet headers
 _MS = 1_000_000
 _SECOND = 1_000_000_000
 _PROBES = 5
-"""How many probes a link gets within the timeout, so that a lossy link does not look like a cut one."""
+"""The number of probes sent per link, so that a lossy link is not mistaken for a cut one."""
 _POLLS = 20
 _ECHO_BYTES_MIN = 30
-"""An echo has more bytes than this."""
+"""A lower bound on the size of an echo."""
 
 
 class Link:
-    """One directed link.
+    """A directed link.
 
-    The sender numbers messages from 1 by ``sent``.  No message arrives before ``last_arrival_ns``, the
-    arrival time of the one before it.  The receiver counts messages by their numbers.
+    The sender numbers messages from 1, using ``sent``. A message never arrives before
+    ``last_arrival_ns``, the arrival time of its predecessor. The receiver uses the numbers to count
+    duplicates and reordered messages.
 
     Attributes:
-        key: its name in a Cut; all links between our clients and a node share one.
-        target: the receiving node; None for a client.
-        deliver: receives a peer's messages at that node.
-        delay_ns: the least delay of a message.
-        jitter_ns: the limit of a further random delay.
-        cuts: the number of cuts in force.
-        permanent_shape: its shape even without any fault; None for none.
-        shape: all shapes combined; None for none.
-        is_disturbed: the link has faults, or arrivals are on a grid.
+        key: the link's name in a Cut. All links between clients and one node share a key.
+        target: the receiving node, or None for a client.
+        deliver: the function that delivers a peer's message to that node.
+        delay_ns: the minimum delay of a message.
+        jitter_ns: the maximum additional random delay.
+        cuts: the number of active cuts.
+        permanent_shape: the shape that applies even without faults, or None.
+        shape: the combination of all shapes, or None.
+        is_disturbed: whether the link has faults or rounds arrival times to a grid.
     """
 
     __slots__ = (
@@ -101,7 +104,7 @@ class Link:
         self.missing_numbers: set[int] = set()
 
     def draw(self, purpose: str, number: int) -> float:
-        """The random number in [0, 1) that decides ``purpose`` for this message."""
+        """Return the random number in [0, 1) that decides ``purpose`` for this message."""
         draws = self.draws_by_purpose.get(purpose)
         if draws is None:
             draws = self.draws_by_purpose[purpose] = Draws(self.random, purpose)
@@ -122,18 +125,18 @@ class Link:
 
 
 Envelope = tuple[Link, int, int, int, Any]
-"""A message in flight: (link, the target's epoch at sending, number, time of sending, payload)."""
+"""A message in flight: (link, the target's epoch when it was sent, number, send time, payload)."""
 
 Arrive = Callable[[Envelope], None]
 
 
 class Endpoint(Protocol):
-    """The part of a node that the network needs.
+    """The parts of a node that the network uses.
 
     Attributes:
-        epoch: number of the living incarnation, 0 if none lives.
-        paused: it handles nothing now.
-        probes: nonce of each probe that it has received, and when.
+        epoch: the number of the running incarnation, or 0 if the node is down.
+        paused: whether the node is currently not handling events.
+        probes: the arrival time of each probe received, by nonce.
     """
 
     name: str
@@ -143,27 +146,27 @@ class Endpoint(Protocol):
 
     @property
     def stopped(self) -> bool:
-        """Paused, and not about to resume."""
+        """Whether the node is paused and not about to resume."""
 
     def probe(self, to: Endpoint, nonce: int, *, echo: bool = False) -> bool:
-        """Send a probe to another node; False if one of the two is dead or paused."""
+        """Send a probe to another node. Return False if either node is dead or paused."""
 
     def receive_probe(self, envelope: Envelope) -> None:
-        """A probe has arrived."""
+        """Handle an arriving probe."""
 
 
 class SimNet:
-    """All links of one testbed, and their faults; see ``contracts.testbed.Net``.
+    """The links of a simulated testbed, and their faults. See ``contracts.testbed.Net``.
 
-    A probe travels as an ordinary message over the link, and its result is what the receiving node has
-    recorded, whatever faults the link has.
+    A probe travels over the link as an ordinary message. Its result depends only on what the
+    receiving node records, not on which faults the link is supposed to have.
 
     Args:
-        random: its streams ``link`` decide the fate of messages.
-        delay_ns: base delay of each message within a site.
-        jitter_ns: the limit of a further random delay.
-        grid_ns: arrivals are rounded up to multiples of this, so that many are simultaneous and the
-            loop can shuffle them; 0 for none.
+        random: the source of the ``link`` streams, which decide what happens to each message.
+        delay_ns: the base delay of a message within a site.
+        jitter_ns: the maximum additional random delay.
+        grid_ns: if nonzero, arrival times are rounded up to a multiple of this. Many arrivals then
+            coincide, so the loop can shuffle them.
     """
 
     counts_at_once = True
@@ -193,16 +196,16 @@ class SimNet:
         jitter_ns: int = 0,
         permanent_shape: Shape | None = None,
     ) -> Link:
-        """A new directed link.
+        """Create a directed link.
 
         Args:
             source: the sender's name.
             target: the receiver's name.
-            node: the receiving node; None for a client.
-            client: the client at one of its ends, if there is one.
-            distance_ns: the additional delay of its messages.
-            jitter_ns: their additional jitter.
-            permanent_shape: what else the link always does to them.
+            node: the receiving node, or None for a client.
+            client: the name of the client at one end, if any.
+            distance_ns: an additional delay for the link's messages.
+            jitter_ns: additional jitter for the link's messages.
+            permanent_shape: a shape that always applies to the link.
         """
         names = (source, target, client) if client else (source, target)
         link = Link(
@@ -217,9 +220,9 @@ class SimNet:
     # -- messages ----------------------------------------------------------------------------
 
     def transmit(self, link: Link, arrive: Arrive, payload: Any, epoch: int) -> None:
-        """Send one message: ``arrive`` is called with its envelope, unless it is lost.
+        """Send a message. Unless it is lost, ``arrive`` is called with its envelope.
 
-        ``arrive`` itself must drop it if ``link.cuts`` is not 0 then.
+        ``arrive`` must drop the message if ``link.cuts`` is nonzero at that point.
         """
         link.sent = number = link.sent + 1
         loop = self._loop
@@ -275,9 +278,9 @@ class SimNet:
             self._release_overtaken(link)
 
     def _in_order(self, link: Link, arrival_ns: int) -> int:
-        """``arrival_ns``, rounded up to the grid, and not before the last arrival on the link."""
+        """Round ``arrival_ns`` up to the grid, and to no earlier than the link's last arrival."""
         if self._grid_ns:
-            # Equal times keep the order, too: the loop does not shuffle the messages of one link.
+            # Equal times preserve the order, because the loop does not shuffle within a link.
             arrival_ns = max(
                 -(-arrival_ns // self._grid_ns) * self._grid_ns, link.last_arrival_ns
             )
@@ -289,7 +292,7 @@ class SimNet:
     def _queue_delay_ns(
         self, link: Link, now_ns: int, payload: Any, bits_per_s: float
     ) -> int | None:
-        """How long it takes to send the message; None if the queue is full."""
+        """Return how long the message takes to queue and send, or None if the queue is full."""
         start_ns = max(now_ns, link.busy_until_ns)
         if start_ns - now_ns > _QUEUE_MAX_NS:
             return None
@@ -304,7 +307,7 @@ class SimNet:
         self._loop.post_ns(self._loop.now_ns + _HELD_MAX_NS, self._release_overdue, entry)
 
     def _release_overtaken(self, link: Link) -> None:
-        """After a message was sent: release those that enough later messages have overtaken."""
+        """Release the held messages that have now been overtaken by enough later ones."""
         for entry in link.held_back:
             entry[0] -= 1
             if entry[0] <= 0:
@@ -319,7 +322,7 @@ class SimNet:
         link.held_back = [entry for entry in link.held_back if entry[0] > 0]
 
     def _release_overdue(self, entry: list[Any]) -> None:
-        """Release a message that too few others have overtaken in time."""
+        """Release a held message that has reached its maximum hold time."""
         remaining, arrive, envelope = entry
         if remaining > 0:
             link = envelope[0]
@@ -350,7 +353,10 @@ class SimNet:
             for end in pair:
                 if end not in nodes:
                     names = ", ".join(sorted(nodes))
-                    raise HarnessError(f"link {pair[0]}->{pair[1]}: no {end!r}; known: {names}")
+                    raise HarnessError(
+                        f"unknown node {end!r} in link {pair[0]}->{pair[1]}: expected one of "
+                        f"{names}"
+                    )
 
     def _refresh_all(self) -> None:
         for links in self._links.values():
@@ -358,7 +364,7 @@ class SimNet:
                 self._refresh(link)
 
     def _refresh(self, link: Link) -> None:
-        """Update the link from all faults in force."""
+        """Recompute the link's state from all active faults."""
         shapes = [shape for links, shape in self._shapes.values() if link.key in links]
         if link.permanent_shape is not None:
             shapes.append(link.permanent_shape)
@@ -369,7 +375,7 @@ class SimNet:
     # -- observation -------------------------------------------------------------------------
 
     async def counts(self) -> Mapping[tuple[str, str], LinkCount]:
-        """The counts of each link; all our clients' links to a node count as one."""
+        """Return the counts for each link. All client links to a node are combined."""
         names = LinkCount.__struct_fields__
         return {
             key: LinkCount(
@@ -381,9 +387,9 @@ class SimNet:
     async def reach(
         self, links: Cut, *, timeout_s: float = 0.5
     ) -> Mapping[tuple[str, str], bool | None]:
-        """One-way probes: True if one of five arrives, None if an end is down.
+        """Send up to five one-way probes over each link, and report whether any arrived.
 
-        Links of our clients cannot be probed: None.
+        The result is None if either end is down, and for client links, which cannot be probed.
         """
         nonces_by_link: dict[tuple[str, str], list[int]] = {(i, j): [] for i, j in links}
         for _ in range(_PROBES):
@@ -415,11 +421,13 @@ class SimNet:
 
     def _node(self, name: str) -> Endpoint:
         if name not in self.nodes:
-            raise HarnessError(f"probe: no node {name!r}; known: {', '.join(self.nodes)}")
+            raise HarnessError(
+                f"cannot probe unknown node {name!r}: expected one of {', '.join(self.nodes)}"
+            )
         return self.nodes[name]
 
     async def round_trip_ms(self, a: str, b: str, *, timeout_s: float = 5.0) -> float | None:
-        """The round trip of an echo; None if none of three comes back in time."""
+        """Measure an echo's round-trip time, or return None if three attempts time out."""
         sender, receiver = self._node(a), self._node(b)
         sent_ns_by_nonce: dict[int, int] = {}
         for _ in range(3):
@@ -435,7 +443,7 @@ class SimNet:
         return None
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:
-        """The time until the last of many echoes is back."""
+        """Measure how long a burst of echoes takes to return."""
         calls = [
             self.round_trip_ms(a, b, timeout_s=timeout_s)
             for _ in range(0, size, _ECHO_BYTES_MIN)
@@ -451,10 +459,11 @@ def _count_damaged(envelope: Envelope) -> None:
 
 
 class Call:
-    """One pending request, shared by the client, the two links and the node.
+    """A pending request, shared by the client, the two links and the node.
 
     Attributes:
-        is_delivered: it has arrived at the node, dead or alive; further copies are dropped.
+        is_delivered: whether the request has reached the node, even if the node was down. Later
+            copies are dropped.
     """
 
     __slots__ = ("_loop", "_net", "_outcome", "_reply_link", "is_delivered", "request", "token")
@@ -477,7 +486,7 @@ class Call:
         self._net = net
 
     def answer(self, message: Any) -> None:
-        """Send back an answer, or an exception for a refusal or a reset."""
+        """Send back a response, or an exception for a refused or reset connection."""
         self._net.transmit(self._reply_link, self._arrive, message, 0)
 
     def _arrive(self, envelope: Envelope) -> None:
@@ -493,9 +502,11 @@ class Call:
             self._outcome.set_result(message)
 
     def expire(self) -> None:
-        """The timeout has expired."""
+        """Fail the call with a timeout, unless it has completed."""
         if not self._outcome.done():
-            self._outcome.set_exception(TimeoutError(f"no answer to {self.token} in time"))
+            self._outcome.set_exception(
+                TimeoutError(f"timed out waiting for a response to {self.token}")
+            )
 
     def drop(self) -> None:
         if not self._outcome.done():
@@ -503,30 +514,31 @@ class Call:
 
 
 class Server(Protocol):
-    """What clients need of a node."""
+    """The parts of a node that clients use."""
 
     def receive_request(self, envelope: Envelope) -> None:
-        """A request has arrived: its payload is a ``Call``."""
+        """Handle an arriving request, whose payload is a ``Call``."""
 
     def drop_call(self, call: Call) -> None:
-        """The client does not wait for this call any more."""
+        """Forget a call that the client is no longer waiting for."""
 
 
 class SimCaller:
-    """The calls of one client to nodes; see :class:`splitbrain.env.Caller`.
+    """A simulated :class:`splitbrain.env.Caller` for one client.
 
-    A call is a message from the client to the node and one back, over this client's own links (their
-    name in a Cut is ``("client", node)``).  For the node the sender is an opaque token such as
-    ``client:7/12``, to which it answers.  As with TCP:
+    A call consists of one message to the node and one message back. They travel over this client's
+    own links, which a Cut names ``("client", node)``. The node sees the sender as an opaque token
+    such as ``client:7/12``, and sends its response to that token. Calls behave as they would over
+    TCP:
 
-    - the node handles a request once, however often the network has duplicated it;
-    - a request to a dead node raises ``ConnectionError``: it was certainly not processed;
-    - if the node dies during the call, that raises ``EOFError``: it may have been processed;
-    - if no answer arrives in time (lost, cut, paused, slow), that raises ``TimeoutError``: the request
-      may have been processed, or may still be, when a paused node resumes.
+    - The node handles a request only once, even if the network duplicates it.
+    - A request to a dead node raises ``ConnectionError``. It was definitely not processed.
+    - If the node dies during the call, ``EOFError`` is raised. The request may have been processed.
+    - If no response arrives in time, ``TimeoutError`` is raised. The request may have been
+      processed, or may still be processed later, for example when a paused node resumes.
 
-    Refusals, resets and answers travel over the link back, so a partition stops them, too.  Late and
-    duplicate answers are dropped.
+    Refused and reset connections are reported over the return link like responses, so a partition
+    blocks them too. Late and duplicate responses are dropped.
     """
 
     def __init__(
@@ -549,7 +561,7 @@ class SimCaller:
         self._last_number = 0
 
     async def call(self, node: str, request: Any, *, timeout_s: float) -> Any:
-        """Send ``request`` and wait for its answer; see the module for the exceptions."""
+        """Send ``request`` and wait for the response. See the class docstring for exceptions."""
         request_link, reply_link = self._links.get(node) or self._connect(node)
         self._last_number += 1
         token = f"client:{self._name}/{self._last_number}"
@@ -570,7 +582,9 @@ class SimCaller:
 
     def _connect(self, node: str) -> tuple[Link, Link]:
         if node not in self._nodes:
-            raise HarnessError(f"call: no node {node!r}; known: {', '.join(self._nodes)}")
+            raise HarnessError(
+                f"cannot call unknown node {node!r}: expected one of {', '.join(self._nodes)}"
+            )
         distance_ns = self._distance_ns(node)
         links = self._links[node] = (
             self._open_link(CLIENT, node, distance_ns),
@@ -590,6 +604,6 @@ class SimCaller:
         )
 
     async def close(self) -> None:
-        """Drop all connections: open calls end with EOFError."""
+        """Close all connections. Pending calls raise EOFError."""
         for call in tuple(self._open_calls.values()):
             call.drop()

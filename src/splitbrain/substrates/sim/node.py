@@ -1,13 +1,13 @@
-"""A node of a simulated testbed.
+"""A node in a simulated testbed.
 
-Each start builds a new shell with a new Env; only the disk stays.  The node's ``epoch`` is the
-number of its living incarnation, or 0.  Everything that is sent to the node carries its current epoch,
-and is dropped if the node has another one on arrival.
+Each start builds a new shell with a new Env, and only the disk is preserved. The node's ``epoch``
+is the number of its running incarnation, or 0 while it is down. Everything sent to the node carries
+its current epoch, and is dropped if the epoch has changed by the time it arrives.
 
 Messages, requests, probes, timers, disk completions and control requests each have their own
-method, which checks that this incarnation is alive, that the link is not cut, and that the node is
-not paused.  While it is paused, events are *held* in order, as in the buffers of a stopped process.
-An exception that leaves the shell is a crash.
+handler. The handler checks that the incarnation is still running, that the link is not cut, and
+that the node is not paused. While the node is paused, events are *held* in order, as they would be
+in the buffers of a stopped process. An uncaught exception in the shell crashes the node.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import Call, Endpoint, Envelope, Link, SimNet
 
-LIMITS_NEED = "a simulated node has no processor and no memory of its own; use --on docker"
+LIMITS_NEED = "simulated nodes have no CPU or memory to limit. Use --on docker"
 
 WALL_START_NS = 1_750_000_000_000_000_000
-"""The wall time at the beginning of every simulation, in June 2025."""
-_CONTROL_NS = 100_000  # the time of a control request
+"""The wall-clock time at which every simulation starts (June 2025)."""
+_CONTROL_NS = 100_000  # the duration of a control request
 _TAIL_LINES = 2000
 
 
@@ -51,10 +51,10 @@ class Logbook:
     """The logs, events and crashes of all nodes.
 
     Args:
-        time_ns: nanoseconds since the test began.
-        events: receives the events.
-        directory: logs are written to ``directory/logs/NODE.log``; None: only their last lines are
-            kept.
+        time_ns: returns the nanoseconds since the test began.
+        events: called with each event.
+        directory: logs are written to ``directory/logs/NODE.log``. If it is None, only the last
+            lines of each log are kept, in memory.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Logbook:
                 self._files[name] = (logs / f"{name}.log").open("w", encoding="utf-8")
 
     def log(self, node: str, line: str) -> None:
-        """Write one line, after its virtual time in seconds."""
+        """Write one line, prefixed with the virtual time in seconds."""
         text = f"{self.time_ns() / 1e9:12.6f} {line}"
         self._tails[node].append(text)
         file = self._files.get(node)
@@ -97,7 +97,7 @@ class Logbook:
 
 
 class _Timer:
-    """A pending ``call_at`` of a node."""
+    """A node's pending ``call_at``."""
 
     __slots__ = ("base_ns", "callback", "due_ns", "pending_timers")
 
@@ -114,14 +114,14 @@ class _Timer:
         self.pending_timers = pending_timers
 
     def cancel(self) -> None:
-        """Cancel the callback, unless it has run."""
+        """Cancel the callback if it has not run yet."""
         if self.callback is not None:
             self.callback = None
             self.pending_timers.pop(self, None)
 
 
 class SimClock:
-    """The clocks and timers of one incarnation, with the clock faults of ``skew``."""
+    """The clocks and timers of one incarnation. ``skew`` holds its clock faults."""
 
     def __init__(self, loop: SimLoop, node: SimNode, origin_ns: int, grid_ns: int) -> None:
         self.skew = SkewedClock(origin_ns)
@@ -140,7 +140,7 @@ class SimClock:
         return self.skew.wall_ns(now, WALL_START_NS + now)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> _Timer:
-        """Run ``callback`` once ``monotonic_ns() >= when_ns``, later than this call."""
+        """Run ``callback`` once ``monotonic_ns() >= when_ns``, but never during this call."""
         pending_timers = self._pending_timers
         base_ns = self._base_deadline(when_ns)
         timer = _Timer(callback, when_ns, base_ns, pending_timers)
@@ -157,7 +157,7 @@ class SimClock:
     def _fire(self, timer: _Timer) -> None:
         callback = timer.callback
         if callback is None or timer.base_ns > self._loop.now_ns:
-            return  # cancelled, or armed again for a later time because the clock slowed down
+            return  # canceled, or rescheduled because the clock slowed down
         node = self._node
         if node.epoch != self._epoch:
             return
@@ -169,11 +169,11 @@ class SimClock:
         node.visits.node = node.name
         try:
             callback()
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - any exception ends the node
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             node.crash(error)
 
     def rearm(self) -> None:
-        """After a change of the rate, compute again when each pending timer is due."""
+        """Reschedule all pending timers after the clock rate has changed."""
         for timer in self._pending_timers:
             base_ns = self._base_deadline(timer.due_ns)
             if base_ns != timer.base_ns:
@@ -182,7 +182,7 @@ class SimClock:
 
 
 class _Transport:
-    """Sends messages of a node to peers over its links, and answers to clients."""
+    """Sends a node's messages to its peers, and its responses to clients."""
 
     def __init__(self, node: SimNode, net: SimNet) -> None:
         self._answer = node.answer
@@ -198,11 +198,11 @@ class _Transport:
         if epoch:
             self._transmit(link, link.deliver, message, epoch)
         else:
-            link.sent += 1  # no connection to a dead node
+            link.sent += 1  # counted but dropped, because the target is down
 
 
 class _Env:
-    """The environment of one incarnation; see :class:`splitbrain.env.Env`."""
+    """The :class:`splitbrain.env.Env` of one incarnation."""
 
     def __init__(self, node: SimNode, clock: SimClock, random: Random, net: SimNet) -> None:
         self.node = node.name
@@ -222,7 +222,7 @@ class _Env:
 
 
 class _ControlRequest:
-    """A control request, which does not use the network."""
+    """A control request, which bypasses the network."""
 
     __slots__ = ("callback", "outcome")
 
@@ -234,15 +234,15 @@ class _ControlRequest:
 
 
 class SimNode:
-    """A node; see :class:`splitbrain.contracts.testbed.Node`.
+    """A simulated :class:`splitbrain.contracts.testbed.Node`.
 
     Attributes:
-        epoch: number of the living incarnation, 0 if there is none.
-        paused: callbacks are held.
-        held_events: the events that wait until the node resumes.
-        links: the links to each node, by name.
-        probes: the nonce of each probe that this node has received, and when.
-        visits: the places that the run reaches; its ``node`` is the one whose callback runs.
+        epoch: the number of the running incarnation, or 0 if the node is down.
+        paused: whether callbacks are being held.
+        held_events: the events that are waiting for the node to resume.
+        links: the outgoing link to each node, by name.
+        probes: the arrival time of each probe received, by nonce.
+        visits: the run's coverage state. Its ``node`` is set before each callback.
     """
 
     control_path = config_dir = data_dir = python = ""
@@ -260,7 +260,7 @@ class SimNode:
         visits: Visits,
         grid_ns: int = 0,
     ) -> None:
-        self.name = self.address = name  # addresses are logical in simulation
+        self.name = self.address = name  # a simulated node's address is its name
         self.disk = disk
         disk.on_completion = self._complete
         self.logbook = logbook
@@ -285,21 +285,21 @@ class SimNode:
 
     @property
     def stopped(self) -> bool:
-        """Paused, and not about to resume."""
+        """Whether the node is paused and not about to resume."""
         return self.paused and not self._resuming
 
     def state(self) -> NodeState:
         status = "paused" if self.stopped else self._status
         return NodeState(status=status, incarnation=self._incarnation)
 
-    # -- life and death ----------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------
 
     async def start(self, program: Program) -> None:
         """Build the program's shell and start it.
 
         Raises:
-            Unsupported: the program cannot be built in this process.
-            NodeFailed: it ended in its start.
+            Unsupported: the program cannot run inside this process.
+            NodeFailed: the program crashed during startup.
         """
         if self.epoch:
             return
@@ -307,10 +307,10 @@ class SimNode:
         error = self._start_incarnation(program)
         if error is not None:
             tail = self.logbook.tail(self.name, 20)
-            raise NodeFailed(self.name, f"ended at its start: {_crash_reason(error)}", tail)
+            raise NodeFailed(self.name, f"crashed during startup: {_crash_reason(error)}", tail)
 
     async def restart(self) -> None:
-        """Start the last program again; if that fails, it is a crash."""
+        """Restart the last program. A failure to start is reported as a crash."""
         if self.epoch or self._program is None:
             return
         error = self._start_incarnation(self._program)
@@ -318,18 +318,18 @@ class SimNode:
             self._report_crash(error)
 
     def _start_incarnation(self, program: Program) -> BaseException | None:
-        """Start a new incarnation; returns the exception if it fails at once."""
+        """Start a new incarnation. Return the exception if startup fails."""
         build = program.build
         if build is None:
             raise Unsupported(
-                f"program {program.name!r} cannot run in simulation: it is an executable; "
-                "use --on local"
+                f"program {program.name!r} is an external executable, so it cannot run in a "
+                "simulation. Use --on local"
             )
         self._incarnation += 1
         self.epoch = self._incarnation
         self._status = "running"
         self.logbook.log(self.name, f"-- start {self._incarnation} of {program.name}")
-        # Each start has another origin of monotonic time, so that no program can rely on it.
+        # Each start gets a different monotonic clock origin, so that programs cannot rely on it.
         origin_ns = int(self._random.fraction("origin", self._incarnation) * 1e12)
         self._clock = SimClock(self._loop, self, origin_ns, self._grid_ns)
         random = self._random.child("incarnation", self._incarnation)
@@ -338,16 +338,16 @@ class SimNode:
         try:
             self._shell = shell = build(env)
             shell.start()
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - any exception ends the node
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             self._log_crash(error)
             self._die("exited", self.disk.kill)
             return error
         return None
 
     def crash(self, error: BaseException) -> None:
-        """An exception has left a callback, so the node ends, as a process would.
+        """Terminate the node after an uncaught exception in a callback.
 
-        An exception that a fail point of the nemesis has raised is no crash.
+        An exception raised by one of the nemesis's fail points counts as a kill, not a crash.
         """
         if isinstance(error, NodeHalted):
             self._die("killed", self.disk.kill)
@@ -373,7 +373,7 @@ class SimNode:
         )
 
     def _die(self, status: str, end_disk: Callable[[], None]) -> None:
-        """End the incarnation, and reset its connections."""
+        """Terminate the incarnation and reset its connections."""
         self._status = status
         self._clock = self._shell = None
         self.epoch = 0
@@ -381,15 +381,15 @@ class SimNode:
         self.held_events.clear()
         calls, self._calls = self._calls, {}
         for call in calls.values():
-            call.answer(EOFError(f"node {self.name} ended while {call.token} was open"))
+            call.answer(EOFError(f"node {self.name} exited while handling {call.token}"))
         end_disk()
         requests, self._control_requests = self._control_requests, {}
         for request in requests:
             if not request.outcome.done():
-                request.outcome.set_exception(ConnectionResetError(f"node {self.name} ended"))
+                request.outcome.set_exception(ConnectionResetError(f"node {self.name} exited"))
 
     async def stop(self) -> None:
-        """End the node; in simulation that is the same as a kill."""
+        """Stop the node. In a simulation, this is the same as a kill."""
         await self.kill()
 
     async def kill(self) -> None:
@@ -397,7 +397,7 @@ class SimNode:
             self._die("killed", self.disk.kill)
 
     async def power(self) -> None:
-        """Kill the node, and lose data that are not synced; also possible if it is dead."""
+        """Kill the node and discard its unsynced data. The node may already be dead."""
         if self.epoch:
             self._die("killed", self.disk.power)
         elif self._incarnation:
@@ -409,7 +409,7 @@ class SimNode:
             self.paused, self._resuming = True, False
 
     async def resume(self) -> None:
-        """Deliver the held events; until that is complete, new ones are held behind them."""
+        """Deliver the held events. Until that is done, new events are queued behind them."""
         if self.stopped:
             self._resuming = True
             self._loop.post_ns(self._loop.now_ns, self._deliver_held_events, self.epoch)
@@ -419,23 +419,23 @@ class SimNode:
             return
         self.paused = self._resuming = False
         held_events = self.held_events
-        while held_events:  # nothing is added, as the node is not paused; its death empties it
+        while held_events:  # cannot grow while the node is running, and is cleared if it dies
             function, argument = held_events.popleft()
             function(argument)
 
     async def throttle(self, cores: float | None) -> None:
-        """Refused (Unsupported) if there is something to limit."""
+        """Raise Unsupported, unless ``cores`` is None."""
         if cores is not None:
             raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
 
     async def starve(self) -> None:
-        """Refused (Unsupported)."""
+        """Raise Unsupported."""
         raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
 
     # -- arriving events ---------------------------------------------------------------------
 
     def deliver(self, envelope: Envelope) -> None:
-        """A peer's message arrives."""
+        """Handle a message from a peer."""
         link, epoch, number, sent_ns, message = envelope
         if epoch != self.epoch or link.cuts:
             return
@@ -452,11 +452,11 @@ class SimNode:
         self.visits.node = self.name
         try:
             self._shell.on_message(link.source, message)  # type: ignore[union-attr]
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the node ends
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             self.crash(error)
 
     def _deliver_held(self, envelope: Envelope) -> None:
-        """Deliver a held message, which had arrived before any new cut."""
+        """Deliver a held message. It has already arrived, so a later cut does not drop it."""
         link, epoch, number, sent_ns, message = envelope
         if epoch != self.epoch:
             return
@@ -470,11 +470,11 @@ class SimNode:
         self.visits.node = self.name
         try:
             self._shell.on_message(sender, message)  # type: ignore[union-attr]
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the node ends
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             self.crash(error)
 
     def receive_request(self, envelope: Envelope) -> None:
-        """A client's request arrives; duplicates are dropped, and a dead node refuses it."""
+        """Handle a client request. Duplicates are dropped, and a dead node refuses the connection."""
         link, _, number, sent_ns, call = envelope
         if link.cuts:
             return
@@ -498,17 +498,17 @@ class SimNode:
         self._pass_message(call.token, call.request)
 
     def answer(self, token: str, message: Any) -> None:
-        """The shell answers a client; answers without a pending call are dropped."""
+        """Send the shell's response to a client, unless the call is no longer pending."""
         call = self._calls.pop(token, None)
         if call is not None:
             call.answer(message)
 
     def drop_call(self, call: Call) -> None:
-        """The client does not wait for this call any more."""
+        """Forget a call that the client is no longer waiting for."""
         self._calls.pop(call.token, None)
 
     def probe(self, to: Endpoint, nonce: int, *, echo: bool = False) -> bool:
-        """Send a probe over the ordinary link to ``to``; False if one end is dead or paused."""
+        """Send a probe over the normal link. Return False if either node is dead or paused."""
         if not (self.epoch and to.epoch) or self.paused or to.paused:
             return False
         link = self.links[to.name]
@@ -529,9 +529,9 @@ class SimNode:
             self.probe(sender, nonce)
 
     def _complete(self, completion: tuple[DiskDone, Exception | None]) -> None:
-        """A request to the disk is complete."""
+        """Deliver a disk completion to the node."""
         if not self.epoch:
-            return  # the previous completion has ended the node
+            return  # the previous completion crashed the node
         if self.paused:
             self.held_events.append((self._complete, completion))
             return
@@ -539,21 +539,21 @@ class SimNode:
         self.visits.node = self.name
         try:
             done(error)
-        except (Exception, SystemExit) as failure:  # noqa: BLE001 - the node ends
+        except (Exception, SystemExit) as failure:  # noqa: BLE001 - crashes the node
             self.crash(failure)
 
     async def run_callback(
         self, callback: Callable[[Shell, SimClock], Any], *, timeout_s: float = 1.0
     ) -> Any:
-        """Run ``callback`` on the node like its own callbacks, and return its result.
+        """Run ``callback`` as one of the node's callbacks, and return its result.
 
-        ValueError from ``callback`` is the node's refusal; any other exception is a crash.  If a fault
-        has waited for the present moment, the callback runs without delay, so that the fault is in
-        time.
+        A ValueError from ``callback`` rejects the request. Any other exception crashes the node. If
+        a trigger point has just fired a fault, the callback runs without the usual delay, so that
+        the fault takes effect at that point.
 
         Raises:
-            ConnectionError: the node is down, or ends before it has answered.
-            TimeoutError: it is paused for longer than ``timeout_s``.
+            ConnectionError: the node is down, or exits before it responds.
+            TimeoutError: the node stays paused for longer than ``timeout_s``.
         """
         if not self.epoch:
             raise ConnectionRefusedError(f"node {self.name} is down")
@@ -581,20 +581,20 @@ class SimNode:
         if self.paused:
             self.held_events.append((self._run_control_request, request))
             return
-        assert self._shell is not None, "a living node has a shell"
-        assert self._clock is not None, "a living node has a clock"
+        assert self._shell is not None, "a running node must have a shell"
+        assert self._clock is not None, "a running node must have a clock"
         self.visits.node = self.name
         try:
             outcome.set_result(request.callback(self._shell, self._clock))
         except ValueError as refusal:
             outcome.set_exception(refusal)
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - the node ends
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             self.crash(error)
 
     async def control(
         self, verb: str, arguments: Mapping[str, Any], *, timeout_s: float = 1.0
     ) -> Mapping[str, Any]:
-        """Answer a control request: by ``Shell.control``, unless it is ``status`` or ``disk-seen``."""
+        """Handle a control request. All but ``status`` and ``disk-seen`` go to ``Shell.control``."""
 
         def answer_request(shell: Shell, _: SimClock) -> Mapping[str, Any]:
             if verb == "disk-seen" and self._env is not None:
@@ -608,7 +608,7 @@ class SimNode:
     # -- observation -------------------------------------------------------------------------
 
     async def observe(self) -> Observation:
-        """The simulator's own state, and the node's clocks if it is not paused."""
+        """Return the node's simulated process state, and its clocks unless it is paused."""
         now = self._loop.now_ns
         clock = None if self.stopped else self._clock
         return Observation(
@@ -624,14 +624,14 @@ class SimNode:
         return self.logbook.tail(self.name, lines)
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float = 10.0) -> ExecResult:
-        """Refused (Unsupported): there is no operating system here."""
+        """Raise Unsupported, because a simulated node has no operating system."""
         raise Unsupported(
-            f"node {self.name}: cannot run {argv[0]!r} in a simulation; "
-            "use --on local, docker or ssh"
+            f"node {self.name}: cannot run {argv[0]!r} in a simulation. Use --on local, "
+            "docker or ssh"
         )
 
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file to its disk; the name has no directories."""
+        """Write a file to the node's disk. The name must not contain directories."""
         self.visits.damaged.add(self.name)
         self.disk.plant(path, content)
 
@@ -642,7 +642,7 @@ class SimNode:
 
 
 def _crash_reason(error: BaseException) -> str:
-    """One line: the exception and where it was raised."""
+    """Describe an exception and where it was raised, in one line."""
     frames = traceback.extract_tb(error.__traceback__)
     location = ""
     if frames:

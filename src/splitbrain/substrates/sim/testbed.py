@@ -1,10 +1,10 @@
-"""The substrate ``sim``: everything in one process, on virtual time, deterministic by seed.
+"""The ``sim`` substrate, which runs everything deterministically in one process on virtual time.
 
     substrate = SimSubstrate()
-    result = substrate.run(main)        # main opens a testbed by substrate.open(run)
+    result = substrate.run(main)        # main opens a testbed with substrate.open(run)
 
-A run is a pure function of its spec, if plug-ins use only the random streams and clocks that they
-are given, and neither id(), the order of hashes, nor the machine's clock.
+A run is a pure function of its spec, provided that plugins use only the random streams and clocks
+that they are given. They must not depend on id(), hash order or the machine's clock.
 """
 
 from __future__ import annotations
@@ -49,14 +49,15 @@ T = TypeVar("T")
 _GRID_NS = 1_000_000
 _HOUR_NS = 3_600_000_000_000
 _FAILED_CALL = (Definite, Undetermined, OSError, EOFError)
-"""A call that its caller has abandoned may end with these, although nobody waits for it."""
+"""Errors that an abandoned call can raise. They are not reported as uncaught exceptions."""
 
 
 class SimClocks:
-    """Faults of the nodes' clocks; see :class:`splitbrain.contracts.testbed.ClockFaults`.
+    """Simulated clock faults. See :class:`splitbrain.contracts.testbed.ClockFaults`.
 
-    The node itself applies them, as with a control socket: a dead node raises ConnectionError, and
-    a paused one TimeoutError.  A restarted node has correct clocks.
+    The node applies each fault itself, as if through a control socket. Methods therefore raise
+    ConnectionError for a dead node and TimeoutError for a paused one. A restarted node has correct
+    clocks.
     """
 
     def __init__(self, loop: SimLoop, nodes: Mapping[str, SimNode]) -> None:
@@ -91,7 +92,7 @@ class SimClocks:
 
 
 class _NodeWithClock(SimNode):
-    """A node whose wall clock is ahead after each start, until a clock fault is healed."""
+    """A node whose wall clock is ahead from each start until a clock fault is healed."""
 
     def __init__(self, name: str, *, ahead_ns: int, **settings: Any) -> None:
         super().__init__(name, **settings)
@@ -103,7 +104,7 @@ class _NodeWithClock(SimNode):
             return super()._start_incarnation(program)
 
         def build_ahead(env: Env) -> Shell:
-            assert self._clock is not None, "a node that starts has a clock"
+            assert self._clock is not None, "a starting node must have a clock"
             self._clock.skew.jump(self._ahead_ns)
             return build(env)
 
@@ -111,10 +112,10 @@ class _NodeWithClock(SimNode):
 
 
 class SimTestbed:
-    """See :class:`splitbrain.contracts.testbed.Testbed`.
+    """A simulated :class:`splitbrain.contracts.testbed.Testbed`.
 
     Attributes:
-        knobs: the simulator's settings of this run.
+        knobs: the simulator's timing settings for this run.
     """
 
     def __init__(self, loop: SimLoop, run: RunInfo, knobs: Knobs) -> None:
@@ -176,7 +177,7 @@ class SimTestbed:
         loop.set_exception_handler(self._record_exception)
 
     def _record_exception(self, loop: SimLoop, context: dict[str, Any]) -> None:
-        """Record what a callback raised, or a task that nobody awaits; the log gets the traceback."""
+        """Record an uncaught exception from a callback or unawaited task, and log its traceback."""
         error = context.get("exception")
         is_abandoned_call = "future" in context and isinstance(error, _FAILED_CALL)
         if error is not None and not is_abandoned_call:
@@ -189,22 +190,24 @@ class SimTestbed:
     def node(self, name: str) -> SimNode:
         node = self.nodes.get(name)
         if node is None:
-            raise HarnessError(f"no node {name!r}; known: {', '.join(self.nodes)}")
+            raise HarnessError(
+                f"unknown node {name!r}: expected one of {', '.join(self.nodes)}"
+            )
         return node
 
     def links(self, node: str) -> Links:
-        """Each other node by its name: addresses are logical in simulation."""
+        """Return the peers' addresses, which in a simulation are their names."""
         return Links({name: name for name in self.nodes if name != node})
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         return self.node(node).address
 
     def _distance_ns(self, node: str, other: str) -> int:
-        """The additional delay between two nodes, compared with nodes at the same site."""
+        """Return the extra delay between two nodes, relative to nodes at the same site."""
         return round(distance_ms(self._spec, node, other) * 1e6)
 
     def caller(self, client: str, *, near: str = "") -> SimCaller:
-        """The caller of that client; its name decides the fate of its messages."""
+        """Return a client's caller. The client's name seeds the random behavior of its links."""
         caller = self._callers.get(client)
         if caller is None:
             distance_ns = partial(self._distance_ns, near) if near else lambda _: 0
@@ -214,11 +217,11 @@ class SimTestbed:
         return caller
 
     def time_ns(self) -> int:
-        """Virtual nanoseconds since the testbed was opened."""
+        """Return the virtual nanoseconds since the testbed was opened."""
         return self._loop.now_ns - self._opened_ns
 
     async def moment(self, names: Collection[str], nodes: Collection[str]) -> tuple[str, str]:
-        """Wait for the next node that reaches one of these places; see ``nemesis.moments``."""
+        """Wait until a node reaches one of the trigger points. See ``nemesis.trigger_points``."""
         visited: asyncio.Future[tuple[str, str]] = self._loop.create_future()
 
         def on_visit(name: str, node: str) -> None:
@@ -235,14 +238,14 @@ class SimTestbed:
                 self._visits.waiting[name].remove(on_visit)
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
-        """Let each sync of ``node`` that begins from now on take longer; 0 heals."""
+        """Add ``extra_ms`` to each of the node's future syncs. 0 heals the fault."""
         self.node(node).disk.extra_ns = max(0, round(extra_ms * 1e6))
 
     async def fail_disk(self, node: str, error: str | None) -> None:
-        """Let every write of ``node`` fail; None heals.
+        """Make all of the node's writes fail. None heals the fault.
 
-        After the heal, a node that does not know yet of a failed write is restarted.  Otherwise its
-        next sync would end it, perhaps long after all faults.
+        Healing restarts a node that has a failed write that it has not noticed yet. Otherwise its
+        next sync would crash it, possibly long after all faults were healed.
         """
         faulty_node = self.node(node)
         faulty_node.disk.error = None if error is None else getattr(errno, error)
@@ -255,7 +258,7 @@ class SimTestbed:
             await faulty_node.restart()
 
     def crashes(self) -> Sequence[NodeCrash]:
-        """The crashes since the last call."""
+        """Return the crashes since the previous call."""
         crashes = tuple(self._logbook.crashes)
         self._logbook.crashes.clear()
         return crashes
@@ -272,7 +275,7 @@ class SimTestbed:
 
 
 class SimSubstrate:
-    """One process, virtual clock, deterministic by seed."""
+    """Runs nodes in one process on a virtual clock. The seed determines the whole run."""
 
     name = "sim"
     missing: Mapping[Fault, str] = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
@@ -280,21 +283,24 @@ class SimSubstrate:
     has_moments = True
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Nothing: no option makes a fault impossible."""
+        """Return an empty mapping, because no option rules out a fault."""
         return {}
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run ``main`` to its end on a fresh loop of virtual time."""
-        return SimLoop().run(main)  # type: ignore[abstract]  # the loop refuses the others
+        """Run ``main`` to completion on a new virtual-time loop."""
+        return SimLoop().run(main)  # type: ignore[abstract] # the rest are set dynamically
 
     async def open(self, run: RunInfo) -> SimTestbed:
-        """Make the testbed; knobs without an option are chosen by the seed.
+        """Create the testbed. Knobs that no option sets are derived from the seed.
 
-        The simulation ends with an error after ten times its time limit plus one hour of virtual time.
+        The simulation is aborted once virtual time exceeds ten times the time limit plus one hour.
         """
         loop = asyncio.get_running_loop()
         if not isinstance(loop, SimLoop):
-            raise HarnessError("sim: a testbed is opened inside SimSubstrate.run, on its loop")
+            raise HarnessError(
+                "a simulated testbed must be opened inside SimSubstrate.run, which provides "
+                "its event loop"
+            )
         random = run.random.child("substrate")
         knobs = Knobs.draw(random, run.spec.options)
         if knobs.order == "shuffled":

@@ -1,6 +1,7 @@
-"""The substrate ``ssh``: each node runs on its own host, reached by SSH.
+"""The ``ssh`` substrate, which runs each node on a separate host over SSH.
 
-Besides the nodes, two programs run there: ``remote/supervisor`` and the agent for link faults.
+Two helper programs run on each host alongside the node: ``remote/supervisor`` and the agent that
+injects link faults.
 """
 
 from splitbrain.substrates.ssh.hosts import SshOptions

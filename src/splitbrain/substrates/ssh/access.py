@@ -1,7 +1,8 @@
-"""Access to a host: facts about it, our two tools there, and cleaning up after a run.
+"""Access to an SSH host: gathering facts, installing the helper programs, and cleaning up.
 
-The tools are in the user's cache on the host, ``~/.cache/splitbrain``, named by the digest of their
-content, so that they are sent only once.  Nothing else stays on a host after a run.
+The two helper programs, called *tools* in this module, are stored in the user's cache on the host
+(``~/.cache/splitbrain``). They are named by the digest of their contents, so each is uploaded only
+once. Nothing outside that cache remains on the host after a run.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from splitbrain.substrates.ssh.hosts import Entry
 _SHELLS = 2
 _PYTHON_MIN = (3, 9)
 NODES_NEED = (3, 11)
-"""The Python that a host needs to run splitbrain's own code as a node or as a disk with faults."""
+"""The Python version that a host needs to run minitikv nodes or a lossy disk."""
 _SWEEP_S = 30.0
 _TOOLS = {
     "agent": ("splitbrain.substrates.agent.__main__", AGENT),
     "supervisor": ("splitbrain.substrates.ssh.remote.supervisor", SUPERVISOR),
 }
-"""The tools that run on hosts: the main module of each, and the files that it needs."""
+"""The main module and the files of each tool that runs on hosts."""
 
 _DESCRIBE_PYTHON = (
     "import json, platform, sys; print(json.dumps({'executable': sys.executable, "
@@ -45,17 +46,17 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Facts about a host.
 
     Attributes:
-        uid: the user's id there.
+        uid: the login user's ID on the host.
         cache: the directory for files that outlive a run.
-        client: our address, as the host sees it.
+        client: this machine's address, as seen by the host.
         address: the host's address in this connection.
-        ssh_port: the port of its SSH server.
-        python: the interpreter's path.
-        version: its major and minor version.
-        machine: such as ``x86_64``.
-        glibc: 36 for glibc 2.36; 0 for another C library.
-        sudo: the prefix of commands that run as root; None if that is not possible.
-        boot: the boot id.
+        ssh_port: the port of the host's SSH server.
+        python: the path of the Python interpreter.
+        version: the interpreter's major and minor version.
+        machine: the architecture, such as ``x86_64``.
+        glibc: the minor glibc version, such as 36 for glibc 2.36, or 0 for another C library.
+        sudo: the command prefix for running as root, or None if root is unavailable.
+        boot: the host's boot ID.
     """
 
     uid: int
@@ -75,11 +76,12 @@ class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
     """The result of cleaning up a host.
 
     Attributes:
-        ended: processes that were ended.
-        removed: directories that were removed.
-        left: one line for each thing that is left.
-        busy: names another run that uses the host now; empty for none.
-        no_mounts: why no disk with faults can be mounted there; only ``check`` asks for it.
+        ended: the PIDs of the processes that were killed.
+        removed: the directories that were removed.
+        left: one line for each item that could not be cleaned up.
+        busy: a message naming another run that is using the host, or empty.
+        no_mounts: the reason why lossy disks cannot be mounted on the host. It is set only for
+            ``check``.
     """
 
     ended: tuple[int, ...] = ()
@@ -90,10 +92,10 @@ class SweepReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Access:
-    """An open connection to a host; made by :meth:`open`.
+    """An open connection to a host. Create one with :meth:`open`.
 
     Attributes:
-        shells: shells for our own short commands.
+        shells: the shells for splitbrain's own short commands.
     """
 
     def __init__(self, connection: Connection, facts: HostFacts) -> None:
@@ -103,15 +105,15 @@ class Access:
 
     @classmethod
     async def open(cls, login: Login, *, python: str, sudo: bool | None) -> Access:
-        """Connect, and ask for the facts.
+        """Connect to the host and gather its facts.
 
         Args:
             login: how to log in.
-            python: the interpreter there: a path or a name.
-            sudo: whether to use sudo; None: if that works without a password.
+            python: the name or path of the Python interpreter on the host.
+            sudo: whether to use sudo. If None, it is used if it works without a password.
 
         Raises:
-            HostError: it cannot be reached, or does not have what we need.
+            HostError: the host is unreachable or is missing a prerequisite.
         """
         connection = await Connection.open(login)
         try:
@@ -122,11 +124,11 @@ class Access:
 
     @property
     def lock(self) -> str:
-        """The directory there of the lock against other runs."""
-        return f"/tmp/splitbrain-{self.facts.uid}"  # noqa: S108 - made 0700, and its owner checked
+        """The directory on the host that holds the lock against concurrent runs."""
+        return f"/tmp/splitbrain-{self.facts.uid}"  # noqa: S108 - mode 0700, and its owner is checked
 
     async def tool(self, kind: str) -> str:
-        """The path of ``supervisor`` or ``agent`` on the host; the file is sent if it is missing."""
+        """Return the remote path of ``supervisor`` or ``agent``, uploading it if necessary."""
         content = zip_application(*_TOOLS[kind])
         digest = hashlib.sha256(content).hexdigest()[:16]
         directory = f"{self.facts.cache}/splitbrain/tools"
@@ -145,33 +147,34 @@ class Access:
     async def command(
         self, kind: str, arguments: Sequence[str] = (), *, label: str = "", root: bool = False
     ) -> str:
-        """The shell command that runs a tool on the host."""
+        """Return the shell command that runs a tool on the host."""
         argv: list[str] = [*(self.facts.sudo or ())] if root else []
         argv += ["env", f"SPLITBRAIN_RUN={label}"] if label else []
         argv += [self.facts.python, "-I", await self.tool(kind), *arguments]
         return shlex.join(argv)
 
     async def check(self) -> str:
-        """Why no disk with faults can be mounted there; empty if that can be tried.
+        """Return the reason why lossy disks cannot be mounted on the host, or "" if they can.
 
         Raises:
-            HostError: another run uses the host, and our agent would heal its faults.
+            HostError: another run is using the host. Starting an agent would heal that run's
+                faults.
         """
         command = await self.command("supervisor", ("free", "", "", self.lock))
         result = await self.shells.run(command)
         report = msgspec.json.decode(result.out, type=SweepReport)
         if report.busy:
             raise HostError(
-                f"host {self.destination}: {report.busy}; wait for its end, "
-                "or splitbrain heal where it began"
+                f"host {self.destination}: {report.busy}. Wait for that run to finish, or "
+                "run splitbrain heal on the machine that started it"
             )
         return report.no_mounts
 
     async def sweep(self, directory: str, label: str) -> SweepReport:
-        """End all processes of a run there, remove its directory and its rules.
+        """Kill a run's processes on the host, and remove its directory and firewall rules.
 
         Raises:
-            HostError: the connection is lost.
+            HostError: the connection was lost, or the cleanup failed.
         """
         command = await self.command(
             "supervisor", ("sweep", directory, label, self.lock), root=True
@@ -181,11 +184,9 @@ class Access:
             report = msgspec.json.decode(result.out, type=SweepReport)
         except msgspec.MsgspecError:
             last_error = result.err.decode(errors="replace").strip().split("\n")[-1]
-            raise HostError(
-                f"host {self.destination}: cannot clean it up: {last_error}"
-            ) from None
+            raise HostError(f"host {self.destination}: cleanup failed: {last_error}") from None
         if not report.busy and self.facts.sudo is not None:
-            # A new agent removes the rules of earlier ones, and without input it ends at once.
+            # A new agent removes the rules left by earlier ones. With no input, it then exits.
             agent = await self.command("agent", root=True)
             await self.shells.run(f"{agent} </dev/null", timeout_s=_SWEEP_S)
         return report
@@ -216,11 +217,15 @@ async def _read_facts(connection: Connection, python: str, sudo: bool | None) ->
             "nothing"
         ]
         raise HostError(
-            f"host {destination} must have Linux and {python} (or another Python: python=FILE in "
-            f"the hosts file); it answers: {error_lines[0]}"
+            f"host {destination} must run Linux and have {python} installed, but checking "
+            f"for them failed: {error_lines[0]}. To use another Python, set python=FILE in "
+            "the hosts file"
         ) from None
     except TimeoutError:
-        raise HostError(f"host {destination}: its shell does not answer") from None
+        raise HostError(
+            f"host {destination}: logged in, but the shell did not respond. Check that the "
+            "user's login scripts do not wait for input"
+        ) from None
     finally:
         await shells.close()
 
@@ -233,14 +238,14 @@ def _parse_facts(lines: Sequence[str], destination: str, sudo: bool | None) -> H
     major, minor = python["version"]
     if (major, minor) < _PYTHON_MIN:
         raise HostError(
-            f"host {destination}: {python['executable']} is Python {major}.{minor}; 3.9 or newer is "
-            "needed (to use another Python, set python=FILE in the hosts file)"
+            f"host {destination}: {python['executable']} is Python {major}.{minor}, but 3.9 "
+            "or newer is required. To use another Python, set python=FILE in the hosts file"
         )
     if sudo and int(uid) and user != "root":
         raise HostError(
-            f"host {destination}: sudo=yes, but sudo asks for a password: allow it without one "
-            "(NOPASSWD), log "
-            "in as root, or set sudo=no and do without link faults"
+            f"host {destination}: sudo=yes is set, but sudo requires a password. Allow "
+            "passwordless sudo (NOPASSWD), log in as root, or set sudo=no to run without "
+            "network faults"
         )
     can_be_root = user == "root" and (sudo is not False or not int(uid))
     return HostFacts(
@@ -259,10 +264,10 @@ def _parse_facts(lines: Sequence[str], destination: str, sudo: bool | None) -> H
 
 
 class Limitations(msgspec.Struct, frozen=True):
-    """What is not possible on hosts, and how to make it possible.
+    """The faults that are unavailable on a set of hosts, each with a remedy.
 
     Attributes:
-        no_mounts: disks with faults, for programs that cannot cause them; empty if they are possible.
+        no_mounts: the reason why lossy disks cannot be mounted, or empty if they can.
     """
 
     missing: Mapping[Fault, str]
@@ -270,10 +275,10 @@ class Limitations(msgspec.Struct, frozen=True):
 
 
 async def limitations(hosts: Iterable[Entry]) -> Limitations:
-    """What is not possible on every one of these hosts.
+    """Find the faults that are unavailable on at least one of the hosts.
 
     Raises:
-        HostError: a host cannot be reached.
+        HostError: a host is unreachable.
     """
     results = await asyncio.gather(
         *(_limitations_of(entry) for entry in hosts), return_exceptions=True
@@ -294,11 +299,17 @@ async def _limitations_of(entry: Entry) -> Limitations:
         no_mounts = await access.check()
         if access.facts.version < NODES_NEED:
             major, minor = access.facts.version
-            no_mounts = f"{access.facts.python} is Python {major}.{minor}, and 3.11 is needed"
+            no_mounts = (
+                f"{access.facts.python} is Python {major}.{minor}, but disk faults require "
+                "3.11 or newer. To use another Python, set python=FILE in the hosts file"
+            )
         if no_mounts:
             no_mounts = f"host {entry.destination}: {no_mounts}"
         if access.facts.sudo is None:
-            reason = f"host {entry.destination}: log in as root, or allow sudo without a password there"
+            reason = (
+                f"host {entry.destination}: network faults require root privileges. Log in "
+                "as root, or allow passwordless sudo on the host"
+            )
             return Limitations(dict.fromkeys(LINK_FAULTS, reason), no_mounts)
         command = await access.command("agent", root=True)
         result = await access.shells.run(
@@ -309,7 +320,8 @@ async def _limitations_of(entry: Entry) -> Limitations:
         except (ValueError, KeyError, IndexError):
             last_error = result.err.decode(errors="replace").strip().split("\n")[-1]
             raise HostError(
-                f"host {entry.destination}: the agent for link faults cannot run there: {last_error}"
+                f"host {entry.destination}: the agent that injects network faults failed to "
+                f"start: {last_error}"
             ) from None
         missing = missing_faults(hello).items()
         return Limitations(
@@ -321,7 +333,7 @@ async def _limitations_of(entry: Entry) -> Limitations:
 
 
 class _HostUse(msgspec.Struct, frozen=True):
-    """The fields of an act that say how to reach its host."""
+    """The fields of a journal action that describe how to reach its host."""
 
     host: str
     login: Login
@@ -333,14 +345,14 @@ class _HostUse(msgspec.Struct, frozen=True):
 def clean_hosts(
     label: str, acts: Iterable[Mapping[str, Any]]
 ) -> tuple[Mapping[str, SweepReport], tuple[str, ...]]:
-    """End the run's processes on its hosts, remove its directories and rules there.
+    """Kill a run's processes on its hosts, and remove its directories and firewall rules.
 
     Args:
         label: the run's label.
-        acts: the fields of its acts on hosts that were not undone.
+        acts: the fields of the run's actions on hosts that have not been undone.
 
     Returns:
-        What was done by host, and one line for each thing that is left.
+        A report for each host, and one line for each item that could not be cleaned up.
     """
     try:
         hosts = {
@@ -348,7 +360,9 @@ def clean_hosts(
             for host_use in (msgspec.convert(act, _HostUse) for act in acts)
         }
     except msgspec.ValidationError as error:
-        return {}, (f"hosts of run {label}: its journal cannot be read: {error}",)
+        return {}, (
+            f"cannot find the hosts of run {label}, because its journal is malformed: {error}",
+        )
     return asyncio.run(_clean_all(label, list(hosts.values())))
 
 
@@ -368,7 +382,7 @@ async def _clean_all(
                 for description in result.left
             ]
         elif isinstance(result, HostError | TimeoutError):
-            reason = str(result) or f"host {host_use.host} does not answer"
+            reason = str(result) or f"host {host_use.host} did not respond"
             left.append(f"{reason} (run {label})")
         else:
             raise result

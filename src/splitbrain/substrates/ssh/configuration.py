@@ -1,8 +1,8 @@
-"""The settings of a host in the user's SSH configuration, as OpenSSH itself reads it.
+"""Reads a host's settings from the user's SSH configuration, using OpenSSH itself.
 
-``ssh -G`` supports Include, Match and everything else, unlike any library.  If a host can be
-reached only through jump hosts, ``ssh -W`` makes the connection, with the user's agent, keys and known
-hosts.
+Unlike Python libraries, ``ssh -G`` supports the full syntax, including Include and Match. If a host
+is reachable only through jump hosts, ``ssh -W`` makes the connection, using the user's agent, keys
+and known hosts.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ _DEFAULT_KNOWN_HOSTS = ("~/.ssh/known_hosts",)
 
 
 class HostSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of one host.
+    """The SSH settings for one host.
 
     Attributes:
-        host: its address or name.
-        user: empty: not set.
-        port: 0: not set.
-        keys: files of private keys, which need not exist.
-        known_hosts: files of known hosts; new keys are written to the first one.
-        proxy: the proxy command; empty for none.
+        host: the host's address or name.
+        user: the login name, or empty if it is not set.
+        port: the port, or 0 if it is not set.
+        keys: the paths of private keys, which may not exist.
+        known_hosts: the known hosts files. New keys are written to the first one.
+        proxy: the proxy command, or empty if there is none.
         jump_hosts: the jump hosts, for error messages.
-        accept_new: add its key to the known hosts at the first connection.
+        accept_new: whether to add an unknown host key to the known hosts.
     """
 
     host: str
@@ -55,16 +55,16 @@ class HostSettings(msgspec.Struct, frozen=True, kw_only=True):
 def read_configuration(
     host: str, user: str, port: int, file: str | None = None
 ) -> HostSettings:
-    """Read the settings of a host.
+    """Read the settings for a host.
 
     Args:
-        host: the name that the user gave.
-        user: the user name, if the user gave one.
-        port: the port, if the user gave one; else 0.
-        file: the configuration file; None: the user's and the system's.
+        host: the host name as the user wrote it.
+        user: the login name that the user specified, or empty.
+        port: the port that the user specified, or 0.
+        file: the configuration file, or None for the user's and the system's defaults.
 
     Raises:
-        HostError: the configuration is malformed, or needs an ``ssh`` that is not installed.
+        HostError: the configuration is malformed, or requires ``ssh``, which is not installed.
     """
     config_path = Path(file or "~/.ssh/config").expanduser()
     if shutil.which("ssh") is None:
@@ -82,11 +82,11 @@ def read_configuration(
         )
     except subprocess.TimeoutExpired:
         raise HostError(
-            f"{config_path}: ssh -G {host} did not finish in {_READ_TIMEOUT_S:.0f} s"
+            f"cannot read {config_path}: ssh -G {host} timed out after {_READ_TIMEOUT_S:.0f} s"
         ) from None
     if result.returncode:
         reason = "; ".join(result.stderr.split("\n")[:-1]) or f"ssh -G {host} failed"
-        raise HostError(f"the SSH configuration of {host} cannot be used: {reason}")
+        raise HostError(f"invalid SSH configuration for {host}: {reason}")
     values: dict[str, list[str]] = {}
     for line in result.stdout.splitlines():
         name, _, value = line.partition(" ")
@@ -95,12 +95,12 @@ def read_configuration(
 
 
 def _home() -> str:
-    """The home directory that OpenSSH uses, which ignores HOME."""
+    """Return the home directory that OpenSSH uses. OpenSSH ignores HOME."""
     return pwd.getpwuid(os.getuid()).pw_dir
 
 
 def _file_options(config_path: Path, *, is_explicit: bool) -> list[str]:
-    """The options that make ``ssh`` read that file; none if it does so by default."""
+    """Return the options that make ``ssh`` read the file, unless it does so by default."""
     if is_explicit or (
         config_path.is_file() and config_path != Path(_home(), ".ssh", "config")
     ):
@@ -149,7 +149,7 @@ def _parse(
 
 
 def _jump_command(jump_hosts: str, options: Sequence[str]) -> str:
-    """The proxy command that connects through these jump hosts to ``%h``, port ``%p``."""
+    """Return a proxy command that connects to ``%h``, port ``%p``, through the jump hosts."""
     *before, last = jump_hosts.split(",")
     argv = ["ssh", *options, "-o", "BatchMode=yes", "-o", f"ConnectTimeout={_JUMP_TIMEOUT_S}"]
     argv += ["-J", ",".join(before)] if before else []
@@ -171,8 +171,8 @@ def _without_openssh(host: str, config_path: Path) -> HostSettings:
         r"^\s*include\b", text, re.IGNORECASE | re.MULTILINE
     ):
         raise HostError(
-            f"{config_path}: Include and ProxyJump need OpenSSH's client here: "
-            "apt-get install openssh-client"
+            f"{config_path} uses Include or ProxyJump, which require the OpenSSH client on "
+            "this machine. Install it with: apt-get install openssh-client"
         )
     return HostSettings(
         host=str(settings.get("hostname", host)),

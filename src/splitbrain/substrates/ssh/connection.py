@@ -1,7 +1,7 @@
-"""An SSH connection to a host: sessions, shells, files and forwarded sockets.
+"""An SSH connection to a host, with sessions, shells, file transfer and forwarded sockets.
 
-A host with an unknown key is refused, and no key is added to the known hosts unless the user allows it.
-paramiko's functions block, so they are called in the connection's own threads.
+A host with an unknown key is rejected, and no key is added to the known hosts unless the user
+allows it. paramiko's functions block, so each connection calls them in its own threads.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _CHUNK = 1 << 16
 
 
 class _BufferEvent:
-    """The event of a channel's buffer: when a thread sets it, the event loop calls ``notify``."""
+    """An event for a channel's buffer. When a thread sets it, the event loop calls ``notify``."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, notify: Callable[[], None]) -> None:
         self._loop = loop
@@ -62,18 +62,18 @@ class _BufferEvent:
 
 
 class ChannelStream:
-    """One channel, as streams of the event loop.
+    """Exposes an SSH channel as asyncio streams.
 
-    paramiko's threads fill the channel's buffers and set an event.  Then the loop reads without
-    blocking.  (A channel also has a file descriptor to poll.  But if data arrive after that was closed,
-    the thread of the whole connection dies.)  Writing may block, so it is done in a thread.
+    paramiko's threads fill the channel's buffers and set an event, and the loop then reads without
+    blocking. (A channel also offers a file descriptor to poll, but if data arrives after that
+    descriptor is closed, the connection's thread dies.) Writes can block, so they run in a thread.
 
     Attributes:
-        reader: standard output, or the data of a forwarded socket.
+        reader: standard output, or the data from a forwarded socket.
         errors: standard error.
 
     Args:
-        writers: a pool with one thread, so that writes keep their order.
+        writers: a pool with a single thread, so that writes stay in order.
     """
 
     def __init__(self, channel: paramiko.Channel, writers: Executor) -> None:
@@ -88,7 +88,7 @@ class ChannelStream:
             buffer.set_event(_BufferEvent(self._loop, self._read))  # type: ignore[arg-type]
 
     async def wait_closed(self, timeout_s: float) -> bool:
-        """Wait until the other end closes; False after ``timeout_s``."""
+        """Wait until the other end closes. Return False after ``timeout_s``."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._ended.wait()
@@ -97,17 +97,17 @@ class ChannelStream:
         return True
 
     def write(self, data: bytes) -> None:
-        """Send in order; if the connection is lost, ``reader`` ends."""
+        """Queue data to be sent in order. If the connection is lost, ``reader`` reaches EOF."""
         with contextlib.suppress(RuntimeError):  # the connection is closed
             self._writers.submit(self._send, data)
 
     def write_end(self) -> None:
-        """Close our side for writing."""
+        """Shut down the channel for writing."""
         with contextlib.suppress(RuntimeError):
             self._writers.submit(self._ignore_errors, self._channel.shutdown_write)
 
     async def close(self) -> None:
-        """Close it in both directions."""
+        """Close the channel in both directions."""
         self._end()
         with contextlib.suppress(RuntimeError):
             await self._loop.run_in_executor(
@@ -124,7 +124,7 @@ class ChannelStream:
     def _read(self) -> None:
         if not self._is_open:
             return
-        # Checked before reading, so that no data are missed.
+        # Check this before reading, so that no data is missed.
         has_ended = self._channel.eof_received or self._channel.closed
         while self._channel.recv_ready():
             self.reader.feed_data(self._channel.recv(_CHUNK))
@@ -147,21 +147,22 @@ _TIMEOUT_S = 15.0
 _STREAMLOCAL = "direct-streamlocal@openssh.com"
 _SYSTEM_HOSTS = "/etc/ssh/ssh_known_hosts"
 
-logging.getLogger("paramiko").addHandler(logging.NullHandler())  # we report errors ourselves
+# Splitbrain reports errors itself
+logging.getLogger("paramiko").addHandler(logging.NullHandler())
 
 
 class Login(msgspec.Struct, frozen=True, kw_only=True):
-    """How to log in to a host, from its entry and the user's SSH configuration.
+    """How to log in to a host, derived from its entry and the user's SSH configuration.
 
     Attributes:
         place: the host as the user wrote it, for error messages.
-        host: its address or name.
-        keys: files of private keys; empty: those of the agent, and the default ones.
-        known: the file of known hosts; new keys are written there.
-        also_known: more such files.
-        proxy: the proxy command; empty for none.
+        host: the host's address or name.
+        keys: the paths of private keys. If empty, the SSH agent and the default keys are used.
+        known: the known hosts file to which new keys are written.
+        also_known: additional known hosts files.
+        proxy: the proxy command, or empty if there is none.
         gate: the jump hosts, for error messages.
-        accept_new: add its key at the first connection.
+        accept_new: whether to add an unknown host key to the known hosts.
     """
 
     place: str
@@ -177,7 +178,7 @@ class Login(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def login_of(entry: Entry, config: str | None = None) -> Login:
-    """How to log in to that host; ``config`` replaces the user's SSH configuration.
+    """Return the login settings for a host. ``config`` overrides the user's SSH configuration.
 
     Raises:
         HostError: the configuration is malformed.
@@ -200,9 +201,10 @@ def login_of(entry: Entry, config: str | None = None) -> Login:
 
 
 class _Transport(paramiko.Transport):
-    """A transport that can also open channels to unix sockets of the host, as OpenSSH does.
+    """A transport that can also open channels to Unix sockets on the host, as OpenSSH does.
 
-    ``open_channel`` writes the common part of the request, and the path is added before it is sent.
+    ``open_channel`` builds the generic part of the request, and this class appends the path just
+    before the request is sent.
     """
 
     _local = threading.local()
@@ -229,13 +231,13 @@ def _transport(*args: Any, **kwargs: Any) -> paramiko.Transport:
 
 
 class Connection:
-    """One open connection; inside an event loop only.
+    """An open SSH connection. It can only be used inside an event loop.
 
     Example::
 
         connection = await Connection.open(login_of(entry))
-        wire = await connection.session("exec uname -a")
-        print(await wire.reader.read())
+        stream = await connection.session("exec uname -a")
+        print(await stream.reader.read())
         await connection.close()
     """
 
@@ -253,12 +255,12 @@ class Connection:
         """Connect and log in.
 
         Raises:
-            HostError: it cannot be reached, has an unknown key, or rejects the login.
+            HostError: the host is unreachable, has an unknown key, or rejects the login.
         """
         return cls(login, *await asyncio.to_thread(_connect, login))
 
     async def session(self, command: str) -> ChannelStream:
-        """Run a command in a new session, which takes about 100 ms."""
+        """Run a command in a new session. Opening a session takes about 100 ms."""
 
         def start() -> paramiko.Channel:
             channel = self._transport.open_session(timeout=_TIMEOUT_S)
@@ -268,10 +270,11 @@ class Connection:
         return ChannelStream(await self._run_in_thread("run a command", start), self._writers)
 
     async def forward(self, path: str) -> ChannelStream:
-        """A connection to a unix socket of the host.
+        """Connect to a Unix socket on the host.
 
         Raises:
-            ConnectionError: nothing listens there, or the server does not forward sockets.
+            ConnectionError: nothing is listening on the socket, or the server does not allow
+                forwarding.
         """
         try:
             channel = await self._run_in_thread(
@@ -283,11 +286,11 @@ class Connection:
         return ChannelStream(channel, self._writers)
 
     async def put(self, path: str, content: bytes, mode: int = 0o644) -> None:
-        """Write a file there atomically.
+        """Write a file on the host atomically.
 
         Raises:
-            FileNotFoundError: its directory does not exist.
-            HostError: it cannot be written.
+            FileNotFoundError: the file's directory does not exist.
+            HostError: the file cannot be written.
         """
 
         def write(sftp: paramiko.SFTPClient) -> None:
@@ -301,11 +304,11 @@ class Connection:
         await self._with_sftp(f"write {path}", write)
 
     async def get(self, path: str) -> bytes:
-        """Read a file there.
+        """Read a file on the host.
 
         Raises:
-            FileNotFoundError: it does not exist.
-            HostError: it cannot be read.
+            FileNotFoundError: the file does not exist.
+            HostError: the file cannot be read.
         """
 
         def read(sftp: paramiko.SFTPClient) -> bytes:
@@ -324,7 +327,7 @@ class Connection:
 
     @property
     def peer(self) -> str:
-        """The address of the host; empty behind a proxy command."""
+        """The host's IP address, or empty if the connection uses a proxy command."""
         try:
             return str(self._transport.getpeername()[0]) if self._proxy is None else ""
         except OSError:
@@ -340,7 +343,9 @@ class Connection:
     async def _with_sftp(self, action: str, function: Callable[[paramiko.SFTPClient], T]) -> T:
         async with self._sftp_lock:
             if self._sftp is None:
-                self._sftp = await self._run_in_thread("open sftp", self._client.open_sftp)
+                self._sftp = await self._run_in_thread(
+                    "open an SFTP session", self._client.open_sftp
+                )
         sftp = self._sftp
         return await self._run_in_thread(action, lambda: function(sftp))
 
@@ -352,7 +357,9 @@ class Connection:
         except (OSError, EOFError, paramiko.SSHException, RuntimeError) as error:
             transport = self._client.get_transport()
             is_lost = transport is None or not transport.is_active()
-            reason = "the connection is lost" if is_lost else str(error) or type(error).__name__
+            reason = (
+                "the connection was lost" if is_lost else str(error) or type(error).__name__
+            )
             raise HostError(f"host {self.login.place}: cannot {action}: {reason}") from error
 
 
@@ -381,14 +388,18 @@ def _connect(login: Login) -> tuple[paramiko.SSHClient, _Proxy | None]:
     except paramiko.BadHostKeyException:
         known_name = login.host if login.port == 22 else f"'[{login.host}]:{login.port}'"
         reason = (
-            f"its key differs from the one in {login.known}: another host answers, or it was "
-            f"reinstalled; check that, then run ssh-keygen -R {known_name}"
+            f"the host key differs from the one in {login.known}. Either the host was "
+            "reinstalled, or a different machine is responding. If the new key is "
+            f"legitimate, remove the old one with: ssh-keygen -R {known_name}"
         )
     except paramiko.PasswordRequiredException:
-        reason = "your key has a passphrase: add the key to an agent with ssh-add"
+        reason = (
+            "your private key is protected by a passphrase. Add it to an SSH agent with ssh-add"
+        )
     except paramiko.AuthenticationException:
         reason = (
-            f"it rejects {login.user}: try ssh {login_at}, or name another key with key=FILE"
+            f"authentication failed for user {login.user}. Check that ssh {login_at} works, "
+            "or set another key with key=FILE"
         )
     except (socket.gaierror, TimeoutError, OSError, EOFError, paramiko.SSHException) as error:
         reason = _connect_problem(login, error)
@@ -403,12 +414,12 @@ def _connect(login: Login) -> tuple[paramiko.SSHClient, _Proxy | None]:
 class _Proxy:
     """A running proxy command, with a socket as its standard input and output.
 
-    It has no terminal, and must not ask for a passphrase in a window.
+    The command has no terminal, and is prevented from opening a passphrase dialog.
     """
 
     def __init__(self, command: str) -> None:
         self.socket, process_socket = socket.socketpair()
-        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - closed with the rest
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115 - closed by close()
         with process_socket:
             self._process = subprocess.Popen(
                 ["/bin/sh", "-c", f"exec {command}"],
@@ -420,7 +431,7 @@ class _Proxy:
             )
 
     def error_text(self) -> str:
-        """Its error messages if it has ended; empty if it still runs."""
+        """Return the command's error output if it has exited, or "" if it is still running."""
         with contextlib.suppress(subprocess.TimeoutExpired):
             self._process.wait(1.0)
             self._errors.seek(0)
@@ -429,16 +440,16 @@ class _Proxy:
         return ""
 
     def close(self) -> None:
-        """End it, unless closing its socket already did."""
+        """Close the socket, and kill the command if it is still running."""
         self.socket.close()
-        if self._process.poll() is None:  # with its own child processes
+        if self._process.poll() is None:  # also kill its child processes
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
         self._errors.close()
 
 
 def _load_known_hosts(client: paramiko.SSHClient, login: Login) -> None:
-    """Load the known hosts; without ``accept_new`` the files are never written."""
+    """Load the known hosts. The files are never modified unless ``accept_new`` is set."""
     if Path(_SYSTEM_HOSTS).is_file():
         client.load_system_host_keys(_SYSTEM_HOSTS)
     for known_hosts in login.also_known:
@@ -460,8 +471,8 @@ def _proxy_problem(login: Login, error_text: str) -> str:
         return f"the proxy command failed: {error_text}"
     last = login.gate.rpartition(",")[2]
     return (
-        f"no way through {login.gate}: {error_text}; try ssh {last}; a key with a passphrase has to be "
-        "in an agent, by ssh-add"
+        f"cannot connect through the jump host {login.gate}: {error_text}. Check that ssh "
+        f"{last} works. If your key has a passphrase, add it to an SSH agent with ssh-add"
     )
 
 
@@ -469,34 +480,47 @@ def _connect_problem(login: Login, error: BaseException) -> str:
     if isinstance(error, paramiko.SSHException) and "known_hosts" in str(error):
         scan = f"ssh-keyscan -p {login.port} {login.host} >> {login.known}"
         return (
-            f"its key is not in {login.known}; see that it is the right one and add it: {scan}; "
-            "or let its line of the hosts file say accept-new"
+            f"the host key is not in {login.known}. Add accept-new to the host's line in the "
+            f"hosts file, or verify the key and add it with: {scan}"
         )
     if isinstance(error, paramiko.ssh_exception.NoValidConnectionsError):
         first = next(iter(error.errors.values()))
         detail = getattr(first, "strerror", None) or first
-        return f"no SSH server at port {login.port} of {login.host}: {detail}"
+        return (
+            f"cannot connect to port {login.port} on {login.host}: {detail}. Check that an "
+            "SSH server is listening there"
+        )
     if isinstance(error, FileNotFoundError):
         return f"no such file: {error.filename}"
     if isinstance(error, socket.gaierror):
-        return f"the name {login.host!r} cannot be resolved"
+        return (
+            f"cannot resolve the host name {login.host!r}. Check its spelling, or use an IP "
+            "address"
+        )
     if isinstance(error, TimeoutError):
-        return f"no answer from {login.host} port {login.port} in {_TIMEOUT_S:.0f} s"
-    reason = " ".join(str(error).split()) or "it closed the connection"
+        return (
+            f"the connection to port {login.port} on {login.host} timed out after "
+            f"{_TIMEOUT_S:.0f} s. Check that the host is up and that no firewall blocks the "
+            "port"
+        )
+    reason = " ".join(str(error).split()) or "the host closed the connection"
     if "banner" in reason or "No existing session" in reason:
-        return f"what answers at port {login.port} of {login.host} does not speak SSH in time"
+        return (
+            f"the server on port {login.port} of {login.host} did not complete an SSH "
+            "handshake. Check that this is the SSH port"
+        )
     return reason
 
 
 class Shells:
-    """A few shells that stay open on one host: a command takes 1 ms there, and 100 ms in a new session.
+    """A pool of open shells on one host, which run a command in 1 ms instead of 100 ms.
 
-    A shell runs one command after the other, each in a subshell.  After each command it prints a marker
-    on both outputs; on standard output the exit code follows.  If a command does not end in time, its
-    shell is closed.
+    Each shell runs one command at a time, in a subshell. After each command it prints a marker on
+    both outputs, followed by the exit code on standard output. If a command times out, its shell is
+    closed.
 
     Args:
-        limit: the largest number of shells; further commands wait.
+        limit: the maximum number of shells. Additional commands wait for a free one.
     """
 
     def __init__(self, connection: Connection, limit: int) -> None:
@@ -505,11 +529,11 @@ class Shells:
         self._slots = asyncio.Semaphore(limit)
 
     async def run(self, script: str, *, timeout_s: float = 10.0) -> ExecResult:
-        """Run a script of ``sh``.
+        """Run an ``sh`` script.
 
         Raises:
-            TimeoutError: it did not end in time.
-            HostError: the connection is lost.
+            TimeoutError: the script did not finish in time.
+            HostError: the connection was lost.
         """
         async with self._shell() as shell:
             marker = f"splitbrain-{secrets.token_hex(8)}".encode()
@@ -546,12 +570,12 @@ class Shells:
             received = await reader.readuntil(marker)
         except asyncio.LimitOverrunError:
             raise HostError(
-                f"host {self._connection.login.place}: a command printed more than 4 MB; "
-                "write to a file instead, and read that"
+                f"host {self._connection.login.place}: a command printed more than 4 MB. "
+                "Redirect its output to a file, and read the file instead"
             ) from None
         except asyncio.IncompleteReadError:
             raise HostError(
-                f"host {self._connection.login.place}: the connection is lost"
+                f"host {self._connection.login.place}: the connection was lost"
             ) from None
         return received[: -len(marker)]
 
@@ -559,9 +583,10 @@ class Shells:
 def command_script(
     argv: Sequence[str], directory: str, label: str, timeout_s: float, scratch: str
 ) -> str:
-    """A script that runs a user's command with a timeout.
+    """Return a script that runs a user's command with a timeout.
 
-    Its output goes to files, so that processes that it leaves behind cannot write into later results.
+    The output goes through files, so that processes left behind by the command cannot write into
+    the output of later commands.
     """
     command = shlex.join(argv)
     out, err = shlex.quote(f"{scratch}.out"), shlex.quote(f"{scratch}.err")
@@ -576,15 +601,17 @@ def command_script(
 def command_result(
     node: str, argv: Sequence[str], result: ExecResult, timed_out: bool
 ) -> ExecResult:
-    """The result of a command that :func:`command_script` has run.
+    """Interpret the result of a script from :func:`command_script`.
 
     Raises:
-        TimeoutError: it took too long and was ended.
-        HostError: it could not be started.
+        TimeoutError: the command timed out and was killed.
+        HostError: the command could not be started.
     """
     if timed_out and result.code in (124, 137):
-        raise TimeoutError(f"node {node}: {argv[0]!r} took too long and was ended")
+        raise TimeoutError(f"node {node}: {argv[0]!r} timed out and was killed")
     if result.code in (126, 127) and result.err.startswith(b"timeout: "):
-        raise HostError(f"node {node}: cannot run {argv[0]!r}: is it installed there?")
+        raise HostError(
+            f"node {node}: cannot run {argv[0]!r}. Check that it is installed on the host"
+        )
     code = 128 - result.code if 128 < result.code < 128 + 65 else result.code
     return ExecResult(code=code, out=result.out, err=result.err)

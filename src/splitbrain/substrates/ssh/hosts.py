@@ -1,17 +1,17 @@
-"""The hosts of a test, how to log in to them, and the options of ``--on ssh``.
+"""The hosts of a test, their login settings, and the options for ``--on ssh``.
 
-A hosts file has one host in each line.  By listing a host there the user confirms that it may be used::
+A hosts file has one host per line. Listing a host in the file confirms that splitbrain may use it::
 
     # [name=][user@]host[:port]   key=FILE  sudo=yes|no  address=IP  python=FILE  accept-new
     n1=test@10.0.0.11        key=~/.ssh/lab  sudo=yes
     n2=test@10.0.0.12:2222   key=~/.ssh/lab  sudo=yes
     10.0.0.13
 
-Missing settings come from ``~/.ssh/config``, the agent and the default keys.  ``--node HOST``
-selects the entry with that name or host.  Without such an entry it is the host itself, and needs
-``--yes-i-own-these-hosts``.
+Omitted settings come from ``~/.ssh/config``, the SSH agent and the default keys. ``--node HOST``
+selects the entry with that name or host. If there is no such entry, HOST is used directly, which
+requires ``--yes-i-own-these-hosts``.
 
-A test keeps its hosts in one option, so that its spec is enough to repeat it::
+A test stores its hosts in a single option, so that it can be rerun from its spec alone::
 
     hosts = "n1=test@10.0.0.11 sudo=yes own=yes; n2=test@10.0.0.12 sudo=yes own=yes"
 """
@@ -35,23 +35,24 @@ _DESTINATION = re.compile(
     r"(?:(?P<user>[^@\s:]+)@)?(?P<host>[A-Za-z0-9._-]+)(?::(?P<port>\d{1,5}))?"
 )
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}")
-_SYNTAX = "write it as [name=][user@]host[:port]"
+_SYNTAX = "expected [name=][user@]host[:port]"
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One host.
+    """One host entry.
 
     Attributes:
-        name: the node's name; empty: n1, n2 ... in order.
-        host: its name or IPv4 address, or a name of ``~/.ssh/config``.
-        user: empty: the one that ssh would use.
-        port: 0: the one that ssh would use.
-        key: file of a private key; empty: those of the agent, and the default ones.
-        sudo: whether to use ``sudo -n`` for link faults; None: if it works.
-        address: the IPv4 address that the other nodes and our clients use; empty: that of ``host``.
-        python: the interpreter there.
-        accept_new: add its key to the known hosts at the first connection.
-        own: the user confirms that it may be used.
+        name: the node's name. If empty, nodes are named n1, n2 and so on by position.
+        host: a host name, an IPv4 address, or an alias from ``~/.ssh/config``.
+        user: the login name, or empty for ssh's default.
+        port: the SSH port, or 0 for ssh's default.
+        key: the path of a private key. If empty, the SSH agent and the default keys are used.
+        sudo: whether to use ``sudo -n`` for link faults. If None, it is used if it works.
+        address: the IPv4 address that clients and other nodes use. If empty, it is that of
+            ``host``.
+        python: the Python interpreter on the host.
+        accept_new: whether to add an unknown host key to the known hosts.
+        own: whether the user has confirmed that the host may be used.
     """
 
     name: str = ""
@@ -67,24 +68,24 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def destination(self) -> str:
-        """``[user@]host[:port]``, as the user would write it."""
+        """The host in the form ``[user@]host[:port]``."""
         user = f"{self.user}@" if self.user else ""
         port = f":{self.port}" if self.port else ""
         return f"{user}{self.host}{port}"
 
 
 def parse_entry(text: str, source: str) -> Entry:
-    """Parse one host.
+    """Parse one host entry.
 
     >>> parse_entry("n1=test@10.0.0.11:2222 sudo=yes", "--node").port
     2222
 
     Args:
-        text: the line, or the value of ``--node``.
-        source: for error messages: the file and line, or the option.
+        text: a line of a hosts file, or the value of ``--node``.
+        source: the file and line, or the option, for error messages.
 
     Raises:
-        RequestError: it is malformed.
+        RequestError: the entry is malformed.
     """
     try:
         destination, *settings = shlex.split(text, comments=True)
@@ -93,10 +94,12 @@ def parse_entry(text: str, source: str) -> Entry:
     name, equals, rest = destination.rpartition("=")
     match = _DESTINATION.fullmatch(rest)
     if match is None or (equals and not _NAME.fullmatch(name)) or name == "client":
-        raise RequestError(f"{source}: {destination!r} is not a host; {_SYNTAX}")
+        raise RequestError(f"{source}: invalid host {destination!r}: {_SYNTAX}")
     port = int(match["port"] or 0)
     if match["port"] and not 0 < port < 65536:
-        raise RequestError(f"{source}: {destination!r}: port {port} is not between 1 and 65535")
+        raise RequestError(
+            f"{source}: invalid port {port} in {destination!r}: expected a port from 1 to 65535"
+        )
     fields: dict[str, object] = {"name": name, "host": match["host"], "port": port}
     for setting in settings:
         key, value = _parse_setting(setting, source)
@@ -118,19 +121,19 @@ def _parse_setting(setting: str, source: str) -> tuple[str, object]:
         except ValueError:
             raise RequestError(f"{source}: address={value} is not an IPv4 address") from None
     raise RequestError(
-        f"{source}: unknown setting {setting!r}; known: key=FILE, sudo=yes|no, address=IP, "
-        "python=FILE, accept-new"
+        f"{source}: unknown setting {setting!r}: expected key=FILE, sudo=yes|no, address=IP, "
+        "python=FILE or accept-new"
     )
 
 
 def split_hosts(text: str) -> tuple[Entry, ...]:
-    """The entries of a test's option ``hosts``, each with a unique name.
+    """Parse the ``hosts`` option into entries with unique names.
 
     >>> [entry.name for entry in split_hosts("10.0.0.1; b=10.0.0.2; 10.0.0.3")]
     ['n1', 'b', 'n3']
 
     Raises:
-        RequestError: one is malformed, or two are the same host or have the same name.
+        RequestError: an entry is malformed, or two entries have the same host or name.
     """
     entries = [
         parse_entry(part, "option hosts") for part in re.split("[;\n]", text) if part.strip()
@@ -146,15 +149,15 @@ def split_hosts(text: str) -> tuple[Entry, ...]:
         duplicates = sorted({value for value in values if values.count(value) > 1})
         if duplicates:
             raise RequestError(
-                f"the {kind} {duplicates[0].removesuffix(':0')} is listed twice: each node needs a "
-                "host of its "
-                "own, because link faults go by address"
+                f"the {kind} {duplicates[0].removesuffix(':0')} is listed twice. Each node "
+                "needs its own name and its own host, because network faults are applied by "
+                "IP address"
             )
     return named
 
 
 def join_hosts(entries: Iterable[Entry]) -> str:
-    """The option ``hosts`` for these entries.
+    """Format entries as the value of the ``hosts`` option.
 
     >>> text = join_hosts([parse_entry("a=u@h:1 sudo=no accept-new own=yes", "here")])
     >>> text, join_hosts(split_hosts(text)) == text
@@ -179,16 +182,16 @@ def _line(entry: Entry) -> str:
 
 
 def choose_hosts(nodes: Sequence[str], file: str | None, *, own: bool) -> str:
-    """The option ``hosts`` for a command line.
+    """Build the ``hosts`` option from command-line arguments.
 
     Args:
-        nodes: the values of ``--node``, in order; empty: all hosts of the file.
-        file: the hosts file; None for none.
-        own: ``--yes-i-own-these-hosts``.
+        nodes: the values of ``--node``, in order. If empty, all hosts in the file are used.
+        file: the hosts file, or None.
+        own: whether ``--yes-i-own-these-hosts`` was given.
 
     Raises:
         RequestError: the file cannot be read, a host is malformed, or the user has not confirmed
-            that it may be used.
+            that a host may be used.
     """
     file_entries = _read(file) if file is not None else ()
     chosen: list[Entry] = []
@@ -207,9 +210,9 @@ def refuse_unowned(entries: Iterable[Entry]) -> None:
     for entry in entries:
         if not entry.own:
             raise RequestError(
-                f"host {entry.destination} will not be used: faults affect everything that runs there; "
-                "confirm "
-                "by --yes-i-own-these-hosts, or list the host in a file and pass --hosts FILE"
+                f"using host {entry.destination} requires confirmation, because faults "
+                "affect everything that runs on it. Pass --yes-i-own-these-hosts, or list "
+                "the host in a file and pass --hosts FILE"
             )
 
 
@@ -224,18 +227,20 @@ def _read(file: str) -> tuple[Entry, ...]:
         if line.split("#")[0].strip()
     ]
     if not entries:
-        raise RequestError(f"--hosts {file}: it lists no host; {_SYNTAX}, one on each line")
+        raise RequestError(f"--hosts {file} lists no hosts: {_SYNTAX} on each line")
     return tuple(entries)
 
 
 class SshOptions(PortOptions, owner="ssh"):
     hosts: str = option(
         "",
-        "The hosts, in the form that --node and --hosts produce: 'n1=user@host own=yes; n2=...'.",
+        "SSH hosts to run the nodes on, such as 'n1=user@host own=yes; n2=...'. It is "
+        "normally set by --node and --hosts.",
     )
     remote_dir: str = option(
         "",
-        "Directory on the hosts in which the run's directory is created. The default is /tmp.",
+        "Directory on each host in which the run's working directory is created. The "
+        "default is /tmp.",
     )
 
     def validate(self, spec: TestSpec) -> None:
@@ -243,29 +248,32 @@ class SshOptions(PortOptions, owner="ssh"):
         remote_dir = self.remote_dir
         if remote_dir and not (remote_dir.startswith("/") and 1 < len(remote_dir) <= 60):
             raise RequestError(
-                f"option remote-dir={remote_dir!r}: choose an absolute path of at most 60 bytes, "
-                "because paths of unix sockets must be short"
+                f"invalid value {remote_dir!r} for option remote-dir: expected an absolute "
+                "path of at most 60 bytes, because Unix socket paths are limited in length"
             )
         if self.port == 0:
-            raise RequestError("option port=0: choose one from 1 to 65535")
+            raise RequestError(
+                "invalid value 0 for option port: expected a port from 1 to 65535"
+            )
 
     def hosts_of(self, nodes: Sequence[str]) -> tuple[Entry, ...]:
-        """The host of each node.
+        """Return the host for each node.
 
         Raises:
-            RequestError: a host is missing or malformed, or the user has not confirmed owning it.
+            RequestError: a host is missing or malformed, or the user has not confirmed that it may
+                be used.
         """
         if not self.hosts.strip():
             raise RequestError(
-                "--on ssh needs hosts: name each with --node HOST, or list them in a file for "
-                "--hosts FILE"
+                "--on ssh requires hosts. Give each one with --node HOST, or list them in a "
+                "file and pass --hosts FILE"
             )
         hosts = split_hosts(self.hosts)
         refuse_unowned(hosts)
         by_name = {entry.name: entry for entry in hosts}
         if missing := [name for name in nodes if name not in by_name]:
             raise RequestError(
-                f"option hosts has no host for the node {missing[0]}: it names "
-                f"{', '.join(by_name)}, and the test has {', '.join(nodes)}"
+                f"option hosts has no host for node {missing[0]}: it lists "
+                f"{', '.join(by_name)}, but the test uses {', '.join(nodes)}"
             )
         return tuple(by_name[name] for name in nodes)

@@ -1,12 +1,12 @@
-"""Install splitbrain and its dependencies on hosts, which need no internet access.
+"""Installs splitbrain and its dependencies on SSH hosts, which do not need internet access.
 
-The same wheels that go into a container's image become one archive for each kind of Python.  It is
-unpacked on the host in the user's cache, in a directory named by its digest, so it is sent only
-once.  A small script beside it starts Python with these packages; neither pip nor a virtual
-environment is needed.
+The wheels that are used for Docker images are packed into one archive per Python version and
+platform. The archive is extracted into the user's cache on the host, in a directory named by its
+digest, so it is uploaded only once. A small wrapper script starts Python with these packages, so
+the host needs neither pip nor a virtual environment.
 
-The archive also has the file system of nodes that can lose power.  That needs one more package,
-mfusepy, a single file, which is copied from this machine.
+The archive also contains the lossy disk and its dependency mfusepy, a single file that is copied
+from this machine.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _UNPACK_TIMEOUT_S = 120.0
 
 
 class Installer:
-    """Packs one archive for each kind of Python, and sends it to all hosts that need it."""
+    """Builds one archive per Python version and platform, and uploads it to hosts that need it."""
 
     def __init__(self) -> None:
         self._source: Source | None = None
@@ -49,7 +49,7 @@ class Installer:
         self.sent_bytes = 0
 
     async def python(self, facts: HostFacts) -> str:
-        """The path on the host of the interpreter with splitbrain."""
+        """Return the remote path of the wrapper script that runs Python with splitbrain."""
         if self._source is None:
             self._source = await asyncio.to_thread(_read_source)
         kind = _python_of(facts)
@@ -59,10 +59,11 @@ class Installer:
         return f"{facts.cache}/splitbrain/{digest}/python"
 
     async def install(self, access: Access) -> None:
-        """Install it on the host, unless it is there.
+        """Install splitbrain on the host, unless it is already installed.
 
         Raises:
-            HostError: the host's Python is too old, its disk is full, or the wheels are not available.
+            HostError: the host's Python is too old, its disk is full, or the wheels are
+                unavailable.
         """
         python = await self.python(access.facts)
         home = python.rpartition("/")[0]
@@ -80,16 +81,15 @@ class Installer:
         )
         if result.code:
             reason = result.err.decode(errors="replace").strip().split("\n")[-1]
-            raise HostError(
-                f"host {access.destination}: splitbrain cannot be unpacked there: {reason}"
-            )
+            raise HostError(f"host {access.destination}: cannot unpack splitbrain: {reason}")
 
     async def _pack(self, access: Access) -> bytes:
         python, (major, minor) = _python_of(access.facts), access.facts.version
         if access.facts.version < NODES_NEED:
             raise HostError(
-                f"host {access.destination}: {access.facts.python} is Python {major}.{minor}, and "
-                "nodes need 3.11 or newer (to use another Python, set python=FILE in the hosts file)"
+                f"host {access.destination}: {access.facts.python} is Python "
+                f"{major}.{minor}, but the nodes require 3.11 or newer. To use another "
+                "Python, set python=FILE in the hosts file"
             )
         async with self._pack_lock:
             if python not in self._archives:
@@ -121,9 +121,9 @@ def _pack_archive(source: Source, python: Python) -> bytes:
 
 
 def pack(wheels: list[bytes]) -> bytes:
-    """A compressed tar archive of the files that pip would install from these wheels.
+    """Build a compressed tar archive of the files that pip would install from the wheels.
 
-    Files that a wheel installs outside of ``site-packages`` (scripts, headers) are left out.
+    Files that belong outside ``site-packages``, such as scripts and headers, are omitted.
     """
     files = {}
     for content in wheels:
@@ -136,7 +136,7 @@ def pack(wheels: list[bytes]) -> bytes:
 
 
 def _site_path(name: str) -> str:
-    """The path of a wheel's file below ``site-packages``; empty if it does not belong there.
+    """Return a wheel member's path within ``site-packages``, or "" if it belongs elsewhere.
 
     >>> [_site_path(f"x-1.data/{name}") for name in ("purelib/x.py", "scripts/x")]
     ['x.py', '']
@@ -149,7 +149,7 @@ def _site_path(name: str) -> str:
 
 
 def _unpack_script(python: str, archive: str, home: str) -> str:
-    """A script that unpacks to another directory and renames it, because other runs may do the same."""
+    """Return a script that extracts the archive atomically, because other runs may race with it."""
     python, archive, there = shlex.quote(python), shlex.quote(archive), shlex.quote(home)
     script = (
         "#!/bin/sh\n"

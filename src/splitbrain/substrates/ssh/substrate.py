@@ -1,4 +1,4 @@
-"""The substrate ``ssh``: each node runs on its own host, reached by SSH."""
+"""The ``ssh`` substrate, which runs each node on a separate host over SSH."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations
 
-_PARAMIKO_NEED = "the package paramiko: pip install 'splitbrain[ssh]'"
+_PARAMIKO_NEED = (
+    "--on ssh requires the Python package paramiko, which is not installed. Run: pip "
+    "install 'splitbrain[ssh]'"
+)
 
 
 def _has_paramiko() -> bool:
@@ -31,9 +34,9 @@ def _has_paramiko() -> bool:
 
 
 class SshSubstrate(RealSubstrate):
-    """Your own hosts, reached by SSH; link faults act on packets.
+    """Runs nodes on your own hosts over SSH, and injects network faults at the packet level.
 
-    Which faults are possible depends on the hosts of a test: ``impossible`` asks them.
+    The available faults depend on a test's hosts, which ``impossible`` queries.
     """
 
     name = "ssh"
@@ -42,32 +45,35 @@ class SshSubstrate(RealSubstrate):
         self._asks_hosts = asks
 
     def unasked(self) -> SshSubstrate:
-        """A substrate for dry runs: connects to no host, and assumes that every fault is possible."""
+        """Return a substrate for dry runs, which never connects and assumes that all faults work."""
         return SshSubstrate(asks=False)
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
-        """The other faults, and how to make each possible."""
+        """The faults that are unavailable regardless of the hosts, each with a remedy."""
         if not _has_paramiko():
             return dict.fromkeys(Fault, _PARAMIKO_NEED)
         return dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """The faults that are not possible on these hosts, as their agents report; cached.
+        """Return the faults that the test's hosts cannot inject. The result is cached.
 
         Raises:
-            RequestError: an option of the substrate is malformed.
-            HostError: a host cannot be reached, or another run uses it.
+            RequestError: a substrate option is invalid.
+            HostError: a host is unreachable, or is being used by another run.
         """
         hosts = SshOptions.from_spec(spec).hosts_of(spec.nodes)
         return _host_limitations(hosts).missing if self._asks_hosts and _has_paramiko() else {}
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
-        """Why programs cannot have disks with faults on these hosts; None if they can."""
+        """Return the reason why lossy disks cannot be mounted on the hosts, or None if they can."""
         if not self._asks_hosts or not _has_paramiko():
             return None
         if importlib.util.find_spec("mfusepy") is None:
-            return "the package mfusepy is missing: pip install 'splitbrain[power]'"
+            return (
+                "the Python package mfusepy is not installed. Run: pip install "
+                "'splitbrain[power]'"
+            )
         return (
             _host_limitations(SshOptions.from_spec(spec).hosts_of(spec.nodes)).no_mounts or None
         )
@@ -75,7 +81,7 @@ class SshSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
-            raise HostError(f"--on ssh needs {_PARAMIKO_NEED}")
+            raise HostError(_PARAMIKO_NEED)
         from splitbrain.substrates.ssh.testbed import SshTestbed
 
         return SshTestbed(run, options)

@@ -1,12 +1,12 @@
-"""The client of the supervisor on a host, which launches the node and reports its output and its end.
+"""The client for a host's supervisor, which launches the node and reports its output and exit.
 
-The log and the events are written to files on this machine, the events with times of our clock.  The
-file of events gets only complete lines.
+The node's log and events are written to local files. Only complete lines are written to the events
+file.
 
-The monotonic clocks of two machines differ, so the times of events must be converted.  The host's clock
-is read a few times; the fastest answer gives the most precise difference::
+Each machine has its own monotonic clock, so event times are converted to the local clock. The
+host's clock is read several times, and the fastest round trip gives the most precise offset::
 
-    ours     sent ------------- received         the host read its clock somewhere between
+    local    sent ------------- received         the host read its clock between these times,
     host            host_ns                       so it is ahead by host_ns - (sent + received) / 2
 """
 
@@ -29,13 +29,13 @@ _CLOCK_READINGS = 7
 
 
 class Supervisor:
-    """One supervisor; inside an event loop only.
+    """A connection to one supervisor. It can only be used inside an event loop.
 
     Args:
-        place: the host, for error messages.
-        log: file on this machine for the program's output.
-        events: file on this machine for the program's events.
-        ended: called with each incarnation that ends, and its exit code.
+        destination: the host, for error messages.
+        log: the local file for the program's output.
+        events: the local file for the program's events.
+        on_end: called with the incarnation number and exit code when the program exits.
     """
 
     def __init__(
@@ -59,10 +59,10 @@ class Supervisor:
         self.clock_error_ns = 0
 
     async def compare_clocks(self) -> None:
-        """Measure how far the host's monotonic clock is ahead of ours.
+        """Measure how far the host's monotonic clock is ahead of the local one.
 
         Raises:
-            HostError: another run uses the host, or the supervisor cannot run there.
+            HostError: another run is using the host, or the supervisor cannot run on it.
         """
         readings = []
         for _ in range(_CLOCK_READINGS):
@@ -73,11 +73,11 @@ class Supervisor:
         self.ahead_ns, self.clock_error_ns = ahead_ns(readings)
 
     async def call(self, verb: str, **arguments: Any) -> Mapping[str, Any]:
-        """Send a request, and wait for the answer.
+        """Send a request and wait for the response.
 
         Raises:
-            Refused: it refuses the request.
-            HostError: it has ended, or does not answer in time.
+            Refused: the supervisor rejected the request.
+            HostError: the supervisor has exited, or did not respond in time.
         """
         try:
             return await self._client.call(verb, timeout_s=20.0, **arguments)
@@ -89,7 +89,7 @@ class Supervisor:
             raise HostError(": ".join([str(error), *last_error])) from None
 
     async def close(self) -> None:
-        """End it, once it has sent everything."""
+        """Stop the supervisor, after receiving all of its remaining output."""
         self._stream.write_end()
         await asyncio.wait((self._client.reader_task,), timeout=5.0)
         self._client.reader_task.cancel()
@@ -109,18 +109,18 @@ class Supervisor:
 
 
 def append(path: str, data: bytes) -> None:
-    """Append to a file on this machine."""
+    """Append to a local file."""
     with Path(path).open("ab") as file:
         file.write(data)
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """One comparison of the clocks.
+    """One comparison of the local clock with the host's.
 
     Attributes:
-        sent_ns: our clock when the request was sent.
-        host_ns: the host's clock in its answer.
-        received_ns: our clock when the answer arrived.
+        sent_ns: the local time when the request was sent.
+        host_ns: the host's time in the response.
+        received_ns: the local time when the response arrived.
     """
 
     sent_ns: int
@@ -129,13 +129,12 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 def ahead_ns(readings: Sequence[Reading]) -> tuple[int, int]:
-    """How far the host's clock is ahead of ours, and the largest possible error.
+    """Return how far the host's clock is ahead of the local one, and the maximum error.
+
+    There must be at least one reading.
 
     >>> ahead_ns([Reading(100, 5_000, 300), Reading(400, 5_260, 420)])
     (4850, 10)
-
-    Args:
-        readings: one or more.
     """
     fastest = min(readings, key=lambda reading: reading.received_ns - reading.sent_ns)
     trip_ns = fastest.received_ns - fastest.sent_ns
@@ -143,7 +142,7 @@ def ahead_ns(readings: Sequence[Reading]) -> tuple[int, int]:
 
 
 def with_local_time(line: bytes, ahead: int) -> bytes:
-    """A line of a node's events file with its time converted to our clock; other lines do not change.
+    """Convert the time in an event line to the local clock. Malformed lines are unchanged.
 
     >>> with_local_time(b'{"kind":"started","base_monotonic_ns":4950}', 4850)
     b'{"kind":"started","base_monotonic_ns":100}'

@@ -1,11 +1,14 @@
-"""The testbed of ``ssh``, in which each node runs on its own host.
+"""The testbed of the ``ssh`` substrate, in which each node runs on a separate host.
 
-The run's directory on the host has mode 0700 and is removed at the end::
+The run's directory on each host has mode 0700, and is removed after the run. It contains::
 
-    data/      the node's data;             config/  the program's files
-    log        standard output and error;   events   events that the node reports
-    control    its control socket, forwarded to a socket of this machine
-    run/pid    {"pid": ..., "start": ...} of the program;   run/cgroup  the directory of its cgroup
+    data/        the node's data
+    config/      the program's configuration files
+    log          standard output and standard error
+    events       events reported by the node
+    control      the control socket, which is forwarded to a local socket
+    run/pid      the program's {"pid": ..., "start": ...}
+    run/cgroup   the path of the program's cgroup
 """
 
 from __future__ import annotations
@@ -58,11 +61,11 @@ _END_S = 10.0
 
 
 class HostDisk(NodeDisk):
-    """A disk that is mounted on a host.
+    """A lossy disk mounted on an SSH host.
 
-    The file system's process has the run's label, so cleaning up the host stops and unmounts it.  If
-    splitbrain dies, the process exits with its parent, the SSH session.  The program of such a node
-    opens no control socket, so the disk uses the path of that socket.
+    The file system process carries the run's label, so cleaning up the host stops it and unmounts
+    the disk. If splitbrain dies, the process exits with its parent, the SSH session. A node that
+    needs a lossy disk has no control socket, so the disk uses that socket's path.
     """
 
     def __init__(self, access: Access, synced: str, disk: DiskClient) -> None:
@@ -72,16 +75,16 @@ class HostDisk(NodeDisk):
 
     @classmethod
     async def mount(cls, access: Access, paths: Paths, label: str) -> HostDisk:
-        """Mount the node's data directory there; splitbrain must be installed.
+        """Mount the node's data directory on the host, where splitbrain must be installed.
 
         Args:
             access: the connection to the host.
-            paths: the node's paths; connections to ``control_file`` must be forwarded to
+            paths: the node's paths. Connections to ``control_file`` must be forwarded to
                 ``control_path``.
             label: the run's label.
 
         Raises:
-            HostError: it cannot be mounted.
+            HostError: the disk cannot be mounted.
         """
         data, synced = paths.data_dir, synced_directory(paths.data_dir)
         script = (
@@ -102,7 +105,7 @@ class HostDisk(NodeDisk):
                 disk = await _connect_to_disk(access.destination, session, paths.control_file)
         except TimeoutError:
             raise HostError(
-                f"host {access.destination}: {data} cannot be mounted in time"
+                f"host {access.destination}: timed out while mounting {data}"
             ) from None
         return cls(access, synced, disk)
 
@@ -111,29 +114,29 @@ class HostDisk(NodeDisk):
         return bool((await self._access.shells.run(script, timeout_s=_FIND_S)).out)
 
     async def close(self, *, keep: bool) -> None:
-        """Close only the connection: data to keep were copied, and cleaning up the host unmounts it."""
+        """Close the connection. Data to keep has been copied, and host cleanup unmounts the disk."""
         self._disk.disconnect()
 
 
 async def _connect_to_disk(destination: str, session: ChannelStream, socket: str) -> DiskClient:
-    """Wait until the process answers, which it does once it has mounted the directory."""
+    """Wait until the file system process responds, which means that the mount is ready."""
     while not await session.wait_closed(_POLL_S):
         reader, writer = await asyncio.open_unix_connection(socket, limit=LINE_BYTES_MAX)
         disk = DiskClient(
-            f"host {destination}: the file system of the node's data", reader, writer
+            f"host {destination}: the file system for the node's data", reader, writer
         )
         try:
             await disk.sync_counts()
-        except HostError:  # nothing listens yet
+        except HostError:  # the process is not listening yet
             disk.disconnect()
         else:
             return disk
     why = why_failed((await session.errors.read()).decode(errors="replace"))
-    raise HostError(f"host {destination}: the node's data cannot be mounted: {why}")
+    raise HostError(f"host {destination}: cannot mount the node's data directory: {why}")
 
 
 class _RemoteInstance(Instance):
-    """One incarnation, reached through its host's supervisor."""
+    """One incarnation of a node, controlled through its host's supervisor."""
 
     def __init__(self, host: SshHost, incarnation: int, pid: int, start: int) -> None:
         super().__init__(host=host.entry.destination, pid=pid, start=start)
@@ -148,7 +151,7 @@ class _RemoteInstance(Instance):
         super().set_ended(code)
 
     async def observe(self) -> ProcessState | None:
-        """All its processes, as /proc on the host shows them."""
+        """Return the combined state of all of the node's processes, according to the host's /proc."""
         state = await self._host.supervisor.call("look")
         alive = int(state.get("alive", 0))
         self.state = (
@@ -159,20 +162,21 @@ class _RemoteInstance(Instance):
         return self.state
 
     async def stop(self, timeout_s: float) -> None:
-        """SIGTERM to the program's process group; after its end or ``timeout_s``, SIGKILL to all."""
+        """Send SIGTERM to the process group, then kill whatever remains after exit or timeout."""
         await self._host.supervisor.call("term", pid=self.pid)
         await self.wait(timeout_s)
         await self.kill()
 
     async def kill(self) -> None:
-        """SIGKILL to all processes, until none is left."""
+        """Send SIGKILL to all processes until none is left."""
         surviving = (await self._host.supervisor.call("kill"))["left"]
         if not await self.wait(_END_S):
             surviving = surviving or [self.pid]
         if surviving:
             raise HostError(
-                f"host {self._host.entry.destination}: pid {', '.join(map(str, surviving))} does not "
-                "end by SIGKILL: a disk that hangs, or the connection is lost?"
+                f"host {self._host.entry.destination}: pid {', '.join(map(str, surviving))} "
+                "did not exit after SIGKILL. It may be blocked on a hung disk, or the "
+                "connection may have been lost"
             )
 
     async def freeze(self) -> None:
@@ -183,7 +187,7 @@ class _RemoteInstance(Instance):
 
 
 class SshHost(PacketHost):
-    """One host of a run, with its node; created by :meth:`open`.
+    """An SSH host that runs one node. Create one with :meth:`open`.
 
     Attributes:
         access: the connection to the host.
@@ -201,7 +205,7 @@ class SshHost(PacketHost):
         self._installer = installer
         self._run = run
         self._port = 0
-        # For users' commands, which may hang.
+        # User commands get separate shells, because they may hang.
         self._commands = Shells(access.connection, _COMMANDS)
         self._command_count = 0
         self._supervisor: Supervisor | None = None
@@ -221,18 +225,19 @@ class SshHost(PacketHost):
         port: int,
         files: RunFiles,
     ) -> SshHost:
-        """Connect, without changing anything on the host.
+        """Connect to the host, without changing anything on it.
 
         Args:
             entry: the host.
             installer: the run's installer.
             run: the run that uses the host.
-            parent: the directory there in which the run's directory is created; empty: one in ``/tmp``.
+            parent: the remote directory in which to create the run's directory. If empty, a
+                directory in ``/tmp`` is used.
             port: the node's port.
-            files: the run's files on this machine.
+            files: the run's local files.
 
         Raises:
-            HostError: it cannot be reached, or does not have what we need.
+            HostError: the host is unreachable or is missing a prerequisite.
         """
         access = await Access.open(login_of(entry), python=entry.python, sudo=entry.sudo)
         digest = hashlib.sha256(run.label.encode()).hexdigest()[:16]
@@ -255,7 +260,7 @@ class SshHost(PacketHost):
         return host
 
     def _address(self) -> str:
-        """The IPv4 address at which others reach it; empty if it has none."""
+        """Return the IPv4 address at which clients and peers reach the host, or "" if none."""
         facts = self.access.facts
         for address in (self.entry.address, self.access.connection.peer, facts.address):
             with contextlib.suppress(ValueError):
@@ -264,21 +269,21 @@ class SshHost(PacketHost):
 
     @property
     def supervisor(self) -> Supervisor:
-        """The supervisor on the host; only after ``claim``."""
+        """The host's supervisor, which is available after ``claim``."""
         assert self._supervisor is not None
         return self._supervisor
 
     @property
     def is_up(self) -> bool:
-        """Whether it runs and is not paused, by the last observation."""
+        """Whether the node was running and not paused when it was last observed."""
         state = self.instance.state if self.instance is not None else None
         return state is not None and not state.stopped
 
     async def claim(self, agent_log: str) -> None:
-        """Claim the host, create the run's directory there, and start the supervisor and the agent.
+        """Lock the host, create the run's directory, and start the supervisor and the agent.
 
         Raises:
-            HostError: another run uses it, or something cannot be started.
+            HostError: another run is using the host, or a helper program cannot be started.
         """
         self._intend("use-host", undo="clear-host")
         command = await self.access.command(
@@ -301,19 +306,19 @@ class SshHost(PacketHost):
         )
 
     async def check_programs(self, needs: Mapping[str, str]) -> None:
-        """Refuse (NotInstalled) the host if a program is missing; ``needs`` as in ``RunInfo``."""
+        """Raise NotInstalled if the host is missing a program. See ``RunInfo`` for ``needs``."""
         if not needs:
             return
         missing = (await self.supervisor.call("find", programs=list(needs)))["missing"]
         if missing:
             packages = " ".join(sorted({needs[name] for name in missing}))
             raise NotInstalled(
-                f"host {self.entry.destination} has no {' and no '.join(missing)}: there, "
-                f"apt install {packages}"
+                f"host {self.entry.destination} is missing {' and '.join(missing)}. On that "
+                f"host, run: apt install {packages}"
             )
 
     async def _start_agent(self, log: str) -> None:
-        """Start the agent for link faults, if we are root on the host."""
+        """Start the agent that injects link faults, if root is available on the host."""
         if self.access.facts.sudo is None:
             return
         command = await self.access.command("agent", label=self._run.label, root=True)
@@ -332,10 +337,10 @@ class SshHost(PacketHost):
             await agent.call("hello")
         except OSError as error:
             await agent.close()
-            raise HostError(f"host {self.entry.destination}: {error}; see {log}") from error
+            raise HostError(f"host {self.entry.destination}: {error}. See {log}") from error
 
     def _intend(self, act: str, **fields: Any) -> int:
-        """Record an act on this host in the journal, with everything that is needed to undo it."""
+        """Record an action on this host in the journal, with everything needed to undo it."""
         number = self._run.intend(
             act,
             self.name,
@@ -355,7 +360,7 @@ class SshHost(PacketHost):
             self._run.journal.undone(act)
 
     async def fetch_data(self, local_directory: str) -> None:
-        """Copy the node's data to a directory on this machine."""
+        """Copy the node's data to a local directory."""
         archive = f"{self.directory}/data.tar"
         result = await self.access.shells.run(
             f"cd {self.directory}/data && tar -cf {archive} .", timeout_s=300.0
@@ -367,7 +372,7 @@ class SshHost(PacketHost):
         unpack_tar(await self.access.connection.get(archive), local_directory)
 
     async def launch(self, program: Program, environment: Mapping[str, str]) -> _RemoteInstance:
-        """Install splitbrain if the program or its disk needs it; run the program under a keeper."""
+        """Run the program under a keeper, first installing splitbrain if it is needed."""
         mounts = self.disk is None and needs_disk(self._run, program)
         if mounts or self.paths.python in program.argv:
             await self._installer.install(self.access)
@@ -399,13 +404,13 @@ class SshHost(PacketHost):
         return instance
 
     def _on_end(self, incarnation: int, code: int) -> None:
-        """The supervisor reports the end of an incarnation, perhaps before ``launch`` has returned."""
+        """Handle an exit reported by the supervisor, possibly before ``launch`` has returned."""
         self._exit_codes[incarnation] = code
         if self.instance is not None and self.instance.incarnation == incarnation:
             self.instance.set_ended(code)
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float) -> ExecResult:
-        """Run a command in the node's data directory, beside the program."""
+        """Run a command on the host, in the node's data directory."""
         self._command_count += 1
         scratch = f"{self.directory}/run/command-{self._command_count}"
         script = command_script(argv, self.paths.data_dir, self._run.label, timeout_s, scratch)
@@ -415,7 +420,7 @@ class SshHost(PacketHost):
         return command_result(self.name, argv, result, timed_out)
 
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file there, and create its directory if necessary."""
+        """Write a file on the host, creating its directory if necessary."""
         try:
             await self.access.connection.put(path, content)
         except FileNotFoundError:
@@ -452,10 +457,10 @@ class SshHost(PacketHost):
             await task
 
     async def clean_up(self) -> None:
-        """End all processes of the run on the host, and remove its directory.
+        """Kill all of the run's processes on the host, and remove the run's directory.
 
         Raises:
-            HostError: something is left; its acts stay in the journal.
+            HostError: the cleanup was incomplete. The actions stay open in the journal.
         """
         if self._server is not None:
             self._server.close()
@@ -466,11 +471,12 @@ class SshHost(PacketHost):
         if self._supervisor is not None:
             await self._supervisor.close()
         if not self._open_acts:
-            return  # it was never claimed
+            return  # the host was never claimed
         report = await self.access.sweep(self.directory, self._run.label)
         if report.left:
             raise HostError(
-                f"host {self.entry.destination}: left there: {'; '.join(report.left)}"
+                f"host {self.entry.destination}: cleanup was incomplete: "
+                f"{'; '.join(report.left)}"
             )
         for act in tuple(self._open_acts):
             self._record_undone(act)
@@ -481,7 +487,7 @@ class SshHost(PacketHost):
 
 
 class SshTestbed(PacketTestbed[SshHost]):
-    """See ``contracts.testbed.Testbed``."""
+    """The testbed of the ``ssh`` substrate. See ``contracts.testbed.Testbed``."""
 
     def __init__(self, run: RunInfo, options: SshOptions) -> None:
         super().__init__(run, keep_data=options.keep_data)
@@ -489,7 +495,7 @@ class SshTestbed(PacketTestbed[SshHost]):
         self._hosts: list[SshHost] = []
 
     async def _open(self) -> None:
-        """Connect to all hosts, claim them, and make the links between them."""
+        """Connect to all hosts, claim them, and set up the network between them."""
         installer = Installer()
 
         async def connect(entry: Entry) -> None:
@@ -510,10 +516,15 @@ class SshTestbed(PacketTestbed[SshHost]):
         addresses = [host.ip for host in self._hosts]
         for host in self._hosts:
             if not host.ip or addresses.count(host.ip) > 1:
-                what = f"the address {host.ip} of another node" if host.ip else "no IPv4"
+                what = (
+                    f"the same address as another node ({host.ip})"
+                    if host.ip
+                    else "no IPv4 address"
+                )
                 raise HostError(
-                    f"host {host.entry.destination} has {what}: link faults go by address; set "
-                    "address=IP in the hosts file to the address at which the others reach it"
+                    f"host {host.entry.destination} has {what}, but network faults need a "
+                    "unique IPv4 address for each node. In the hosts file, set address=IP "
+                    "to the address at which the other nodes reach this host"
                 )
         for host in self._hosts:
             self.add(host)
@@ -522,7 +533,7 @@ class SshTestbed(PacketTestbed[SshHost]):
         facts = {host.name: host.access.facts for host in self._hosts}
         self.make_net(
             {name: host_facts.client for name, host_facts in facts.items()},
-            # Hosts with the same boot id, such as containers, share a clock.
+            # Hosts with the same boot ID, such as containers on one machine, share a clock.
             same_clock=len({host_facts.boot for host_facts in facts.values()}) == 1,
             exempt_ports=sorted({host_facts.ssh_port for host_facts in facts.values()}),
         )
@@ -533,7 +544,7 @@ class SshTestbed(PacketTestbed[SshHost]):
         self.start_event_reader()
 
     def _report_clocks(self) -> None:
-        """Write an event for each host: the difference between its monotonic clock and ours."""
+        """Emit an event for each host with the offset of its monotonic clock from the local one."""
         for host in self._hosts:
             self.run.events(
                 {
@@ -552,7 +563,7 @@ class SshTestbed(PacketTestbed[SshHost]):
                     host.fetch_data(self.files.data(host.name)) for host in self._hosts
                 )
             if self._event_task is not None:
-                # How much the difference has changed shows how precise the times are.
+                # The change in the offset during the run shows how precise the event times are.
                 await gather_all(host.supervisor.compare_clocks() for host in self._hosts)
                 self._report_clocks()
         finally:

@@ -1,1 +1,1 @@
-"""Small helpers that substrates share: looking at processes by ``/proc``, and safe directories."""
+"""Helpers shared by the substrates, for processes, cgroups, mounts and private directories."""

@@ -1,9 +1,9 @@
-"""cgroups, v1 and v2: the state of a process's cgroup, and our own cgroups for whole nodes.
+"""Support for cgroups v1 and v2: inspecting a process's cgroup, and managing one per node.
 
-``/proc/PID/stat`` shows neither that a process is frozen nor how long it was throttled; its cgroup
-does.
+``/proc/PID/stat`` does not show whether a process is frozen or how long it has been throttled, but
+its cgroup does.
 
-This file also runs on hosts, so it needs only the standard library of Python 3.9.
+This file also runs on SSH hosts, so it must work with only the Python 3.9 standard library.
 """
 
 from __future__ import annotations
@@ -16,15 +16,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _V2 = ""
-"""Stands for v2 in place of the name of a v1 controller."""
+"""The controller name that stands for cgroup v2."""
 _FREEZER = "freezer"
 _POLL_S = 0.001
 
 
 class Cgroup:
-    """A cgroup that a keeper has created, by its directory; methods include the cgroups below it.
+    """A cgroup created by a keeper, identified by its directory. Methods include nested cgroups.
 
-    Errors are ignored, such as those of a removed cgroup: only the state of the processes counts.
+    Errors are ignored, for example if the cgroup has been removed. Callers check the state of the
+    processes instead.
     """
 
     def __init__(self, path: str) -> None:
@@ -37,7 +38,7 @@ class Cgroup:
                 yield from map(int, text.split())
 
     def freeze(self, timeout_s: float) -> bool:
-        """Freeze all processes; False if that is not complete after ``timeout_s``."""
+        """Freeze all processes. Return False if they are not frozen within ``timeout_s``."""
         self._write("cgroup.freeze", "1")
         self._write("freezer.state", "FROZEN")
         deadline = time.monotonic() + timeout_s
@@ -52,18 +53,18 @@ class Cgroup:
         self._write("freezer.state", "THAWED")
 
     def kill(self) -> None:
-        """SIGKILL all processes at once, if the kernel can: v2 since Linux 5.14."""
+        """Kill all processes atomically, if supported (cgroup v2 on Linux 5.14 or newer)."""
         self._write("cgroup.kill", "1")
 
     def remove(self) -> bool:
-        """Remove it; False if it still exists."""
+        """Remove the cgroup. Return False if it still exists."""
         for directory, _, _ in os.walk(self.path, topdown=False):
             with contextlib.suppress(OSError):
                 os.rmdir(directory)
         return not os.path.lexists(self.path)
 
     def _write(self, name: str, value: str) -> None:
-        """Write to a control file, if it exists: their names differ between v1 and v2."""
+        """Write to a control file if it exists. The file names differ between v1 and v2."""
         with contextlib.suppress(OSError):
             fd = os.open(os.path.join(self.path, name), os.O_WRONLY)
             try:
@@ -73,9 +74,9 @@ class Cgroup:
 
 
 def writable_cgroups() -> tuple[str, ...]:
-    """The cgroups of this process in which we may create others, v2 before v1.
+    """Return this process's cgroups in which child cgroups can be created, v2 first.
 
-    Below them, the limits of this process apply to its nodes, too.
+    Nesting the nodes' cgroups there makes this process's resource limits apply to the nodes too.
     """
     directories = (_cgroup_directory(os.getpid(), controller) for controller in (_V2, _FREEZER))
     return tuple(
@@ -92,19 +93,19 @@ def is_frozen(pid: int) -> bool:
 
 
 def throttled_ns(pid: int) -> int | None:
-    """How long the kernel has throttled the cgroup so far; None if unknown."""
+    """Return how long the kernel has throttled the process's cgroup, or None if unknown."""
     v1_ns = _cpu_stat(pid, "cpu", "throttled_time")
     return v1_ns if v1_ns is not None else _scaled(_cpu_stat(pid, _V2, "throttled_usec"), 1000)
 
 
 def used_ns(pid: int) -> int | None:
-    """How much CPU time the cgroup has used so far; None if unknown."""
+    """Return the CPU time used by the process's cgroup, or None if unknown."""
     text = _control_text(pid, "cpuacct", "cpuacct.usage").strip()
     return int(text) if text.isdigit() else _scaled(_cpu_stat(pid, _V2, "usage_usec"), 1000)
 
 
 def memory_bytes(pid: int) -> int | None:
-    """The memory of the cgroup, including its page cache; None if unknown."""
+    """Return the cgroup's memory usage, including its page cache, or None if unknown."""
     text = _control_text(pid, "memory", "memory.usage_in_bytes") or _control_text(
         pid, _V2, "memory.current"
     )
@@ -157,7 +158,7 @@ def _cgroup_directory(pid: int, controller: str) -> Path | None:
 
 @functools.lru_cache(maxsize=1)
 def _mounts() -> dict[str, tuple[str, str]]:
-    """For each controller: which part of its hierarchy is mounted, and where; see proc(5)."""
+    """Return the (hierarchy root, mount point) of each controller. See proc(5)."""
     mounts: dict[str, tuple[str, str]] = {}
     with contextlib.suppress(OSError):
         for line in Path("/proc/self/mountinfo").read_text(encoding="utf-8").splitlines():

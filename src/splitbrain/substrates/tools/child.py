@@ -1,8 +1,8 @@
-"""Child processes, and requests to another program over a stream of lines.
+"""Child processes, and a client for line-based request protocols.
 
-A child leads its own session, is journaled, and is reaped as soon as it exits.
-Until a child is reaped, its pid is not used again, so signals cannot reach another process.  The
-event loop watches a pidfd, so no zombies stay, and the end of a node is noticed at once.
+Each child leads its own session, is recorded in the journal, and is reaped as soon as it exits. A
+PID is not reused until the child is reaped, so a signal cannot reach an unrelated process. The
+event loop watches a pidfd, so exits are noticed immediately and no zombies remain.
 """
 
 from __future__ import annotations
@@ -26,12 +26,13 @@ _TEST_HOOKS = ("SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL")
 
 
 class Child:
-    """One child process.
+    """A child process.
 
     Attributes:
-        pid: its process id, its session and its process group.
-        start: its start time, see ``procfs``.
-        returncode: None while it runs; negative: ended by that signal.
+        pid: the process ID, which is also its session ID and process group ID.
+        start: the process's start time (see ``procfs``).
+        returncode: None while the process is running. A negative value is the signal that killed
+            it.
     """
 
     def __init__(self, popen: subprocess.Popen[bytes], on_reaped: Callable[[], None]) -> None:
@@ -48,27 +49,27 @@ class Child:
         self._loop.add_reader(self._pidfd, self._reap)
 
     def on_end(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` on the event loop once the process has ended."""
+        """Call ``listener`` on the event loop once the process has exited."""
         if self.returncode is not None:
             self._loop.call_soon(listener)
         else:
             self._listeners.append(listener)
 
     def running_process(self) -> procfs.Process | None:
-        """The process as /proc shows it; None once it has ended."""
+        """Return the process's state from /proc, or None if it has exited."""
         process = procfs.read_process(self.pid) if self.returncode is None else None
         if process is None or not process.alive or process.start != self.start:
             return None
         return process
 
     def signal(self, signum: signal.Signals) -> None:
-        """Signal the process and its group, if it still runs."""
+        """Send a signal to the process group, if the process is still running."""
         if self.running_process() is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signum)
 
     async def wait(self, timeout_s: float) -> bool:
-        """Wait for its end; False if it did not come in time."""
+        """Wait for the process to exit. Return False on a timeout."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._exited.wait()
@@ -77,15 +78,16 @@ class Child:
         return True
 
     async def kill(self) -> None:
-        """SIGKILL to the whole group, and wait until it is gone.
+        """Send SIGKILL to the process group, and wait for the process to exit.
 
         Raises:
-            HostError: the kernel does not let it end.
+            HostError: the process did not exit.
         """
         self.signal(signal.SIGKILL)
         if not await self.wait(10.0):
             raise HostError(
-                f"pid {self.pid} did not end within 10 s of SIGKILL: a disk that hangs?"
+                f"pid {self.pid} did not exit within 10 s of SIGKILL. It may be blocked on a "
+                "hung disk"
             )
 
     def _reap(self) -> None:
@@ -111,19 +113,20 @@ def spawn(
     pipes: bool = False,
     journal_fields: Mapping[str, Any] = {},
 ) -> Child:
-    """Start ``argv`` in its own session, with the run's label; inside an event loop only.
+    """Start ``argv`` in a new session with the run's label. This requires a running event loop.
 
     Args:
         argv: the command line.
-        run: the run that it belongs to, in whose journal it is recorded first.
-        target: its name in the journal, such as that of the node.
-        log: file to which standard error, and without ``pipes`` standard output, are appended.
-        environment: added to this process's environment.
-        pipes: provide standard input and output as pipes in ``popen``.
-        journal_fields: fields of the journal's record that replace the default ones.
+        run: the run that the process belongs to. The start is first recorded in its journal.
+        target: the process's name in the journal, such as a node name.
+        log: the file to which standard error is appended. Without ``pipes``, it also receives
+            standard output.
+        environment: variables to add to this process's environment.
+        pipes: whether to connect standard input and output to pipes in ``popen``.
+        journal_fields: fields that override the defaults in the journal record.
 
     Raises:
-        HostError: it cannot be started.
+        HostError: the process cannot be started.
     """
     inherited = {k: v for k, v in os.environ.items() if k not in _TEST_HOOKS}
     fields = {"argv": list(argv), "undo": "end-process", **journal_fields}
@@ -142,8 +145,8 @@ def spawn(
     except OSError as error:
         run.journal.undone(act)
         raise HostError(
-            f"{target}: cannot start {argv[0]!r}: {error.strerror} ({error.filename}); "
-            "is it installed, executable, and its log writable?"
+            f"{target}: cannot start {argv[0]!r}: {error.strerror} ({error.filename}). Check "
+            "that the program is installed and executable, and that its log file is writable"
         ) from error
     child = Child(popen, lambda: run.journal.undone(act))
     run.journal.done(act, pid=child.pid, start=child.start, group=child.pid)
@@ -151,10 +154,10 @@ def spawn(
 
 
 class PipedProcess:
-    """A child process that speaks a protocol of lines on its standard input and output.
+    """A child process that uses a line-based protocol on its standard input and output.
 
     Attributes:
-        reader: its standard output.
+        reader: reads its standard output.
         write: writes to its standard input.
     """
 
@@ -175,7 +178,7 @@ class PipedProcess:
     async def start(
         cls, argv: Sequence[str], *, run: RunInfo, target: str, log: str
     ) -> PipedProcess:
-        """Start it, as ``spawn`` does."""
+        """Start the process. See ``spawn`` for the arguments."""
         child = spawn(argv, run=run, target=target, log=log, pipes=True)
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(limit=_LINE_BYTES_MAX)
@@ -186,7 +189,7 @@ class PipedProcess:
         return cls(child, reader, stdout, stdin)
 
     async def close(self, timeout_s: float) -> None:
-        """Close its input, so that it ends; kill it after ``timeout_s``."""
+        """Close the process's input so that it exits, and kill it after ``timeout_s``."""
         self._stdin.close()
         if not await self.child.wait(timeout_s):
             await self.child.kill()
@@ -195,7 +198,7 @@ class PipedProcess:
 
 
 def describe_exit(returncode: int) -> str:
-    """``exit code 3`` or ``signal SIGSEGV``.
+    """Describe a return code as an exit code or a signal.
 
     >>> describe_exit(3), describe_exit(-11)
     ('exit code 3', 'signal SIGSEGV')
@@ -209,30 +212,30 @@ def describe_exit(returncode: int) -> str:
 
 
 class Refused(HostError):
-    """The other program has refused a request."""
+    """The other program rejected a request."""
 
 
 class RpcClient:
-    """The client of a program that exchanges one JSON object per line.  It needs an event loop.
+    """A client for a program that exchanges one JSON object per line. It requires an event loop.
 
     ::
 
         > {"n": 1, "verb": "clock"}
         < {"n": 1, "ok": {"monotonic_ns": 81234000000}}
-        < {"push": "log", "data": "aGVsbG8K"}          without a request: see ``on_push``
+        < {"push": "log", "data": "aGVsbG8K"}          unsolicited, see ``on_push``
 
-    Requests may overlap, and answers may come in any order.  When the stream ends, all pending and
-    all later requests raise ConnectionError.
+    Requests can overlap, and responses can arrive in any order. Once the stream ends, all pending
+    and future requests raise ConnectionError.
 
     Args:
-        name: the other program, for error messages.
-        reader: its output; the limit must be 64 KiB or more.
-        write: sends the bytes of one request; may raise OSError.
-        on_push: called with each message that is not an answer.
+        name: the program's name in error messages.
+        reader: the program's output. The reader's limit must be at least 64 KiB.
+        write: sends the bytes of one request. It may raise OSError.
+        on_push: called with each message that is not a response.
 
     Attributes:
-        end_reason: why the stream has ended; empty while it is open.
-        reader_task: reads the answers; ends with the stream.
+        end_reason: the reason why the stream ended, or empty while it is open.
+        reader_task: the task that reads responses. It finishes when the stream ends.
     """
 
     def __init__(
@@ -254,12 +257,12 @@ class RpcClient:
     async def call(
         self, verb: str, /, *, timeout_s: float = 10.0, **arguments: Any
     ) -> Mapping[str, Any]:
-        """Send a request, and wait for the answer.
+        """Send a request and wait for the response.
 
         Raises:
-            ConnectionError: the program has ended, or ends before it answers.
-            TimeoutError: no answer in time.
-            Refused: it refuses; has its own message.
+            ConnectionError: the program has exited, or exits before it responds.
+            TimeoutError: no response arrived in time.
+            Refused: the program rejected the request. The message comes from the program.
         """
         if self.end_reason:
             raise ConnectionError(f"{self.name} {self.end_reason}")
@@ -272,18 +275,18 @@ class RpcClient:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
-            raise TimeoutError(f"{self.name} does not answer {verb!r}") from None
+            raise TimeoutError(f"{self.name} did not respond to {verb!r}") from None
         except ConnectionError:
             raise
         except OSError as error:
-            raise ConnectionError(f"{self.name} cannot be reached: {error}") from error
+            raise ConnectionError(f"{self.name} is unreachable: {error}") from error
         finally:
             self._pending.pop(n, None)
             if future.done() and not future.cancelled():
-                future.exception()  # or asyncio would report it as never retrieved
+                future.exception()  # otherwise asyncio reports it as never retrieved
 
     def end(self, reason: str) -> None:
-        """Let all requests fail, with this reason unless there is an earlier one."""
+        """Fail all requests with ``reason``, unless an earlier reason was recorded."""
         self.end_reason = self.end_reason or reason
         for future in self._pending.values():
             if not future.done():
@@ -302,6 +305,6 @@ class RpcClient:
                     future.set_result(message["ok"])
                 else:
                     future.set_exception(Refused(f"{self.name}: {message.get('error')}"))
-            self.end("has ended")
+            self.end("has disconnected")
         except (ValueError, OSError) as error:
-            self.end(f"sends malformed messages, or they cannot be stored: {error}")
+            self.end(f"sent a message that could not be parsed or stored: {error}")

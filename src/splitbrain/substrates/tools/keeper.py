@@ -1,13 +1,13 @@
-"""The keeper launches a program, adopts orphaned descendants, and ends when none of them is left.
+"""The keeper, which launches a program, adopts its orphaned descendants, and exits after them.
 
-``process_tree`` starts it, and explains why.  It writes one JSON object in each line to its
-standard output::
+``process_tree`` starts the keeper and explains why it is needed. The keeper writes one JSON object
+per line to standard output::
 
-    {"pid": 4242}           or {"errno": 2}, when the program cannot be run
-    {"code": -9}            the program has ended; its children may live on
+    {"pid": 4242}           or {"errno": 2} if the program cannot be run
+    {"code": -9}            the program has exited, but its children may still be running
 
-Standard output and error of the program both go to the keeper's standard error.  This file imports
-little, so that a node starts quickly.
+The program's standard output and standard error both go to the keeper's standard error. This file
+has few imports, so that nodes start quickly.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import sys
 from collections.abc import Callable
 
 KEEPER_CGROUP = "SPLITBRAIN_KEEPS"
-"""Set in the environment of keepers alone: the cgroup of the program; empty for none."""
+"""An environment variable that is set only for keepers. It holds the program's cgroup, or ""."""
 
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -33,7 +33,7 @@ def main() -> None:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
     if cgroup:
         _ignore_errors(os.mkdir, cgroup)
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until here SIGTERM prevents the launch
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # before this, SIGTERM aborts the launch
 
     def prepare_program() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -56,7 +56,7 @@ def main() -> None:
         _wait_for_all(program)
     for directory, _, _ in os.walk(cgroup, topdown=False) if cgroup else ():
         _ignore_errors(os.rmdir, directory)
-    os._exit(0)  # at once, because a kill waits for the end of this process
+    os._exit(0)  # skip cleanup, because a kill waits for this process to exit
 
 
 def _wait_for_all(program: subprocess.Popen[bytes]) -> None:
@@ -77,12 +77,12 @@ def _enter(cgroup: str) -> None:
 
 
 def _ignore_errors(call: Callable[[str], None], path: str) -> None:
-    """Ignore errors: without a cgroup, signals are used."""
+    """Ignore cgroup errors, because signals are used as a fallback."""
     with contextlib.suppress(OSError):
         call(path)
 
 
 def _report(field: str, value: int) -> None:
-    """Report to the process that has started the keeper, if it is still alive."""
+    """Send a message to the process that started the keeper, if it is still alive."""
     with contextlib.suppress(OSError):
         os.write(1, b'{"%s": %d}\n' % (field.encode(), value))

@@ -1,7 +1,8 @@
-"""Mounts of the file systems with faults (``substrates.lossy_disk``): requirements, and unmounting.
+"""Checking the prerequisites for lossy disks (``substrates.lossy_disk``), and unmounting them.
 
-This file also runs on hosts, so it needs only the standard library of Python 3.9.  Nothing here
-accesses a path below such a mount, because that hangs if the process of the file system hangs.
+This file also runs on SSH hosts, so it must work with only the Python 3.9 standard library. It
+never accesses a path inside a lossy disk, because that would hang if the file system process is
+hung.
 """
 
 from __future__ import annotations
@@ -15,27 +16,31 @@ import subprocess
 from collections.abc import Iterator
 
 SOURCE = "splitbrain"
-"""What ``mount`` names as the source of such a file system."""
+"""The source name that ``mount`` shows for a lossy disk."""
 
 SERVED_MOUNT = "SPLITBRAIN_SERVES"
-"""The environment variable with the mount point, set for the process on a host that serves it."""
+"""The environment variable that marks a file system process on an SSH host with its mount point."""
 
 _MNT_DETACH = 2
 _CAP_SYS_ADMIN = 1 << 21
 
 
 def why_impossible() -> str:
-    """What this machine lacks for such a mount, and how to get it; empty if it can be tried."""
+    """Return a missing prerequisite for mounting and its remedy, or "" if there is none."""
     if ctypes.util.find_library("fuse3") is None:
-        return "the library libfuse3 is missing: apt install fuse3"
+        return "the FUSE library libfuse3 is not installed. Install it with: apt install fuse3"
     try:
         os.close(os.open("/dev/fuse", os.O_RDWR))
     except OSError as error:
-        return f"/dev/fuse cannot be opened: {error.strerror}; give the container that device"
+        return (
+            f"cannot open /dev/fuse: {error.strerror}. Load the kernel module (modprobe "
+            "fuse), or in a container, add the device (--device /dev/fuse)"
+        )
     helper = shutil.which("fusermount3")
     if not _may_mount() and not (helper and os.stat(helper).st_mode & stat.S_ISUID):
         return (
-            "no right to mount: run as root with CAP_SYS_ADMIN, or make fusermount3 setuid root"
+            "no permission to mount a FUSE file system. Run as root with CAP_SYS_ADMIN, or "
+            "make fusermount3 setuid root"
         )
     return ""
 
@@ -47,7 +52,7 @@ def _may_mount() -> bool:
 
 
 def lossy_mounts(pid: int | str = "self") -> Iterator[str]:
-    """The mount points of such file systems, as that process sees them; the latest last."""
+    """Yield the mount points of the lossy disks that process ``pid`` sees, oldest first."""
     with open(f"/proc/{pid}/mountinfo", encoding="utf-8", errors="surrogateescape") as lines:
         for line in lines:
             fields = line.rstrip("\n").split(" ")
@@ -56,13 +61,13 @@ def lossy_mounts(pid: int | str = "self") -> Iterator[str]:
 
 
 def is_lossy(path: str, *, pid: int | str = "self") -> bool:
-    """Whether such a file system is mounted at that path."""
+    """Return whether a lossy disk is mounted at ``path``."""
     return path in lossy_mounts(pid)
 
 
 def unmount(path: str) -> str:
-    """Unmount it, even if it is busy or dead; returns why that failed, or an empty string."""
-    if not ctypes.CDLL(None).umount2(os.fsencode(path), _MNT_DETACH):  # only root may
+    """Unmount a lossy disk, even if it is busy or dead. Return an error message or ""."""
+    if not ctypes.CDLL(None).umount2(os.fsencode(path), _MNT_DETACH):  # requires root
         return ""
     result = subprocess.run(
         ["fusermount3", "-u", "-z", path], capture_output=True, text=True, check=False
@@ -71,7 +76,7 @@ def unmount(path: str) -> str:
 
 
 def unmount_below(directory: str) -> list[str]:
-    """Unmount everything of ours below a directory; returns the mount points that are left."""
+    """Unmount all lossy disks under a directory, and return the mount points that remain."""
     prefix = os.path.realpath(directory) + "/"
     for path in [path for path in lossy_mounts() if path.startswith(prefix)]:
         unmount(path)

@@ -1,26 +1,26 @@
-"""All processes that a node's program has started; they are paused, resumed and killed together.
+"""Finds all processes started by a node's program, and pauses, resumes or kills them together.
 
-Neither sessions nor labels are enough to find them.  PostgreSQL gives each backend its own session,
-a daemon forks twice, and a program that sets its title overwrites the environment with the run's
-label.  Two things find them all:
+Neither sessions nor labels are enough to find these processes. PostgreSQL gives each backend its
+own session, a daemon forks twice, and a program that sets its process title overwrites the
+environment that holds the run's label. Two mechanisms find them all:
 
-- The *keeper*, a small process that launches the program and outlives the tool.  It adopts orphaned
-  descendants (``PR_SET_CHILD_SUBREAPER``), so all descendants of the program stay below it.  It
-  ends when none of them is left, which shows that a kill is complete.
-- The program's own cgroup, if one can be created: the kernel freezes and kills it as a whole.
-  Without a cgroup, processes are stopped by signals, until none of them runs.
+- The *keeper* is a small process that launches the program and can outlive splitbrain. It adopts
+  orphaned descendants (``PR_SET_CHILD_SUBREAPER``), so all of the program's descendants stay under
+  it. It exits once none is left, which shows that a kill is complete.
+- If possible, the program gets its own cgroup, which the kernel can freeze and kill as a whole.
+  Without a cgroup, processes are sent SIGSTOP repeatedly until none is running.
 
 ::
 
     cgroup = "/sys/fs/cgroup/splitbrain-1"
     environment = {KEEPER_CGROUP: cgroup}
     keeper = subprocess.Popen(command(["postgres", "-D", "data"]), env=environment, stdout=PIPE)
-    keeper.stdout.readline()        # {"pid": 4242}, and at its end {"code": -9}: see ``keeper``
+    keeper.stdout.readline()        # {"pid": 4242}, and later {"code": -9} (see ``keeper``)
 
     tree = ProcessTree(keeper.pid, procfs.read_process(keeper.pid).start, cgroup)
     tree.freeze();  assert tree.state().still;  tree.thaw();  assert tree.kill() == ()
 
-This file also runs on hosts, so it needs only the standard library of Python 3.9.
+This file also runs on SSH hosts, so it must work with only the Python 3.9 standard library.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ _QUIET_CHECKS = 2
 
 
 class TreeState(NamedTuple):
-    """The state of all processes together.
+    """The combined state of all processes in a tree.
 
     Attributes:
-        alive: the number of living processes.
-        still: all of them are stopped or frozen.
+        alive: the number of live processes.
+        still: whether all of them are stopped or frozen.
     """
 
     alive: int
@@ -60,11 +60,12 @@ class TreeState(NamedTuple):
 
 
 class ProcessTree:
-    """The processes of one incarnation of a node; calls block, usually for a few milliseconds.
+    """The processes of one incarnation of a node. Methods block, usually for a few milliseconds.
 
     Args:
-        keeper: the keeper's pid; with ``start``, which process that is.
-        cgroup: the directory of the program's cgroup; empty for none.
+        keeper: the keeper's PID.
+        start: the keeper's start time, which guards against PID reuse.
+        cgroup: the directory of the program's cgroup, or empty if there is none.
     """
 
     def __init__(self, keeper: int, start: int, cgroup: str) -> None:
@@ -73,11 +74,11 @@ class ProcessTree:
         self._cgroup = Cgroup(cgroup) if cgroup else None
 
     def members(self) -> list[procfs.Process]:
-        """The living descendants of the keeper, and all other processes in the cgroup."""
+        """Return the keeper's live descendants, and any other processes in the cgroup."""
         return self._members(lambda _: None)
 
     def state(self) -> TreeState:
-        """The state of all processes; each may have moved to a cgroup of its own."""
+        """Return the combined state, checking each process because it may have changed cgroup."""
         members = self.members()
         has_hidden = not members and self._is_alive_after(_EXIT_GRACE_S)
         return TreeState(
@@ -85,10 +86,10 @@ class ProcessTree:
         )
 
     def freeze(self, timeout_s: float = _FREEZE_S) -> bool:
-        """Stop all processes; False if one still runs after ``timeout_s``.
+        """Stop all processes. Return False if any is still running after ``timeout_s``.
 
-        A process may start while the others are checked.  So without a cgroup all must be stopped
-        in several checks in a row.
+        A new process can start during a scan, so without a cgroup, several scans in a row must find
+        all processes stopped.
         """
         deadline = time.monotonic() + timeout_s
         if self._cgroup is not None:
@@ -116,7 +117,7 @@ class ProcessTree:
         return True
 
     def thaw(self) -> None:
-        """Let all processes continue, except those in the cgroup that have stopped themselves."""
+        """Resume all processes, except those in the cgroup that have stopped themselves."""
         if self._cgroup is not None:
             self._cgroup.thaw()
         in_cgroup = set(self._cgroup_pids())
@@ -126,7 +127,7 @@ class ProcessTree:
         )
 
     def kill(self, timeout_s: float = _KILL_S) -> tuple[int, ...]:
-        """SIGKILL all processes until none is left; returns the pids that are left after the timeout.
+        """Send SIGKILL to all processes until none is left. Return any PIDs alive at the timeout.
 
         Raises:
             PermissionError: a process belongs to another user.
@@ -136,9 +137,10 @@ class ProcessTree:
             self._kill_cgroup(self._cgroup)
         while self._is_alive():
             if self._has_keeper():
-                # This ends a keeper that has not launched its program yet; others ignore it.
+                # This stops a keeper that has not launched its program yet. Other keepers ignore
+                # it.
                 procfs.send_signal(self._keeper, self._start, signal.SIGTERM)
-            # Stopped processes cannot fork, nor react to the death of their children.
+            # Stopped processes cannot fork or react to the death of their children.
             self.freeze(_KILL_STEP_S)
             members = self.members()
             self._signal(members, signal.SIGKILL)
@@ -148,19 +150,19 @@ class ProcessTree:
             if time.monotonic() > deadline and self._is_alive():
                 return tuple(process.pid for process in members) or (self._keeper,)
         if self._cgroup is not None:
-            self._cgroup.remove()  # usually the keeper has done that already
+            self._cgroup.remove()  # the keeper has usually removed it already
         return ()
 
     def _kill_cgroup(self, cgroup: Cgroup) -> None:
-        """Kill the cgroup, which is usually enough, and faster than a search of all processes."""
+        """Kill the cgroup. This is usually sufficient, and is faster than scanning all processes."""
         cgroup.freeze(_KILL_STEP_S)
         cgroup.kill()
         self._signal(filter(None, map(procfs.read_process, cgroup.pids())), signal.SIGKILL)
-        cgroup.thaw()  # in v1, frozen processes do not die
+        cgroup.thaw()  # in cgroup v1, frozen processes cannot die
         self._is_alive_after(_KILL_STEP_S)
 
     def _is_alive_after(self, seconds: float) -> bool:
-        """Wait at most that long for the last process to end; whether one is still alive then."""
+        """Wait up to ``seconds`` for all processes to exit, and return whether any is still alive."""
         deadline = time.monotonic() + seconds
         while self._is_alive():
             if time.monotonic() > deadline:
@@ -177,10 +179,11 @@ class ProcessTree:
         return list(members.values())
 
     def _signal(self, processes: Iterable[procfs.Process], signum: signal.Signals) -> None:
-        """Signal their process groups, which also reaches processes that are being forked.
+        """Signal the process groups, which also reaches children that are still being forked.
 
-        These groups have no other members, because the program leads its own session.  Before it
-        does, it is in the keeper's group, and is found in the next check.
+        These groups contain no unrelated processes, because the program leads its own session.
+        Until it has created that session, it is in the keeper's group, which is skipped, and the
+        next scan finds it.
         """
         signalled_groups = {self._keeper}
         for process in processes:
@@ -202,19 +205,19 @@ class ProcessTree:
 
 
 def command(argv: Sequence[str]) -> list[str]:
-    """The command line of a keeper that launches ``argv``."""
-    directory = str(Path(__file__).parent)  # also within the zip file on a host
+    """Return the command line for a keeper that launches ``argv``."""
+    directory = str(Path(__file__).parent)  # on an SSH host, this is inside the zip file
     return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, directory, *argv]
 
 
 def _descendants(
     root: int, visit: Callable[[procfs.Process], None]
 ) -> dict[int, procfs.Process]:
-    """The living descendants of a process.
+    """Return the live descendants of a process.
 
-    ``visit`` is called at once for each of its children, because a process that only starts its
-    successor is gone before the search ends.  For the same reason the youngest processes come
-    first.
+    ``visit`` is called for each direct child as soon as it is found, because a process that only
+    forks its successor may exit before the scan ends. For the same reason, the newest processes are
+    scanned first.
     """
     processes: dict[int, procfs.Process] = {}
     for pid in sorted(map(int, filter(str.isdigit, os.listdir("/proc"))), reverse=True):
@@ -226,7 +229,7 @@ def _descendants(
     children: dict[int, list[procfs.Process]] = {}
     for process in processes.values():
         if process.parent and process.parent not in processes:
-            # Its parent has just ended: read the new one.
+            # The parent has just exited, so read the process again to get its new parent.
             process = procfs.read_process(process.pid) or process
         children.setdefault(process.parent, []).append(process)
     descendants: dict[int, procfs.Process] = {}
@@ -243,9 +246,9 @@ def _is_stopped(process: procfs.Process) -> bool:
 
 
 def keepers(label: str) -> Iterator[tuple[procfs.Process, ProcessTree]]:
-    """The living keepers of a run, each with its process tree.
+    """Yield a run's live keepers, each with its process tree.
 
-    Unlike the label of a node's program, nothing can erase theirs.
+    Keepers are found by their label, which, unlike that of a node's program, is never erased.
     """
     for process in procfs.processes():
         environment = procfs.environment_of(process.pid)

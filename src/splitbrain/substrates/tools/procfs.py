@@ -1,9 +1,9 @@
-"""The processes of this machine, as Linux's ``/proc`` shows them, and its installed programs.
+"""Inspecting and signaling local processes through Linux's ``/proc``, and finding programs.
 
-A pid alone does not identify a process, because it is used again after its end.  The pid *and* the
-start time (field 22 of ``/proc/PID/stat``, in clock ticks since boot) do, until the next boot.  So
-before a signal is sent, both are compared, and the signal goes through a pidfd that was opened
-*before* the comparison.
+A PID alone does not identify a process, because PIDs are reused. The PID together with the start
+time (field 22 of ``/proc/PID/stat``, in clock ticks since boot) is unique until the next boot. Both
+are checked before a signal is sent, and the signal goes through a pidfd that was opened *before*
+the check.
 
 Example::
 
@@ -11,8 +11,8 @@ Example::
     assert me is not None and me.state == "R"
     assert is_running(me.pid, me.start)
 
-The fields are those of proc(5).  This file also runs on hosts, so it needs only the standard
-library of Python 3.9.
+The fields are documented in proc(5). This file also runs on SSH hosts, so it must work with only
+the Python 3.9 standard library.
 """
 
 from __future__ import annotations
@@ -27,21 +27,23 @@ from pathlib import Path
 from typing import NamedTuple
 
 LABEL = "SPLITBRAIN_RUN"
-"""The environment variable with the run's label, set for every process of a run."""
+"""The environment variable that holds the run's label. It is set for every process in a run."""
 
 
 _SYSTEM_DIRECTORIES = "/usr/local/sbin:/usr/sbin:/sbin"
-"""Many servers are there, but these directories are seldom in a user's PATH."""
+"""Many servers are installed in these directories, which are often missing from a user's PATH."""
 
 
 class Process(NamedTuple):
-    """The state of a process at one moment.
+    """A snapshot of a process's state.
 
     Attributes:
-        start: its start time in clock ticks since boot; together with the pid its identity.
-        state: the kernel's letter: R running, S sleeping, D in I/O, T stopped, Z zombie.
-        session: its session, which is the pid of the session's leader.
-        parent: its parent's pid.
+        start: the start time in clock ticks since boot. Together with the PID, it identifies the
+            process.
+        state: the kernel's state letter: R (running), S (sleeping), D (in I/O), T (stopped) or Z
+            (zombie).
+        session: the session ID, which is the PID of the session leader.
+        parent: the parent's PID.
     """
 
     pid: int
@@ -62,7 +64,7 @@ def read_process(pid: int) -> Process | None:
         text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return None
-    # The command's name, in parentheses, may hold spaces and parentheses itself.
+    # The command name is in parentheses, and can itself contain spaces and parentheses.
     fields = text[text.rindex(")") + 2 :].split()
     return Process(
         pid=pid,
@@ -75,13 +77,13 @@ def read_process(pid: int) -> Process | None:
 
 
 def is_running(pid: int, start: int) -> bool:
-    """Whether the process with this pid and start time still runs."""
+    """Return whether the process with this PID and start time is still alive."""
     process = read_process(pid)
     return process is not None and process.alive and process.start == start
 
 
 def processes() -> Iterator[Process]:
-    """All living processes that are visible in this pid namespace."""
+    """Yield all live processes that are visible in this PID namespace."""
     for name in os.listdir("/proc"):
         if name.isdigit():
             process = read_process(int(name))
@@ -90,7 +92,7 @@ def processes() -> Iterator[Process]:
 
 
 def environment_of(pid: int) -> dict[str, str]:
-    """The environment with which a process was started; empty without permission."""
+    """Return a process's initial environment, or an empty one if it is not readable."""
     try:
         data = Path(f"/proc/{pid}/environ").read_bytes()
     except OSError:
@@ -100,24 +102,24 @@ def environment_of(pid: int) -> dict[str, str]:
 
 
 def boot_id() -> str:
-    """The id of the machine's current boot; empty if unknown."""
+    """Return the ID of the current boot, or "" if it is unknown."""
     with contextlib.suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
     return ""
 
 
 def namespace() -> str:
-    """The id of our pid namespace; empty if unknown."""
+    """Return the ID of the current PID namespace, or "" if it is unknown."""
     with contextlib.suppress(OSError):
         return os.readlink("/proc/self/ns/pid")
     return ""
 
 
 def send_signal(pid: int, start: int, signum: signal.Signals) -> bool:
-    """Signal exactly the process with this pid and start time; False if it is gone.
+    """Signal the process with this PID and start time. Return False if it no longer exists.
 
     Raises:
-        PermissionError: it belongs to another user.
+        PermissionError: the process belongs to another user.
     """
     try:
         pidfd = os.pidfd_open(pid)
@@ -135,11 +137,11 @@ def send_signal(pid: int, start: int, signum: signal.Signals) -> bool:
 
 
 def search_path() -> str:
-    """The PATH, followed by the system's own directories."""
+    """Return PATH with the system directories appended."""
     return f"{os.environ.get('PATH', os.defpath)}:{_SYSTEM_DIRECTORIES}"
 
 
 def find_program(name: str) -> str | None:
-    """The path of a program; Debian keeps several versions of a server in other directories, too."""
+    """Find a program, also searching Debian's versioned directories (``/usr/lib/*/*/bin``)."""
     versions = os.pathsep.join(sorted(glob("/usr/lib/*/*/bin"), reverse=True))
     return shutil.which(name, path=f"{search_path()}{os.pathsep}{versions}")

@@ -1,12 +1,12 @@
-"""The Docker image for nodes, built from this splitbrain, and found by its tag.
+"""The Docker image for nodes, which is built from the installed splitbrain and found by tag.
 
     with contextlib.closing(connect()) as client:
-        image = ensure_image(client)                  # builds it when it is missing or stale
+        image = ensure_image(client)                  # builds the image if it is missing or stale
         client.containers.run(image.tag, [...])
 
-An image has labels with splitbrain's version, the digest of its source, its base image, and the
-Debian packages that it has for a system under test.  If the digest differs from
-:func:`source_hash`, the image is *stale*: ``find(client).current`` is false.
+An image's labels record the splitbrain version, the source digest, the base image, and any Debian
+packages installed for a system under test. If the digest differs from :func:`source_hash`, the
+image is *stale*, and ``find(client).current`` is false.
 """
 
 from __future__ import annotations
@@ -53,14 +53,19 @@ _PACKAGE = re.compile(r"[a-z0-9][a-z0-9+.-]+")
 _TAG_MAX = 128
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy")
 _DOCKERFILE = Path(__file__).with_name("Dockerfile")
-_INSTALL_MARKER = b"# PACKAGES of a system under test are installed here, if it has any.\n"
+_INSTALL_MARKER = (
+    b"# splitbrain replaces this line with a command that installs the packages of the system "
+    b"under test.\n"
+)
 _INSTALL = r"""RUN set -e; \
     printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d; \
     apt-get update -q; DEBIAN_FRONTEND=noninteractive apt-get install -q -y \
         --no-install-recommends -o Dpkg::Options::=--force-unsafe-io PACKAGES; \
     rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin /var/cache/apt/archives/*.deb
 """
-"""Replaces that line of the Dockerfile; no service may start while its package is installed."""
+"""Replaces the marker line in the Dockerfile. The policy script stops packages from starting
+services.
+"""
 _BUILD_SECONDS = 1200
 _DESCRIBE_PYTHON = (
     "import json, platform, sys; "
@@ -69,17 +74,17 @@ _DESCRIBE_PYTHON = (
 
 
 class ImageInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """An image for nodes in the engine.
+    """A node image in the Docker engine.
 
     Attributes:
-        tag: its reference.
-        id: the engine's, ``sha256:...``.
-        version: of its splitbrain; empty if splitbrain did not build the image.
-        source: digest of the code that nodes run, and of the Dockerfile.
-        base: the reference of its base image.
-        packages: Debian packages for a system under test.
-        size_bytes: the size of all its layers.
-        current: whether its code is that of this splitbrain; else it is stale.
+        tag: the image reference.
+        id: the image ID, in the form ``sha256:...``.
+        version: the splitbrain version in the image, or empty if splitbrain did not build it.
+        source: the digest of the node code and the Dockerfile.
+        base: the reference of the base image.
+        packages: the Debian packages installed for a system under test.
+        size_bytes: the total size of all layers.
+        current: whether the image contains the same code as the running splitbrain.
     """
 
     tag: str
@@ -93,7 +98,7 @@ class ImageInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def image_tag(packages: Iterable[str] = (), variant: Variant = NODES) -> str:
-    """The tag of this version's image with these packages.
+    """Return the image tag for this splitbrain version and these packages.
 
     >>> image_tag(["redis-server", "etcd-server"]).partition("-node:")[2].partition("-")[2]
     'etcd-server-redis-server'
@@ -105,21 +110,22 @@ def image_tag(packages: Iterable[str] = (), variant: Variant = NODES) -> str:
 
 
 def _check_packages(packages: Iterable[str]) -> tuple[str, ...]:
-    """The packages sorted, each once.
+    """Return the package names, sorted and without duplicates.
 
     Raises:
-        RequestError: one is not a valid name of a package.
+        RequestError: a package name is invalid.
     """
     for name in packages:
         if not _PACKAGE.fullmatch(name):
             raise RequestError(
-                f"{name!r} is not the name of a Debian package, such as etcd-server"
+                f"invalid package name {name!r}: expected the name of a Debian package, such "
+                "as etcd-server"
             )
     return tuple(sorted(set(packages)))
 
 
 def source_hash() -> str:
-    """The digest that an image would have if it were built now."""
+    """Return the digest that an image would have if it were built now."""
     return _digest(read_source())
 
 
@@ -130,10 +136,10 @@ def _digest(source: Source) -> str:
 
 
 def find(client: DockerClient, *, tag: str | None = None) -> ImageInfo | None:
-    """The image with this tag, or None.
+    """Return the image with this tag, or None.
 
     Raises:
-        HostError: the engine does not answer.
+        HostError: Docker is unreachable.
     """
     return _find(client, tag or image_tag(), source_hash())
 
@@ -145,21 +151,21 @@ def ensure_image(
     packages: Iterable[str] = (),
     on_step: OnStep | None = None,
 ) -> ImageInfo:
-    """The image for nodes of this splitbrain, built if it is missing or stale.
+    """Return a current node image, building it if it is missing or stale.
 
-    An existing image may have more packages than these.
+    An existing image that has additional packages is also accepted.
 
     Raises:
-        HostError: as :func:`build_image`.
+        HostError: see :func:`build_image`.
     """
     image = _find_with_packages(client, set(packages)) if packages and tag is None else None
     return image or build_image(client, tag=tag, packages=packages, on_step=on_step)
 
 
 def _find_with_packages(client: DockerClient, packages: set[str]) -> ImageInfo | None:
-    """A current image that has these packages, and perhaps more."""
+    """Find a current image that has at least these packages."""
     digest = source_hash()
-    with engine_errors("looking for images"):
+    with engine_errors("cannot list the Docker images"):
         filters = {"label": f"{SOURCE}={digest}"}
         images = client.images.list(image_tag().partition(":")[0], filters=filters)
     for image in images:
@@ -178,32 +184,34 @@ def build_image(
     variant: Variant = NODES,
     on_step: OnStep | None = None,
 ) -> ImageInfo:
-    """Build the image, unless there is a current one.
+    """Build the image, unless a current one exists.
 
     Args:
-        client: of the engine.
-        base: the base image; by default :mod:`.base` chooses one.
-        tag: by default :func:`image_tag`.
-        packages: Debian packages with the programs of a system under test.
-        no_cache: rebuild every layer, even if nothing has changed.
-        variant: the code of splitbrain that it contains.
-        on_step: called for each step; never if there is nothing to do.
+        client: the Docker client.
+        base: the base image. By default, :mod:`.base` chooses one.
+        tag: the tag for the image. The default is :func:`image_tag`.
+        packages: the Debian packages that provide the system under test.
+        no_cache: whether to rebuild every layer, even if nothing has changed.
+        variant: the subset of splitbrain's code to include.
+        on_step: called for each build step. It is never called if the image is up to date.
 
     Raises:
-        HostError: no base, no wheels, no Python in the base, or a step of the build failed.
-        RequestError: the name of a package is malformed.
+        HostError: the base image or the wheels are unavailable, the base image has no suitable
+            Python, or a build step failed.
+        RequestError: a package name is invalid.
     """
     packages = _check_packages(packages)
     tag = tag or image_tag(packages, variant)
     existing = _find(client, tag, _digest(read_source(variant)))
     if not no_cache and _is_usable(existing, base, packages):
         return existing
-    # Processes that need the same image wait for this lock; the cache is unlocked during the build.
+    # Processes that need the same image wait for this lock. The cache's own lock is not held while
+    # Docker builds.
     with locked_cache(cache_directory(), re.sub(r"[^\w.-]", "_", tag)):
         source = read_source(variant)
         existing = _find(client, tag, _digest(source))
         if not no_cache and _is_usable(existing, base, packages):
-            return existing  # another process has built it meanwhile
+            return existing  # another process built it while this one waited
         progress = Progress(on_step)
         with locked_cache(cache_directory()) as cache:
             base_image = bases.choose(client, base, cache, progress)
@@ -217,7 +225,7 @@ def build_image(
             context = _context(source, labels, wheels)
         _build(client, context, base_image, tag, no_cache, progress)
         image = _find(client, tag, _digest(source))
-        assert image is not None, f"{tag} was built and is not there"
+        assert image is not None, f"{tag} does not exist after it was built"
         _remove_untagged(client)
     return image
 
@@ -233,7 +241,7 @@ def _is_usable(
 def _find(client: DockerClient, tag: str, digest: str) -> ImageInfo | None:
     import docker
 
-    with engine_errors(f"looking for the image {tag}"):
+    with engine_errors(f"cannot inspect the Docker image {tag}"):
         try:
             image = client.images.get(tag)
         except docker.errors.ImageNotFound:
@@ -252,8 +260,8 @@ def _find(client: DockerClient, tag: str, digest: str) -> ImageInfo | None:
 
 
 def _python_of(client: DockerClient, reference: str) -> Python:
-    """Run a short container to find out which Python the base image has."""
-    with engine_errors(f"the base {reference} has no python3 that runs"):
+    """Run a short-lived container to identify the base image's Python."""
+    with engine_errors(f"cannot run python3 in the base image {reference}"):
         container = client.containers.create(
             reference,
             ["-c", _DESCRIBE_PYTHON],
@@ -268,21 +276,28 @@ def _python_of(client: DockerClient, reference: str) -> Python:
         finally:
             container.remove(force=True)
     if code:
-        raise HostError(f"the base {reference} has no python3 that runs: exit code {code}")
+        raise HostError(
+            f"python3 exited with code {code} in the base image {reference}. Choose an image "
+            "with a working Python 3.11 or newer"
+        )
     major, minor, machine, library, release = json.loads(answer)
     if (major, minor) < (3, 11):
-        raise HostError(f"the base {reference} has Python {major}.{minor}: 3.11 is needed")
+        raise HostError(
+            f"the base image {reference} has Python {major}.{minor}. Choose an image with "
+            "Python 3.11 or newer"
+        )
     if library != "glibc":
         raise HostError(
-            f"the base {reference} is not built on glibc: take one of Debian's kind"
+            f"the base image {reference} does not use glibc. Choose a Debian-based image"
         )
     return Python(minor, machine, int(release.split(".")[1]))
 
 
 def _context(source: Source, labels: Mapping[str, str], wheels: Path) -> bytes:
-    """The build context as a tar file.
+    """Return the build context as a tar file.
 
-    The labels are one instruction of the Dockerfile; passed to the engine, each would be a layer.
+    All labels are set by one Dockerfile instruction. If they were passed through the API, each
+    would add a layer.
     """
     label_text = " ".join(f"{name}={json.dumps(value)}" for name, value in labels.items())
     name, content = wheel(source)
@@ -306,13 +321,13 @@ def _build(
     no_cache: bool,
     progress: Progress,
 ) -> None:
-    """Let the engine build; each instruction of the Dockerfile is a step."""
+    """Run the Docker build, reporting each Dockerfile instruction as a step."""
     arguments = {"BASE_IMAGE": base}
-    for name in _PROXIES:  # the containers of a build do not have our environment
+    for name in _PROXIES:  # build containers do not inherit this process's environment
         value = os.environ.get(name) or os.environ.get(name.upper())
         if value:
             arguments |= {name: value, name.upper(): value}
-    with engine_errors("the image could not be built"):
+    with engine_errors("cannot build the Docker image"):
         events = client.api.build(
             fileobj=io.BytesIO(context),
             custom_context=True,
@@ -337,7 +352,7 @@ def _report_steps(
         if "error" in event:
             words = " ".join(str(event["error"]).split())
             raise HostError(
-                f"the image could not be built: {words}: {last_line or 'no output'}"
+                f"cannot build the Docker image: {words} (last output: {last_line or 'none'})"
             )
         line = " ".join(str(event.get("stream", "")).split())
         if line.startswith("Step "):
@@ -349,7 +364,7 @@ def _report_steps(
 
 
 def _remove_untagged(client: DockerClient) -> None:
-    """Remove our images that have lost their tag to a newer one, unless containers use them."""
+    """Remove splitbrain images that a newer build has replaced, unless containers use them."""
     import docker
 
     with contextlib.suppress(docker.errors.APIError):
@@ -362,7 +377,7 @@ class Built(msgspec.Struct, frozen=True):
     """The result of a build.
 
     Attributes:
-        steps: what was done, each with its seconds; none when the image was up to date.
+        steps: the completed steps with their durations. It is empty if the image was up to date.
     """
 
     image: ImageInfo
@@ -379,12 +394,12 @@ def timed_build(
     variant: Variant = NODES,
     report: OnStep | None = None,
 ) -> Built:
-    """Build the image on the engine of the environment, unless it is up to date.
+    """Connect to Docker, build the image unless it is up to date, and time each step.
 
-    ``report`` is called with each step, once it begins and once it has ended.
+    ``report`` is called at the start and at the end of each step.
 
     Raises:
-        HostError: no engine, no base, or the build failed.
+        HostError: Docker is unreachable, no base image is available, or the build failed.
     """
     start_s = time.monotonic()
     steps: list[Step] = []

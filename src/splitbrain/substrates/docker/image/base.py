@@ -1,17 +1,17 @@
-"""The base image of the image for nodes: from a registry, or made here if none is reachable.
+"""The base for the node image, pulled from a registry or built locally if none is reachable.
 
-If the user names a base image, that is used, and pulled if it is missing.  Otherwise the first of
-these that is available:
+If the user specifies a base image, it is used, and pulled if necessary. Otherwise the first
+available option is used:
 
-1. ``python:3.11-slim``, if the engine has it;
-2. ``splitbrain-base:bookworm``, if it was made here before; if the engine has removed it, it is
-   imported from the user's cache within seconds;
-3. ``python:3.11-slim``, pulled;
-4. ``splitbrain-base:bookworm``, made by debootstrap, which needs a minute or two, root, and a Debian
-   mirror; then cached.
+1. ``python:3.11-slim``, if Docker already has it.
+2. ``splitbrain-base:bookworm``, if it was built on this machine before. If Docker no longer has it,
+   it is imported from the user's cache in a few seconds.
+3. ``python:3.11-slim``, pulled from the registry.
+4. ``splitbrain-base:bookworm``, built with debootstrap and then cached. This takes a minute or two,
+   and requires root and a Debian mirror.
 
-An image that is made here has a label with the digest of its recipe.  It is not used after the recipe
-has changed.
+A locally built image is labeled with the digest of its recipe, and is no longer used once the
+recipe changes.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ class Step(msgspec.Struct, frozen=True):
     """One step of a build.
 
     Attributes:
-        name: ``base``, ``wheels``, ``build``, or ``note`` for a message to the user.
-        seconds: how long it took; None at its beginning, and for a note.
+        name: ``base``, ``wheels`` or ``build``, or ``note`` for a message to the user.
+        words: a description of the step, or the text of the note.
+        seconds: the step's duration. It is None when the step starts, and for a note.
     """
 
     name: str
@@ -51,14 +52,14 @@ OnStep = Callable[[Step], None]
 
 
 class Progress:
-    """Reports each step: when it begins, and when it has succeeded."""
+    """Reports each step when it starts, and again when it succeeds."""
 
     def __init__(self, on_step: OnStep | None) -> None:
         self._on_step = on_step or (lambda _: None)
 
     @contextlib.contextmanager
     def step(self, name: str, words: str) -> Iterator[None]:
-        """The code within the context is one step."""
+        """Report the body of the ``with`` statement as one step."""
         start = time.monotonic()
         self._on_step(Step(name, words))
         yield
@@ -101,17 +102,17 @@ _TIMEOUT_S: Final = 1200
 
 
 def choose(client: DockerClient, reference: str | None, cache: Path, progress: Progress) -> str:
-    """Choose a base image, and make sure that the engine has it; returns its reference.
+    """Choose a base image, make sure that Docker has it, and return its reference.
 
     Raises:
         HostError: no base image is available.
     """
     if reference is not None:
         if _find(client, reference) is None:
-            with progress.step("base", f"{reference} pulled"):
+            with progress.step("base", f"pull {reference}"):
                 problem = _pull(client, reference)
                 if problem:
-                    raise HostError(f"the base {reference} cannot be pulled: {problem}")
+                    raise HostError(f"cannot pull the base image {reference}: {problem}")
         return reference
     if _find(client, REGISTRY_IMAGE) is not None:
         return REGISTRY_IMAGE
@@ -124,13 +125,13 @@ def choose(client: DockerClient, reference: str | None, cache: Path, progress: P
         if not problem:
             return REGISTRY_IMAGE
         progress.note(
-            f"{REGISTRY_IMAGE} cannot be pulled ({problem}): "
-            "making a base by debootstrap, in a minute or two"
+            f"cannot pull {REGISTRY_IMAGE} ({problem}). Building a base image with "
+            "debootstrap instead, which takes a minute or two"
         )
         _check_debootstrap(client)
-        with progress.step("base", f"{_SUITE} by debootstrap"):
+        with progress.step("base", f"build {_SUITE} with debootstrap"):
             make_tarball(tarball)
-    with progress.step("base", f"{LOCAL_IMAGE} imported"):
+    with progress.step("base", f"import {LOCAL_IMAGE}"):
         import_base(client, tarball, LOCAL_IMAGE)
     return LOCAL_IMAGE
 
@@ -138,7 +139,7 @@ def choose(client: DockerClient, reference: str | None, cache: Path, progress: P
 def _find(client: DockerClient, reference: str) -> Any:
     import docker
 
-    with engine_errors(f"looking for the image {reference}"):
+    with engine_errors(f"cannot inspect the Docker image {reference}"):
         try:
             return client.images.get(reference)
         except docker.errors.ImageNotFound:
@@ -146,7 +147,7 @@ def _find(client: DockerClient, reference: str) -> Any:
 
 
 def _pull(client: DockerClient, reference: str) -> str:
-    """Pull it; returns why that failed, or an empty string."""
+    """Pull an image. Return the error message, or "" on success."""
     import requests
     from docker.utils import parse_repository_tag
 
@@ -162,28 +163,36 @@ def _pull(client: DockerClient, reference: str) -> str:
 
 
 def _check_debootstrap(client: DockerClient) -> None:
-    """Raise HostError if debootstrap cannot make a base image for this engine."""
+    """Raise HostError if debootstrap cannot build a base image for this Docker engine."""
     alternative = (
-        "or pass --base IMAGE, one with python3 (3.11 or later) and apt, or with all tools"
+        "or use --base IMAGE with an image that has Python 3.11 or newer and either apt or "
+        "all required tools"
     )
     if shutil.which("debootstrap") is None:
-        raise HostError(f"debootstrap is missing: apt-get install debootstrap, {alternative}")
+        raise HostError(
+            "debootstrap is needed to build a base image, but is not installed. Run apt-get "
+            f"install debootstrap, {alternative}"
+        )
     if os.geteuid() != 0:
-        raise HostError(f"debootstrap needs root: run this once as root, {alternative}")
-    with engine_errors("asking the engine for its machine"):
+        raise HostError(
+            "building a base image with debootstrap requires root privileges. Run this "
+            f"command once as root, {alternative}"
+        )
+    with engine_errors("cannot determine the architecture of the Docker engine"):
         engine_machine = client.info().get("Architecture")
     if engine_machine != platform.machine():
         raise HostError(
-            f"the engine runs on {engine_machine}, and debootstrap would make a base for "
-            f"{platform.machine()}: pull one for the engine there, {alternative}"
+            f"the Docker engine runs on {engine_machine}, but debootstrap would build a base "
+            f"image for {platform.machine()}. Pull a base image on the engine's machine, "
+            f"{alternative}"
         )
 
 
 def make_tarball(path: Path) -> None:
-    """Make the files of the base image by debootstrap, and pack them; ``path`` is written atomically.
+    """Build the base file system with debootstrap, and write it atomically to a tarball.
 
     Raises:
-        HostError: debootstrap or tar failed; has its last message.
+        HostError: debootstrap or tar failed. The message includes the program's error.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     root, partial = path.with_name(f"{_SUITE}.root"), path.with_name(f"{_SUITE}.partial")
@@ -191,7 +200,7 @@ def make_tarball(path: Path) -> None:
     arguments = ["--variant=minbase", f"--include={','.join(_PACKAGES)}", _SUITE, str(root)]
     excludes = [f"--exclude={pattern}" for pattern in _EXCLUDED]
     try:
-        # debootstrap has its own namespaces, so that its mounts and processes end with it.
+        # Run debootstrap in separate namespaces, so that its mounts and processes exit with it.
         isolation = ["unshare", "--mount", "--pid", "--fork", "--kill-child"]
         _run([*isolation, "debootstrap", *arguments, *filter(None, [_host_mirror()])])
         _run(
@@ -226,13 +235,17 @@ def _run(argv: list[str]) -> None:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise HostError(f"{name} has not ended in {_TIMEOUT_S} s") from None
+        raise HostError(f"{name} timed out after {_TIMEOUT_S} s") from None
     except FileNotFoundError as error:
-        raise HostError(f"{error.filename} is missing on this machine") from None
+        raise HostError(
+            f"cannot build a base image: the program {error.filename} is not installed"
+        ) from None
     if result.returncode:
         lines = [line for line in result.stdout.splitlines() if line.strip()]
         errors = (
-            [line for line in lines if line.startswith("E: ")] or lines[-1:] or ["no words"]
+            [line for line in lines if line.startswith("E: ")]
+            or lines[-1:]
+            or ["no error message"]
         )
         raise HostError(f"{name} failed: {errors[0].removeprefix('E: ')}")
 
@@ -245,7 +258,7 @@ def _host_mirror() -> str:
 
 
 def mirror(sources: Iterable[str]) -> str:
-    """The first Debian mirror in apt's files, in either format; empty if there is none.
+    """Return the first Debian mirror in apt source files of either format, or "".
 
     >>> mirror(["deb [arch=amd64] http://mirror.example/debian bookworm main"])
     'http://mirror.example/debian'
@@ -260,14 +273,14 @@ def mirror(sources: Iterable[str]) -> str:
 
 
 def import_base(client: DockerClient, tarball: Path, reference: str) -> None:
-    """Import a tarball as an image, which takes some seconds.
+    """Import a tarball as an image. This takes a few seconds.
 
     Raises:
-        HostError: the engine refuses it.
+        HostError: Docker rejected the tarball.
     """
     name, tag = reference.split(":")
     labels = [f"LABEL {RECIPE_LABEL}={RECIPE}", f"LABEL splitbrain.base={_SUITE}"]
-    with engine_errors(f"importing {tarball}"):
+    with engine_errors(f"cannot import {tarball} into Docker"):
         client.api.import_image_from_file(
             str(tarball), repository=name, tag=tag, changes=labels
         )

@@ -1,4 +1,4 @@
-"""Connect to the Docker engine, and turn its errors into one line each."""
+"""Connecting to the Docker engine, and converting its errors to one-line messages."""
 
 from __future__ import annotations
 
@@ -17,30 +17,31 @@ if TYPE_CHECKING:
 _DEFAULT_URL = "unix:///var/run/docker.sock"
 _TIMEOUT_S = 120
 _CONNECT_TIMEOUT_S = 15
-"""The timeout of the first call; it is short in case the engine hangs."""
+"""The timeout for the first call. It is short, so that a hung engine is detected quickly."""
 
 
 def connect() -> DockerClient:
-    """A client of the engine that the environment names; the caller must close it.
+    """Connect to the Docker engine set in the environment. The caller must close the client.
 
     Raises:
-        HostError: no engine answers, or we have no permission to use it.
+        HostError: Docker is unreachable, or the user has no permission to use it.
     """
     try:
         import docker
     except ImportError:
         raise HostError(
-            "the Python package docker is missing: pip install 'splitbrain[docker]'"
+            "Docker support requires the Python package docker, which is not installed. "
+            "Run: pip install 'splitbrain[docker]'"
         ) from None
     url = os.environ.get("DOCKER_HOST") or _DEFAULT_URL
     with warnings.catch_warnings():
-        # If it cannot connect, the package does not close its socket.
+        # The docker package leaks its socket when a connection attempt fails.
         warnings.simplefilter("ignore", ResourceWarning)
         try:
-            # This already asks for the API version.
+            # This connects immediately, to query the API version.
             client = docker.from_env(timeout=_CONNECT_TIMEOUT_S)
             client.api.timeout = _TIMEOUT_S
-        except Exception as error:  # noqa: BLE001 - over ssh:// each layer has errors of its own
+        except Exception as error:  # noqa: BLE001 - ssh:// URLs raise many exception types
             problem = _unreachable(url, error)
         else:
             return client
@@ -51,23 +52,23 @@ def connect() -> DockerClient:
 def _unreachable(url: str, error: BaseException) -> str:
     if "Permission denied" in str(error):
         return (
-            f"no permission to use the Docker engine at {url}: join the group docker "
-            "(usermod -aG docker USER, then log in anew), or run as root"
+            f"no permission to use the Docker engine at {url}. Add your user to the docker "
+            "group (usermod -aG docker USER) and log in again, or run as root"
         )
     usual = ("No such file", "Connection refused")
     detail = "" if any(word in str(error) for word in usual) else f" ({reason(error)})"
     return (
-        f"no Docker engine answers at {url}{detail}: start it (systemctl start docker), "
-        "or set DOCKER_HOST to where one runs"
+        f"cannot connect to the Docker engine at {url}{detail}. Start it (systemctl start "
+        "docker), or set DOCKER_HOST to the address of a running engine"
     )
 
 
 @contextlib.contextmanager
 def engine_errors(action: str) -> Iterator[None]:
-    """Turn errors of the engine, or of the connection, into one line that begins with ``action``.
+    """Convert Docker and connection errors to a one-line message that starts with ``action``.
 
     Raises:
-        HostError: in place of every error of the docker package.
+        HostError: in place of any error from the docker package.
     """
     import requests
 
@@ -80,7 +81,7 @@ def engine_errors(action: str) -> Iterator[None]:
 
 
 def reason(error: Any) -> str:
-    """The engine's message on one line."""
+    """Return Docker's error message as one line."""
     explanation = getattr(error, "explanation", None) or str(error)
     if isinstance(explanation, bytes):
         explanation = explanation.decode(errors="replace")

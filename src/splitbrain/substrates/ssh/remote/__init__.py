@@ -1,1 +1,1 @@
-"""What runs on the hosts: the standard library alone, Python 3.9 or newer, one file each."""
+"""Code that runs on SSH hosts. It must work with only the Python 3.9 standard library."""

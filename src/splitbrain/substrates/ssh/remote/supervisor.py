@@ -1,10 +1,10 @@
-"""The supervisor: a small process on a node's host that launches the node's program and reports on it.
+"""The supervisor, a small process on a node's host that launches and monitors the node's program.
 
-It runs from a single file together with parts of ``substrates.tools``, and needs only the standard
-library of Python 3.9.  It has three commands.
+It is packaged as a single file together with parts of ``substrates.tools``, and must work with only
+the Python 3.9 standard library. It has three commands.
 
-``supervisor.pyz serve DIRECTORY LABEL LOCK_DIRECTORY`` reads requests from its standard input, one JSON
-object in each line::
+``supervisor.pyz serve DIRECTORY LABEL LOCK_DIRECTORY`` reads requests from standard input, one JSON
+object per line::
 
     > {"n": 1, "verb": "clock"}
     < {"n": 1, "ok": {"monotonic_ns": 81234000000}}
@@ -15,17 +15,20 @@ object in each line::
     < {"n": 3, "ok": {"left": []}}
     < {"push": "end", "incarnation": 1, "code": -9}
 
-It sends the program's log and events in base64, and reports the program's end after the last of them.
-The supervisor ends when its input closes.  Programs continue, each under a *keeper*, by which all
-processes of a program can be stopped and killed: see ``tools.process_tree``.
+It streams the program's log and events in base64, and reports the program's exit after the last of
+that output. The supervisor exits when its input closes, but the program keeps running. Each program
+runs under a *keeper* process, through which all of its processes can be paused or killed (see
+``tools.process_tree``).
 
-``supervisor.pyz sweep DIRECTORY LABEL LOCK_DIRECTORY`` ends the processes of the run's keepers, and
-every other process with the label in its environment.  It removes the directory if that has the label,
-and prints one JSON object with the result.  ``supervisor.pyz free DIRECTORY LABEL LOCK_DIRECTORY``
-prints which other run uses the host, and what the host lacks for disks with faults.
+``supervisor.pyz sweep DIRECTORY LABEL LOCK_DIRECTORY`` kills the processes under the run's keepers,
+and any other process that has the label in its environment. It removes the directory if it carries
+the label, and prints the result as one JSON object.
 
-Only one supervisor of a user runs on a host at a time; it holds a lock in LOCK_DIRECTORY.  Link faults
-affect the whole host, so two runs would heal each other's faults.
+``supervisor.pyz free DIRECTORY LABEL LOCK_DIRECTORY`` prints which other run is using the host, and
+any missing prerequisite for lossy disks.
+
+A lock in LOCK_DIRECTORY limits each user to one supervisor per host. Link faults affect the whole
+host, so two concurrent runs would heal each other's faults.
 """
 
 from __future__ import annotations
@@ -66,24 +69,27 @@ _QUIET_S = 0.05
 
 
 class Refused(Exception):
-    """The request is refused; the message is the answer."""
+    """The supervisor rejects a request. The message is sent as the error response."""
 
 
 def send(message: Request) -> None:
-    """One line on standard output."""
+    """Write a message to standard output as one line."""
     data = json.dumps(message).encode() + b"\n"
     while data:
         data = data[os.write(1, data) :]
 
 
 def make_run_directory(directory: str, label: str) -> None:
-    """Create the run's directory, in a private one of this user, and write the label into it."""
+    """Create the run's directory in a parent that this user owns, and write the label file."""
     parent = os.path.dirname(directory)
     with contextlib.suppress(FileExistsError):
         os.makedirs(parent, mode=0o700)
     status = os.lstat(parent)
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
-        raise Refused(f"{parent} is not a directory of this user's; choose another remote-dir")
+        raise Refused(
+            f"{parent} is not a directory owned by the login user. Choose another directory "
+            "with the option remote-dir"
+        )
     os.mkdir(directory, 0o700)
     with open(os.path.join(directory, LABEL_FILE), "w", encoding="utf-8") as file:
         file.write(label)
@@ -92,9 +98,10 @@ def make_run_directory(directory: str, label: str) -> None:
 
 
 def claim(lock_directory: str, label: str) -> IO[str]:
-    """Lock the host for this user; returns the locked file, or raises Refused with the other run.
+    """Lock the host for this user, and return the locked file.
 
-    The last user of the file removes it, so after locking it must still exist.
+    Raises Refused if another run holds the lock. The last user of the lock file removes it, so
+    after locking, this checks that the file still exists.
     """
     for _ in range(100):
         with contextlib.suppress(FileExistsError):
@@ -103,10 +110,13 @@ def claim(lock_directory: str, label: str) -> IO[str]:
             os.getuid(),
             int(os.environ.get("SUDO_UID", os.getuid())),
         ):
-            raise Refused(f"{lock_directory} is another user's")
+            raise Refused(
+                f"the lock directory {lock_directory} belongs to another user. Remove it as "
+                "root, or log in as a different user"
+            )
         path = os.path.join(lock_directory, LOCK_FILE)
         with contextlib.suppress(FileNotFoundError):
-            file = open(path, "a+", encoding="utf-8")  # noqa: SIM115 - locked for as long as it is open
+            file = open(path, "a+", encoding="utf-8")  # noqa: SIM115 - stays open to hold the lock
             try:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
@@ -118,11 +128,11 @@ def claim(lock_directory: str, label: str) -> IO[str]:
                 file.flush()
                 return file
             file.close()
-    raise Refused(f"{lock_directory} cannot be claimed")
+    raise Refused(f"cannot acquire the lock in {lock_directory}")
 
 
 def release(lock_directory: str) -> str:
-    """Remove the lock and its directory; returns the reason if another run uses them."""
+    """Remove the lock and its directory. Return a message if another run is using them."""
     if not os.path.isdir(lock_directory):
         return ""
     try:
@@ -130,7 +140,7 @@ def release(lock_directory: str) -> str:
             os.unlink(os.path.join(lock_directory, LOCK_FILE))
     except Refused as refused:
         return str(refused)
-    with contextlib.suppress(OSError):  # another run has a directory there
+    with contextlib.suppress(OSError):  # fails if it contains another run's directory
         os.rmdir(lock_directory)
     return ""
 
@@ -142,7 +152,7 @@ def write_atomically(path: str, text: str) -> None:
 
 
 class Paths:
-    """The files of the run's directory."""
+    """The paths within the run's directory."""
 
     def __init__(self, directory: str) -> None:
         self.directory = directory
@@ -155,12 +165,12 @@ class Paths:
 
 
 class KeptProgram:
-    """One incarnation of the program, under its keeper.
+    """One incarnation of the program, running under a keeper.
 
     Attributes:
-        output: the messages of the keeper.
-        tree: the processes that the program has started.
-        code: its exit code; None while it runs.
+        output: the keeper's messages.
+        tree: the program and its descendants.
+        code: the exit code, or None while the program is running.
     """
 
     def __init__(self, request: Request, paths: Paths, cgroup: str) -> None:
@@ -180,7 +190,7 @@ class KeptProgram:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 start_new_session=True,
-                bufsize=0,  # so that select works
+                bufsize=0,  # unbuffered, so that select works
             )
         assert self.keeper.stdout is not None
         self.output: IO[bytes] = self.keeper.stdout
@@ -191,23 +201,27 @@ class KeptProgram:
         self.code: int | None = None
 
     def wait_started(self) -> Request:
-        """The program's pid and start time; raises Refused if it cannot be started."""
+        """Return the program's PID and start time. Raise Refused if it cannot be started."""
         message = json.loads(self.output.readline() or b"{}")
         if "pid" not in message:
             self.reap_keeper()
-            reason = os.strerror(message["errno"]) if "errno" in message else "its keeper ended"
+            reason = (
+                os.strerror(message["errno"])
+                if "errno" in message
+                else "its keeper process exited"
+            )
             raise Refused(f"cannot run {self.name!r}: {reason}")
-        process = procfs.read_process(message["pid"])  # None if it has ended already
+        process = procfs.read_process(message["pid"])  # None if it has already exited
         return {"pid": message["pid"], "start": process.start if process is not None else 0}
 
     def reap_keeper(self) -> None:
-        """Reap the keeper after its end."""
+        """Reap the keeper after it has exited."""
         self.output.close()
         self.keeper.wait()
 
 
 class Supervisor:
-    """Serves until its input ends."""
+    """Serves requests until standard input closes."""
 
     def __init__(self, paths: Paths) -> None:
         self.paths = paths
@@ -227,7 +241,7 @@ class Supervisor:
         }
 
     def run(self) -> None:
-        """Answer requests, and send output and events."""
+        """Respond to requests, and stream the program's output and events."""
         while True:
             program = self.program
             watched_fds = [0] if program is None else [0, program.output.fileno()]
@@ -239,7 +253,7 @@ class Supervisor:
                 self.read_keeper()
 
     def read(self) -> bool:
-        """Handle requests; False when the input is closed."""
+        """Handle the available requests. Return False once the input is closed."""
         data = os.read(0, _CHUNK)
         *lines, self.pending = (self.pending + data).split(b"\n")
         for line in lines:
@@ -257,18 +271,18 @@ class Supervisor:
         return {"monotonic_ns": time.monotonic_ns()}
 
     def find(self, request: Request) -> Request:
-        """The programs that the host does not have."""
+        """Return the requested programs that are not installed on the host."""
         return {"missing": [name for name in request["programs"] if find_program(name) is None]}
 
     def flush(self, request: Request) -> Request:
-        """Send everything that is in the files before the answer."""
+        """Send all pending log and event data before responding."""
         self.stream()
         return {}
 
     def launch(self, request: Request) -> Request:
         """Write the program's files and run it under a keeper."""
         if self.program is not None:
-            raise Refused("the program before it still runs")
+            raise Refused("the previous program is still running")
         check_port(request["port"])
         for name, content in request["files"].items():
             path = os.path.join(self.paths.config, name)
@@ -286,11 +300,11 @@ class Supervisor:
         return process
 
     def look(self, request: Request) -> Request:
-        """The number of the program's processes, and whether all are stopped."""
+        """Return the number of the program's processes, and whether they are all stopped."""
         return {} if self.program is None else self.program.tree.state()._asdict()
 
     def term(self, request: Request) -> Request:
-        """SIGTERM to the program's process group, which is resumed if it was stopped."""
+        """Resume the program if it is stopped, and send SIGTERM to its process group."""
         self.thaw(request)
         if self.program is not None and self.program.code is None:
             with contextlib.suppress(ProcessLookupError):
@@ -309,16 +323,16 @@ class Supervisor:
         return {}
 
     def kill(self, request: Request) -> Request:
-        """SIGKILL all processes until none is left; answers the pids that do not end."""
+        """Send SIGKILL to all processes until none is left, and return any PIDs that survive."""
         if self.program is None:
             return {"left": []}
         left = self.program.tree.kill()
         while not left and self.program is not None:
-            self.read_keeper()  # the keeper's last messages
+            self.read_keeper()  # drain the keeper's remaining messages
         return {"left": left}
 
     def end_torn_event(self) -> None:
-        """End a line that a kill has cut off, so that the next event starts a new one."""
+        """Terminate a line truncated by a kill, so that the next event starts on a new line."""
         with open(self.paths.events, "ab+") as file:
             end = file.seek(0, os.SEEK_END)
             if end:
@@ -335,11 +349,11 @@ class Supervisor:
                     send({"push": kind, "data": base64.b64encode(data).decode()})
 
     def read_keeper(self) -> None:
-        """Read a message of the keeper: the program has ended, or the keeper itself."""
+        """Handle the exit of the program, or of the keeper itself."""
         program = self.program
         assert program is not None
         line = program.output.readline()
-        if program.code is None:  # without a message the keeper was killed
+        if program.code is None:  # no message means that the keeper was killed
             program.code = json.loads(line)["code"] if line else -int(signal.SIGKILL)
             self.stream()
             send({"push": "end", "incarnation": program.incarnation, "code": program.code})
@@ -349,20 +363,20 @@ class Supervisor:
 
 
 def check_port(port: int) -> None:
-    """Refuse if another program uses the port."""
+    """Raise Refused if another program is using the port."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             sock.bind(("", port))
         except OSError as error:
             raise Refused(
-                f"port {port} is in use by another program ({error.strerror}); "
-                "end it there, or choose another --option port"
+                f"port {port} is in use by another program ({error.strerror}). Stop that "
+                "program, or choose another port with --option port=PORT"
             ) from None
 
 
 def serve(directory: str, label: str, lock_directory: str) -> None:
-    """Claim the host, create the directory, and serve; an error of that answers the first request."""
+    """Claim the host, create the directory, and serve. A setup error fails the first request."""
     try:
         lock = claim(lock_directory, label)
         make_run_directory(directory, label)
@@ -378,7 +392,7 @@ def serve(directory: str, label: str, lock_directory: str) -> None:
 
 
 def labelled_processes(label: str) -> Iterator[tuple[int, int]]:
-    """The living processes with the label in their environment: (pid, start)."""
+    """Yield (pid, start time) for each live process with the label in its environment."""
     for process in procfs.processes():
         if (
             process.pid != os.getpid()
@@ -388,7 +402,7 @@ def labelled_processes(label: str) -> Iterator[tuple[int, int]]:
 
 
 def end_keepers(label: str, directory: str) -> tuple[set[tuple[int, int]], list[str]]:
-    """End all processes of the node's program; returns them, and what is left."""
+    """Kill all of the node's processes. Return those processes and a list of failures."""
     trees = [tree for _, tree in keepers(label)]
     with contextlib.suppress(OSError), open(Paths(directory).cgroup, encoding="utf-8") as file:
         trees.append(ProcessTree(0, 0, file.read()))  # the keeper may have been killed
@@ -397,32 +411,36 @@ def end_keepers(label: str, directory: str) -> tuple[set[tuple[int, int]], list[
     for tree in trees:
         members = tree.members()
         try:
-            left += [f"pid {pid} does not end" for pid in tree.kill(_SWEEP_S)]
+            left += [f"pid {pid} did not exit after SIGKILL" for pid in tree.kill(_SWEEP_S)]
         except OSError as error:
-            left.append(f"the node's processes: {error.strerror}")
+            left.append(f"cannot kill the node's processes: {error.strerror}")
         ended |= {(process.pid, process.start) for process in members}
     return ended, left
 
 
 def kill_process(pid: int) -> str:
-    """Kill a process; returns the reason if that is not permitted."""
+    """Kill a process. Return an error message if that fails, or "" otherwise."""
     try:
         os.kill(pid, signal.SIGKILL)
     except OSError as error:
-        return "" if isinstance(error, ProcessLookupError) else f"pid {pid}: {error.strerror}"
+        return (
+            ""
+            if isinstance(error, ProcessLookupError)
+            else f"cannot kill pid {pid}: {error.strerror}"
+        )
     return ""
 
 
 def sweep(directory: str, label: str, lock_directory: str) -> None:
-    """End the run's processes until none is found several times in a row; then remove its directory.
+    """Kill the run's processes until several scans in a row find none, then remove its directory.
 
-    Once is not enough, because a process has no visible environment while it executes another program.
+    One scan is not enough, because a process's environment is not visible during exec.
     """
     ended: set[tuple[int, int]] = set()
     left, removed = list[str](), list[str]()
     deadline = time.monotonic() + _SWEEP_S
     for pid, start in labelled_processes(label):
-        # First, because a process that waits for a hanging file system cannot be killed.
+        # Kill file systems first, because a process blocked on a hung one cannot be killed.
         if SERVED_MOUNT in procfs.environment_of(pid) and not kill_process(pid):
             ended.add((pid, start))
     quiet_checks = 0
@@ -434,11 +452,15 @@ def sweep(directory: str, label: str, lock_directory: str) -> None:
         left += [problem for pid, _ in processes if (problem := kill_process(pid))]
         ended |= processes
         if left or time.monotonic() > deadline:
-            left += [] if left else [f"pid {pid} does not end" for pid, _ in processes]
+            left += (
+                []
+                if left
+                else [f"pid {pid} did not exit after SIGKILL" for pid, _ in processes]
+            )
             break
         time.sleep(_QUIET_S if quiet_checks else 0.01)
     if os.path.lexists(directory):
-        left += [f"mount {path}" for path in unmount_below(directory)]
+        left += [f"cannot unmount {path}" for path in unmount_below(directory)]
         if has_label(directory, label):
             shutil.rmtree(directory, ignore_errors=True)
         if not os.path.lexists(directory):
@@ -450,7 +472,7 @@ def sweep(directory: str, label: str, lock_directory: str) -> None:
 
 
 def free(directory: str, label: str, lock_directory: str) -> None:
-    """Print which other run uses the host, and why no disk with faults can be mounted there."""
+    """Print which other run is using the host, and why lossy disks cannot be mounted on it."""
     send({"busy": release(lock_directory), "no_mounts": why_impossible()})
 
 
@@ -462,9 +484,9 @@ def has_label(directory: str, label: str) -> bool:
         with open(os.path.join(directory, LABEL_FILE), encoding="utf-8") as file:
             return file.read() in (label, "")
     except FileNotFoundError:
-        return not os.listdir(directory)  # the tool died before it wrote the label
+        return not os.listdir(directory)  # splitbrain died before the label was written
 
 
 def main() -> None:
-    """Run the command in the first argument; the others are directory, label and lock directory."""
+    """Run ``COMMAND DIRECTORY LABEL LOCK_DIRECTORY`` from the command line."""
     {"serve": serve, "sweep": sweep, "free": free}[sys.argv[1]](*sys.argv[2:5])
