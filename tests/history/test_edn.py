@@ -514,7 +514,8 @@ def test_the_documented_conversions_are_accurate():
         .joinpath("docs", "reference", "history-formats.md")
         .read_text()
     )
-    blocks = re.findall(r"```(clojure|json)\n(.*?)```", page, flags=re.DOTALL)
+    conversions = page.partition("## Conversion to EDN")[2]
+    blocks = re.findall(r"```(clojure|json)\n(.*?)```", conversions, flags=re.DOTALL)
     (_, ours), (_, foreign), (_, kept) = blocks
     for index, line in enumerate(ours.splitlines()):
         op = op_of_value(next(Reader.of(line).values()), index, 1)

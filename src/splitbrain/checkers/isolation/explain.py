@@ -527,10 +527,10 @@ class RegisterExplainer(Explainer):
             orders=known_orders,
         )
 
-    def unseen(self, kind: str, orders: Orders, index: int) -> Anomaly:
+    def unseen(self, kind: str, orders: Orders, place: int) -> Anomaly:
         """Explain a read that returned the initial state although a write was visible to it."""
         columns = (orders.reader, orders.before, orders.key)
-        reader, writer, number = (int(column[index]) for column in columns)
+        reader, writer, number = (int(column[place]) for column in columns)
         key, value = self._keys[number], json_excerpt(self._value(number, writer))
         text = (
             f"T1 read key {key} as null, although it depends on T2, which wrote {value} to "

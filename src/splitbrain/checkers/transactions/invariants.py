@@ -375,7 +375,7 @@ class Inspection:
             primary = self.primary(start_ts)
             if primary is None or primary in keys:
                 continue
-            # Look for a replica of the primary, dumped no earlier than the secondary, that lacks
+            # Look for a replica of the primary, dumped no earlier than the secondary, that is missing
             # it.
             if any(
                 replica.index >= first_index
@@ -518,9 +518,9 @@ class Inspection:
             self.checked["I7"] += 1
             if foot.commit_asked_ns < foot.prewritten_ns:
                 text = (
-                    f"the transaction with start_ts {foot.start_ts} requested its commit "
-                    f"timestamp {(foot.prewritten_ns - foot.commit_asked_ns) // 1000} us "
-                    "before its last prewrite completed"
+                    "the transaction requested its commit timestamp "
+                    f"{(foot.prewritten_ns - foot.commit_asked_ns) / 1e6:g} ms before its last "
+                    "prewrite completed"
                 )
                 self.breach("I7", text, foot.primary, *txn.ops)
 
