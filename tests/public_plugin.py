@@ -1,4 +1,4 @@
-"""A plugin of every kind that imports only the public API: a service that stores the highest bid."""
+"""A plugin that uses every extension point through the public API. It models an auction."""
 
 import asyncio
 
@@ -12,7 +12,7 @@ class AuctionOptions(sb.Options, owner="auction"):
 
 
 class Auction(sb.System):
-    """One number in memory.  It is its own running system and session."""
+    """Stores the highest bid in memory, and acts as its own running system and session."""
 
     name = "auction"
     vocabularies = frozenset({"bids"})
@@ -64,7 +64,7 @@ class Bidder:
 
 
 class HighestBid(sb.SequentialObject):
-    """bid, read: the highest bid so far."""
+    """A model with bid and read operations, whose state is the highest bid so far."""
 
     name, functions, observing, initial = "highest-bid", ("bid", "read"), ("read",), 0
 
@@ -73,7 +73,7 @@ class HighestBid(sb.SequentialObject):
 
 
 class NoRetreat:
-    """No process reads a lower bid than it has read before."""
+    """Checks that no process reads a lower bid than it read before."""
 
     def check(self, history, options, budget):
         latest = {}
@@ -108,13 +108,13 @@ def bidding(spec):
 
 class Recess(sb.FaultInjector):
     name = "recess"
-    description = "the auction rejects all requests"
+    description = "Makes the auction reject all requests."
 
     def draw(self, stream):
         return sb.Injection(self.name, ("n1",))
 
     async def start(self, injection):
-        auction = self.world.running
+        auction = self.run.running
 
         async def reopen():
             auction.closed = False

@@ -1,7 +1,10 @@
-"""splitbrain: does a distributed system keep its promises when networks split and nodes die?
+"""Jepsen-style testing of distributed systems in Python.
 
-This module and ``splitbrain.generators`` are the public API, which docs/api.md describes.  Names are
-imported on first use, because every node process of minitikv imports this package too.
+splitbrain runs a workload against a cluster while it injects faults, records every operation, and
+checks the history against the system's consistency guarantees.
+
+This module and ``splitbrain.generators`` are the public API (see docs/reference/api.md). Names are
+imported on first use, because every minitikv node process also imports this package.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
-    from splitbrain.checkers.verdict import Anomaly, Checker, Result
+    from splitbrain.checkers.verdict import Anomaly, Checker, Result, Step
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.spec import TestSpec
@@ -85,6 +88,7 @@ __all__ = [
     "SequentialObject",
     "Shape",
     "SqlSystem",
+    "Step",
     "Stream",
     "System",
     "Taken",
@@ -136,6 +140,7 @@ _HOMES = {
     "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
     "Shape": "splitbrain.contracts.fault",
     "SqlSystem": "splitbrain.systems.sql.own",
+    "Step": "splitbrain.checkers.verdict",
     "Stream": "splitbrain.env.random",
     "System": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",
@@ -157,7 +162,7 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:  # ``_Module`` then searches the old names
+    if name not in _HOMES:  # ``_Module`` then tries the old names
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
     return getattr(__import__(_HOMES[name], fromlist=[name]), name)
 
@@ -166,7 +171,7 @@ def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
 
 
-# The rest of this file passes requests for missing modules and attributes to ``_compat``.
+# The rest of this file forwards lookups of missing modules and attributes to ``_compat``.
 
 _FORMER_PACKAGES = frozenset(
     f"splitbrain.{name}"
@@ -179,16 +184,17 @@ _FORMER_PACKAGES = frozenset(
         "substrates.wheels",
     )
 )
-"""Modules that were packages.  Python imports their old submodules only if they have a ``__path__``."""
+"""Modules that were once packages. They need a ``__path__`` so that old submodule imports work."""
 
 
 class _Module(ModuleType):
-    """The class of every module of splitbrain; it looks up missing attributes among the old names."""
+    """The class of every splitbrain module. It resolves missing attributes as old names."""
 
     def __setattr__(self, name: str, value: Any) -> None:
-        # Python binds each module to its package after importing it, so the class spreads from here.
+        # Python binds each imported module to its package, so this hook sees every new submodule.
         _adopt(f"{self.__name__}.{name}", value)
-        # Tools that patch a name read it first, so _compat is loaded by now if the name is an old one.
+        # Patching tools read a name before they set it, so _compat is already loaded if the name is
+        # an old one.
         assign = getattr(sys.modules.get("splitbrain._compat"), "assign", None)
         if assign is None or not assign(self, name, value):
             super().__setattr__(name, value)
@@ -211,7 +217,7 @@ class _Module(ModuleType):
 
 
 def _adopt(full_name: str, value: Any) -> None:
-    """If the value is the module of that name, make it and its loaded submodules ``_Module``s."""
+    """If ``value`` is the named module, set its class and its submodules' to ``_Module``."""
     if type(value) is ModuleType and value.__name__ == full_name:
         value.__class__ = _Module
         if "__path__" in vars(value):
@@ -224,7 +230,7 @@ def _adopt(full_name: str, value: Any) -> None:
 
 
 class _OldModuleFinder:
-    """The last finder that Python tries, so imports of current modules never reach it."""
+    """Finds old module names. It runs last, so imports of current modules never reach it."""
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
         if not name.startswith("splitbrain.") or name.startswith("splitbrain._"):

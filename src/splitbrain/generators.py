@@ -1,4 +1,6 @@
-"""Generators: immutable values that yield the operations of a test.  See docs/generators.md.
+"""Generators: immutable values that produce the operations of a test.
+
+See docs/reference/generators.md for the full reference.
 
 >>> from splitbrain import generators as gen
 >>> [op.f for op in gen.invocations(gen.limit(2, gen.repeat({"f": "read"})))]

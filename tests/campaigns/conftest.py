@@ -1,4 +1,4 @@
-"""Campaigns are tested mostly through their commands, so they share those fixtures."""
+"""Campaigns are mostly tested through their commands, so they reuse the command fixtures."""
 
 from tests.commands.conftest import (  # noqa: F401
     finished,

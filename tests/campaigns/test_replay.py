@@ -1,4 +1,4 @@
-"""``splitbrain replay``: the same history, or the first event that differs."""
+"""``splitbrain replay`` reproduces a history, or reports the first event that differs."""
 
 import shutil
 
@@ -26,13 +26,13 @@ def copy(run, tmp_path):
     return shutil.copytree(run, tmp_path / "copy")
 
 
-def test_a_simulated_run_is_the_same_again(run, tmp_path):
+def test_simulated_run_replays_identically(run, tmp_path):
     replayed = replay(run, CATALOG, tmp_path)
     assert (replayed.outcome, replayed.difference) == ("same", None)
     assert replayed.events == len((run / "history.jsonl").read_text().splitlines())
 
 
-def test_the_first_event_that_differs_is_shown(copy, tmp_path):
+def test_first_differing_event_is_reported(copy, tmp_path):
     path = copy / "history.jsonl"
     lines = path.read_text().splitlines(keepends=True)
     number, line = next((n, line) for n, line in enumerate(lines) if '"node":"n2"' in line)
@@ -46,20 +46,20 @@ def test_the_first_event_that_differs_is_shown(copy, tmp_path):
         lines[number].strip(),
         line.strip(),
     )
-    assert "another version" in difference.why
+    assert "a different version" in difference.why
 
 
-def test_half_a_run_is_compared_as_far_as_it_goes(copy, tmp_path):
+def test_truncated_history_is_compared_up_to_its_end(copy, tmp_path):
     path = copy / "history.jsonl"
     path.write_bytes(path.read_bytes()[:4000])
     replayed = replay(copy, CATALOG, tmp_path)
-    assert (replayed.outcome, replayed.partial) == ("same", "the stored run was cut short")
+    assert (replayed.outcome, replayed.partial) == ("same", "the stored run is incomplete")
     path.write_bytes(b"")
     with pytest.raises(RequestError, match="ended before its first operation"):
         replay(copy, CATALOG, tmp_path)
 
 
-def test_a_run_with_power_loss_and_no_recovery_is_the_same_again(tmp_path):
+def test_run_with_power_loss_and_no_recovery_replays_identically(tmp_path):
     spec = TestSpec(
         workload="register",
         substrate="sim",

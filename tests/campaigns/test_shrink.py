@@ -1,5 +1,6 @@
-"""A run is shrunk to a small one with the same anomaly, and to a pytest file that shows it."""
+"""Shrinking reduces a run to a small one with the same anomaly, and writes it as a pytest file."""
 
+import inspect
 import runpy
 from types import SimpleNamespace
 
@@ -23,7 +24,7 @@ from tests.runs import run_in_memory
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))
-def test_nothing_is_left_but_what_is_needed(needed, size):
+def test_minimize_keeps_exactly_the_needed_items(needed, size):
     tests = []
 
     def holds(part):
@@ -31,10 +32,10 @@ def test_nothing_is_left_but_what_is_needed(needed, size):
         return needed <= set(part)
 
     assert minimize(range(size), holds) == tuple(sorted(needed))
-    assert len(tests) < 25 * (1 + len(needed)), "far fewer than one for each subset"
+    assert len(tests) < 25 * (1 + len(needed)), "far fewer attempts than there are subsets"
 
 
-def test_an_anomaly_that_names_no_operation_shrinks_as_well(monkeypatch):
+def test_anomaly_without_operations_can_be_shrunk(monkeypatch):
     monkeypatch.setattr(Search, "evidence", lambda search: ())
     spec = TestSpec(
         workload="snapshot-reads",
@@ -52,8 +53,8 @@ def test_an_anomaly_that_names_no_operation_shrinks_as_well(monkeypatch):
     assert "slow-appliers" not in small.spec.options
 
 
-def test_a_lost_write_becomes_a_few_lines_of_pytest(tmp_path):
-    """The test in the file fails if and only if the system has the bug."""
+def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
+    """The generated test fails if and only if the system has the bug."""
     catalog = catalogs.builtin()
     specs = (
         TestSpec(
@@ -88,7 +89,7 @@ def test_a_lost_write_becomes_a_few_lines_of_pytest(tmp_path):
 
 
 class Nodes:
-    """Stands in for real nodes: with a partition of three nodes every second run has an anomaly."""
+    """Fakes real nodes. With a partition and at least three nodes, every second run fails."""
 
     def __init__(self):
         self.runs = []
@@ -112,7 +113,7 @@ class Nodes:
             }
             ops += [Op(type="invoke", **fields), Op(type="ok", **fields)]
         history = History(sorted(ops, key=lambda op: op.time_ns))
-        evidence = tuple(op.index for op in history if op.f in ("lose", "look"))
+        evidence = tuple(op.index for op in history if op.f in ("lose", "find"))
         has_partition = "start-partition" in {fault.f for fault in spec.schedule}
         fails = (
             len(evidence) == 4
@@ -131,12 +132,12 @@ class Nodes:
         )  # fmt: skip
 
 
-def test_on_real_nodes_one_small_run_is_left_and_its_failures_are_counted(
+def test_on_real_nodes_only_the_smallest_run_is_kept_and_its_failures_are_counted(
     tmp_path, monkeypatch
 ):
     nodes = Nodes()
     monkeypatch.setattr(shrink_nodes, "run", nodes.run)
-    functions = {30: "lose", 70: "look"}
+    functions = {30: "lose", 70: "find"}
     spec = TestSpec(
         workload="register",
         schedule=[
@@ -166,22 +167,39 @@ def test_on_real_nodes_one_small_run_is_left_and_its_failures_are_counted(
     assert directory == search.run.directory == (tmp_path / "latest").resolve()
 
 
+VERDICT = (
+    "INVALID: lost write on key 5\n"
+    '  3.070 s  process 6 wrote """a\\n"""\n'
+    "1 anomaly in 4 operations"
+)
+
+
+class FakeResult(SimpleNamespace):
+    def __str__(self):
+        return VERDICT
+
+
 @pytest.mark.parametrize(("failed", "runs"), [(5, 3), (1, 14)])
-def test_a_test_for_real_nodes_runs_as_often_as_the_bug_needs(failed, runs, tmp_path):
+def test_generated_test_for_real_nodes_repeats_according_to_the_failure_rate(
+    failed, runs, tmp_path
+):
     spec = TestSpec(
         workload="register", operations=[ScriptedOperation(time_ns=0, f="read", key=0)]
     )
     system = catalogs.make_system(spec, catalogs.builtin())
     path = tmp_path / "test_it.py"
-    path.write_text(python_test(spec, system, "lost-write", "It is.", failed=failed, tried=5))
+    path.write_text(python_test(spec, system, "lost-write", VERDICT, failed=failed, tried=5))
     test = runpy.run_path(str(path))["test_no_lost_write"]
+    assert inspect.getdoc(test) == "\n".join(
+        ["Lost write on key 5.", "", *VERDICT.split("\n")[1:]]
+    )
     calls = []
 
     def run(workload, **words):
         calls.append((workload, words["on"], words["operations"]))
-        return SimpleNamespace(invalid=len(calls) > runs, sentence="it is lost")
+        return FakeResult(invalid=len(calls) > runs)
 
     test(run)
     assert calls == [("register", "local", [(0.0, 0, "read", 0)])] * runs
-    with pytest.raises(AssertionError, match="it is lost"):
+    with pytest.raises(AssertionError, match=r"lost write on key 5\s+3.070 s  process 6 wrote"):
         test(run)

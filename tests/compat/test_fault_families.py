@@ -1,4 +1,4 @@
-"""Plugins written as families of faults keep working, and so do the released built-in families."""
+"""Plugins written as fault families keep working, as do the released built-in families."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def await_call(call: Any) -> None:
 
 
 def problem_of(call: Any) -> str:
-    """The message of the error, which is one line and names the family and its file."""
+    """Return the error message, after checking that it is one line and names the family's file."""
     with pytest.raises(HarnessError) as info:
         asyncio.run(await_call(call))
     text = str(info.value)
@@ -87,51 +87,54 @@ def problem_of(call: Any) -> str:
     return text
 
 
-def test_an_outcome_s_problems_are_told_at_once_with_the_operation(
+def test_all_problems_of_an_outcome_are_reported_with_the_operation(
     rotten: CheckedFamily,
 ) -> None:
     act = Act(id="rot-1", fault="rot", start=True, targets=("one",), parameters={"x": 1})
     text = problem_of(lambda: rotten.start(act))
     for part in (
-        "broke its contract in start: ",
-        "targets should be a list of names, was 'n1'",
-        "parameters should have names, not 3",
+        "violated its contract in start: ",
+        "targets must be a list of names, not 'n1'",
+        "parameters must have string keys, not 3",
         "parameters cannot be written as JSON",
         "Expected `bool | null`, got `str`",
         "proof 7: Expected `object`, got `int`",
-        "asked start-rot {'id': 'rot-1', 'targets': ('one',), 'parameters': {'x': 1}}",
-        "answered ('n1', {",
+        "called with start-rot {'id': 'rot-1', 'targets': ('one',), 'parameters': {'x': 1}}",
+        "returned ('n1', {",
     ):
         assert part in text, text
 
 
-def test_so_are_a_draft_s_and_kinds(rotten: CheckedFamily) -> None:
+def test_all_problems_of_a_draft_and_of_kinds_are_reported(rotten: CheckedFamily) -> None:
     text = problem_of(lambda: rotten.draft("decay", STREAM))
     for part in (
-        "broke its contract in draft: ",
-        "fault should be one of mould, rot, was 'rust'",
+        "violated its contract in draft: ",
+        "fault must be one of mould, rot, not 'rust'",
         "not n9, boss",
-        "parameters should be a mapping, was []",
-        "aimed should be True or False, was 1",
-        "lasting should be True: one_shot is none",
-        "asked 'decay', answered Draft(fault='rust'",
+        "parameters must be a mapping, not []",
+        "aimed must be True or False, not 1",
+        "lasting must be True, because one_shot is none",
+        "called with 'decay' and returned Draft(fault='rust'",
     ):
         assert part in text, text
-    assert "a frozenset of Fault should be returned, was {'kill'}" in problem_of(
+    assert "it must return a frozenset of Fault, but returned {'kill'}" in problem_of(
         lambda: rotten.kinds("decay")
     )
 
 
-def test_so_are_a_stop_that_is_no_coroutine_and_a_heal_that_says_nothing(
+def test_synchronous_stop_and_heal_without_a_result_are_reported(
     rotten: CheckedFamily,
 ) -> None:
     act = Act(id="rot-1", fault="rot", start=False, targets=(), parameters={})
-    assert "write it as async def stop" in problem_of(lambda: rotten.stop(act))
+    assert "Define it with async def stop" in problem_of(lambda: rotten.stop(act))
     text = problem_of(rotten.heal)
-    assert "(targets, parameters, proofs) should be returned, was None; asked to heal" in text
+    assert (
+        "(targets, parameters, proofs), but returned None. It was called with no arguments"
+        in text
+    )
 
 
-# --- valid outcomes pass, and each single problem is noticed ----------------------------------------
+# --- valid outcomes pass, and each problem is detected --------------------------------------------
 
 names = st.sampled_from(NODES)
 json = st.recursive(
@@ -156,7 +159,7 @@ outcomes = st.tuples(
 
 
 @given(outcomes, st.integers(0, 2), st.sampled_from(WRONG_VALUES))
-def test_one_wrong_part_of_an_outcome_is_one_problem(
+def test_invalid_part_of_an_outcome_is_reported_by_name(
     outcome: tuple[Any, ...], index: int, wrong: Any
 ) -> None:
     assert outcome_problems(outcome, NODES) == ()
@@ -169,11 +172,11 @@ def test_one_wrong_part_of_an_outcome_is_one_problem(
     assert outcome_problems(outcome[:2], NODES)
 
 
-# --- who is checked ---------------------------------------------------------------------------------
+# --- families in plugins --------------------------------------------------------------------------
 
 
 OWN = '''
-"""Leaders that change without need."""
+"""Transfers the leadership for no reason."""
 
 import asyncio
 
@@ -213,7 +216,7 @@ NEMESES = {"turmoil": Unrest}
 
 
 @pytest.mark.parametrize("one_shot", [False, True])
-def test_a_family_of_a_plugin_runs(tmp_path: Path, one_shot: bool) -> None:
+def test_plugin_family_runs(tmp_path: Path, one_shot: bool) -> None:
     text = OWN.replace("ACTION", "'transfer-leader'")
     if one_shot:
         text = text.replace("    faults = ", "    faults = one_shot = ")
@@ -230,9 +233,9 @@ def test_a_family_of_a_plugin_runs(tmp_path: Path, one_shot: bool) -> None:
     }
 
 
-def test_the_built_in_families() -> None:
+def test_built_in_families_still_work() -> None:
     async def body(stand: Stand) -> None:
-        family = ProcessFamily(stand.world)
+        family = ProcessFamily(stand.run)
         assert family.faults == {"kill", "power", "pause", "oom"}
         start = Act(id="k", fault="kill", start=True, targets=("one",), parameters={})
         targets, parameters, (proof,) = await family.start(start)
@@ -240,7 +243,7 @@ def test_the_built_in_families() -> None:
         stop = Act(id="k", fault="kill", start=False, targets=targets, parameters=parameters)
         assert (await family.stop(stop))[2][0].observed == "process running"
 
-        clocks = ClockFamily(stand.world)
+        clocks = ClockFamily(stand.run)
         one_shot = frozenset(name for name, fault in schedulable().items() if fault.once)
         for number in range(30):
             draft = clocks.draft("clock", Random(number).stream("clock"))
@@ -251,8 +254,8 @@ def test_the_built_in_families() -> None:
         class Twin(ProcessFamily):
             faults = family.faults
 
-        with pytest.raises(HarnessError, match="two families have the fault 'kill'"):
-            make_packages(stand.world, {"twin": Twin})
+        with pytest.raises(HarnessError, match="two faults are named 'kill'"):
+            make_packages(stand.run, {"twin": Twin})
 
     on_stand(SimSubstrate(), body)
 
@@ -294,7 +297,7 @@ def test_a_plugin_may_wrap_the_result_of_fault(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("define", [OwnFault, splitbrain.fault])
-def test_a_fault_of_three_functions_as_a_family(define: Any) -> None:
+def test_three_function_fault_works_as_a_family(define: Any) -> None:
     marked: set[str] = set()
 
     async def hurt(world: Any, node: str) -> None:
@@ -312,10 +315,10 @@ def test_a_fault_of_three_functions_as_a_family(define: Any) -> None:
         assert not isinstance(ProcessFamily, OwnFault)
         assert (made.name, made.faults) == ("marks", {"marks"})
         assert (made.hurt, made.mend, made.seen) == (hurt, mend, seen)
-        assert isinstance(made(world=stand.world, ledger=None), OwnFamily)
+        assert isinstance(made(world=stand.run, ledger=None), OwnFamily)
 
         ledger = Ledger()
-        family = made(stand.world, ledger)
+        family = made(stand.run, ledger)
         assert family.definition is made
         assert (family.kinds("marks"), family.draft("marks", STREAM).fault) == (set(), "marks")
         await family.start(
@@ -332,12 +335,12 @@ def test_a_fault_of_three_functions_as_a_family(define: Any) -> None:
 @pytest.mark.parametrize(
     ("faults", "problem"),
     [
-        (["rot"], r"faults should be a frozenset of names, was \['rot'\]"),
-        (frozenset({3}), r"faults should be a frozenset of names, was frozenset\(\{3\}\)"),
-        (frozenset({"rust"}), "faults should be those of its factory, rot, was rust"),
+        (["rot"], r"faults must be a frozenset of names, not \['rot'\]"),
+        (frozenset({3}), r"faults must be a frozenset of names, not frozenset\(\{3\}\)"),
+        (frozenset({"rust"}), r"faults must match its factory \(rot\), not rust"),
     ],
 )
-def test_what_is_no_family_is_refused_when_it_is_made(faults: Any, problem: str) -> None:
+def test_invalid_family_is_rejected_when_it_is_created(faults: Any, problem: str) -> None:
     class Half:
         def __init__(self, world: Any) -> None:
             self.faults = faults
@@ -346,9 +349,9 @@ def test_what_is_no_family_is_refused_when_it_is_made(faults: Any, problem: str)
     Half.faults = frozenset({"rot"})  # type: ignore[attr-defined]
 
     async def body(stand) -> None:
-        lacks = "it lacks kinds, draft, stop, heal; start should be callable; "
-        message = rf"Half \(.*\) is no family of faults: {lacks}{problem}"
+        lacks = "it is missing kinds, draft, stop, heal; start must be callable; "
+        message = rf"Half \(.*\) is not a valid fault family: {lacks}{problem}"
         with pytest.raises(HarnessError, match=message):
-            make_packages(stand.world, {"half": Half})  # type: ignore[dict-item]
+            make_packages(stand.run, {"half": Half})  # type: ignore[dict-item]
 
     on_stand(SimSubstrate(), body)

@@ -1,4 +1,4 @@
-"""A toy test in memory: a testbed, a system, a workload and a nemesis."""
+"""An in-memory toy test, with a testbed, a system, a workload and a nemesis."""
 
 import asyncio
 import itertools
@@ -96,38 +96,38 @@ class ToyTestbed:
 
 
 class ToyKv:
-    """One session; ``world.answers`` has a function for each operation that is called before it."""
+    """One session. Before each operation, it calls the matching function in ``toy.hooks``."""
 
-    def __init__(self, world, node):
-        self.world, self.node = world, node
+    def __init__(self, toy, node):
+        self.toy, self.node = toy, node
 
     async def _step(self, f):
         await asyncio.sleep(0.005)
-        node = self.world.testbed.node(self.node)
+        node = self.toy.testbed.node(self.node)
         if node.status == "paused":
             await asyncio.sleep(3600)
         if node.status != "running":
             raise Definite("refused", f"{self.node} is {node.status}")
-        answer = self.world.answers.get(f)
-        if answer is not None:
-            answer(self.world)
+        hook = self.toy.hooks.get(f)
+        if hook is not None:
+            hook(self.toy)
 
     async def get(self, key):
         await self._step("read")
-        return self.world.data.get(key)
+        return self.toy.data.get(key)
 
     async def put(self, key, value):
         await self._step("write")
-        self.world.data[key] = value
+        self.toy.data[key] = value
 
     async def cas(self, key, old, new):
         await self._step("cas")
-        if self.world.data.get(key) != old:
-            raise Definite("cas-mismatch", observed=self.world.data.get(key))
-        self.world.data[key] = new
+        if self.toy.data.get(key) != old:
+            raise Definite("cas-mismatch", observed=self.toy.data.get(key))
+        self.toy.data[key] = new
 
     async def close(self):
-        self.world.closed_sessions += 1
+        self.toy.closed_sessions += 1
 
 
 class ToyClient:
@@ -158,32 +158,32 @@ class ToyClient:
 
 
 class ToySystem:
-    """System and running system in one."""
+    """Acts as both the system and the running system."""
 
     name = "toy"
     vocabularies = frozenset({"kv"})
 
-    def __init__(self, world):
+    def __init__(self, toy):
         self.fault_model = {Fault.KILL: None, Fault.PAUSE: None}
-        self.world = world
+        self.toy = toy
         self.stopped = False
 
     def election_timeout_s(self, spec):
         return 1.0
 
     async def start(self, spec, testbed, random, pacer):
-        self.world.testbed = testbed
+        self.toy.testbed = testbed
         return self
 
     async def ready(self):
-        await asyncio.sleep(self.world.boot_s)
+        await asyncio.sleep(self.toy.boot_s)
 
     async def kv(self, node):
-        refusal = self.world.refuse_open.get(node)
-        if refusal is not None:
-            raise refusal
-        self.world.opened.append(node)
-        return ToyKv(self.world, node)
+        error = self.toy.open_errors.get(node)
+        if error is not None:
+            raise error
+        self.toy.opened.append(node)
+        return ToyKv(self.toy, node)
 
     async def settings(self):
         return {"durable": "off"}
@@ -200,8 +200,8 @@ class ToyNemesis:
         {"start-kill", "stop-kill", "start-pause", "stop-pause", "start-jump"}
     )
 
-    def __init__(self, world):
-        self.world = world
+    def __init__(self, toy):
+        self.toy = toy
         self.healed = 0
 
     async def setup(self):
@@ -210,7 +210,7 @@ class ToyNemesis:
     async def invoke(self, op):
         await asyncio.sleep(0.01)
         for name in op.value.get("targets", ()):
-            node = self.world.testbed.node(name)
+            node = self.toy.testbed.node(name)
             action = {"start-kill": node.kill, "stop-kill": node.restart,
                    "start-pause": node.pause, "stop-pause": node.resume}.get(op.f)  # fmt: skip
             if action is not None:
@@ -220,7 +220,7 @@ class ToyNemesis:
 
     async def teardown(self):
         self.healed += 1
-        for node in self.world.testbed.nodes.values():
+        for node in self.toy.testbed.nodes.values():
             if node.status == "paused":
                 await node.resume()
 
@@ -242,7 +242,7 @@ def _workload(final):
 
 
 class ToyRecorder(InMemoryRecorder):
-    """Also keeps the operations as objects, and how many of them have been flushed."""
+    """A recorder that also keeps the operations as objects, and counts the flushed ones."""
 
     def __init__(self):
         super().__init__()
@@ -257,10 +257,10 @@ class ToyRecorder(InMemoryRecorder):
 
 
 class Toy:
-    """One toy test and its parts; ``run`` returns its outcome."""
+    """One toy test and its parts. ``run`` returns the final progress."""
 
     def __init__(self, *, final=None, faults=None, **spec):
-        self.data, self.answers, self.refuse_open, self.opened = {}, {}, {}, []
+        self.data, self.hooks, self.open_errors, self.opened = {}, {}, {}, []
         self.closed_sessions, self.boot_s = 0, 0.5
         self.testbed = None
         self.recorder = ToyRecorder()
@@ -277,8 +277,8 @@ class Toy:
         self.progress = []
         self.marks = {}
 
-    def _packages(self, world):
-        self.world = world
+    def _packages(self, run_context):
+        self.run_context = run_context
         return (
             FaultPackage(
                 name="toy", faults=frozenset({Fault.KILL}), nemesis=self.nemesis,
@@ -344,5 +344,5 @@ def toy():
 
 @pytest.fixture
 def toys():
-    """Classes of this module that tests need."""
+    """The classes from this module that tests need."""
     return SimpleNamespace(ToyClient=ToyClient)

@@ -10,7 +10,7 @@ def stream(seed=0):
     return Random(seed).stream("test")
 
 
-def test_nth_bit_is_the_nth_of_bits():
+def test_nth_bit_agrees_with_bits():
     draws = stream()
     for _ in range(500):
         mask = draws.getrandbits(draws.randint(1, 130)) or 1
@@ -35,6 +35,6 @@ def test_every_free_process_has_an_equal_chance():
     assert all(320 < count < 480 for count in counts.values())  # 400 expected
 
 
-def test_nobody_is_free():
+def test_no_free_process_when_all_threads_are_busy():
     ctx = Context.start(1, stream(), nemesis=False).with_busy(0)
     assert ctx.some_free_process() is None

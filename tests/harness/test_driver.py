@@ -1,4 +1,4 @@
-"""The driver with a toy test: phases, outcomes, faults, crashes, interruption, failures."""
+"""The driver's phases, outcomes, faults, crashes, interruptions and failures, on a toy test."""
 
 import asyncio
 import itertools
@@ -22,7 +22,7 @@ SECOND = 10**9
 
 
 def check_well_formed(ops):
-    """Consecutive indexes, monotonic times, one operation at a time per process."""
+    """Assert consecutive indexes, monotonic times, and one operation at a time per process."""
     assert [op.index for op in ops] == list(range(len(ops)))
     assert all(a.time_ns <= b.time_ns for a, b in itertools.pairwise(ops))
     busy_processes, ended_processes = set(), set()
@@ -40,7 +40,7 @@ def check_well_formed(ops):
     assert not busy_processes
 
 
-def test_a_quiet_run_from_beginning_to_end(toy):
+def test_run_without_faults_goes_through_all_phases(toy):
     run = toy()
     outcome = run.run()
     ops = run.recorder.ops
@@ -49,10 +49,11 @@ def test_a_quiet_run_from_beginning_to_end(toy):
     assert outcome.ops == len(run.ops(type="invoke"))
     assert [op.value["phase"] for op in run.ops(f="phase")] == ["main", "heal", "final", "end"]
     phases = run.phases()
-    assert phases["main"].time_ns == pytest.approx(0.5 * SECOND, abs=1e6)  # the system's boot
+    # The system's boot time
+    assert phases["main"].time_ns == pytest.approx(0.5 * SECOND, abs=1e6)
     assert phases["heal"].time_ns == pytest.approx(4.5 * SECOND, abs=5e7)
     main = [op for op in run.ops(type="invoke") if op.time_ns < phases["heal"].time_ns]
-    assert 150 < len(main) < 250  # 50 a second for 4 seconds
+    assert 150 < len(main) < 250  # 50 per second for 4 seconds
     assert {op.type for op in ops if op.process >= 0} == {"invoke", "ok"}
     assert run.ops(f="probes")[0].value == {"some-bug": 7}
     assert run.testbed.closed
@@ -61,7 +62,7 @@ def test_a_quiet_run_from_beginning_to_end(toy):
     assert run.recorder.flushed == len(ops)
 
 
-def test_workers_are_bound_to_nodes_in_turn(toy):
+def test_workers_are_assigned_to_nodes_round_robin(toy):
     run = toy(concurrency=5)
     run.run()
     assert run.opened == ["n1", "n2", "n3", "n1", "n2"]
@@ -76,12 +77,12 @@ def test_the_final_phase_lasts_until_each_worker_has_had_an_ok(toy):
     final_ns = run.phases()["final"].time_ns
     final = [op for op in run.ops(type="ok") if op.time_ns >= final_ns]
     assert {op.process % 6 for op in final} == set(range(6))
-    # It ends with the last one: that worker's only success is the last event of a client.
+    # The phase ends with the last worker's first success, which is the last client event.
     last = final[-1]
     assert [op for op in final if op.process == last.process] == [last]
 
 
-def test_in_the_final_phase_clients_may_rest_once_they_have_been_served(toy):
+def test_served_clients_can_rest_in_the_final_phase(toy):
     run = toy(concurrency=6)
     run.served_rest = True
     run.run()
@@ -93,11 +94,11 @@ def test_in_the_final_phase_clients_may_rest_once_they_have_been_served(toy):
 def test_the_final_phase_gives_up_after_recovery_seconds(toy):
     run = toy(options={"recovery-seconds": 5})
 
-    def never(world):
+    def never(toy):
         raise Definite("no-leader")
 
-    def from_now_on(world):
-        world.answers.update(read=never, write=never)
+    def from_now_on(toy):
+        toy.hooks.update(read=never, write=never)
 
     run.run(timed_actions={3.0: from_now_on})
     phases = run.phases()
@@ -106,9 +107,9 @@ def test_the_final_phase_gives_up_after_recovery_seconds(toy):
     assert not [op for op in run.ops(type="ok") if op.time_ns > phases["final"].time_ns]
 
 
-def test_distinct_values_go_on_in_the_final_phase(toy):
+def test_workload_generator_continues_into_the_final_phase(toy):
     class Counting(msgspec.Struct, frozen=True):
-        """A pure generator of distinct values: if it were started again, it would repeat them."""
+        """A pure generator of distinct values, which would repeat them if it were restarted."""
 
         number: int = 0
 
@@ -134,9 +135,9 @@ def test_distinct_values_go_on_in_the_final_phase(toy):
     assert written == list(range(len(written)))
 
 
-def test_the_final_generator_listens_to_the_main_phase_and_runs_to_its_end(toy):
+def test_final_generator_receives_main_phase_events_and_runs_to_completion(toy):
     class ReadSeen(msgspec.Struct, frozen=True):
-        """One read for each value that was written."""
+        """Yields one read for each value that was written."""
 
         values: frozenset = frozenset()
         remaining: int | None = None
@@ -163,7 +164,7 @@ def test_the_final_generator_listens_to_the_main_phase_and_runs_to_its_end(toy):
     assert len(run.ops(type="invoke", key="last")) == len(distinct) > 20
 
 
-def test_a_finite_workload_ends_the_main_phase_early_and_recovers_all_the_same(toy):
+def test_finite_workload_ends_the_main_phase_early_and_still_runs_the_final_phase(toy):
     run = toy(final=each_thread({"f": "read", "key": "y"}), rate_hz=0.0)
     run.workload = msgspec.structs.replace(
         run.workload, generator=[{"f": "write", "key": "x", "value": n} for n in range(9)]
@@ -178,12 +179,12 @@ def test_a_finite_workload_ends_the_main_phase_early_and_recovers_all_the_same(t
 # --- outcomes of operations -----------------------------------------------------------------------
 
 
-def test_definite_refusals_fail_with_code_detail_and_what_was_observed(toy):
+def test_definite_error_fails_with_its_code_and_observed_value(toy):
     run = toy()
     run.workload = msgspec.structs.replace(
         run.workload, generator=repeat({"f": "cas", "key": "k", "value": [1, 2]})
     )
-    run.answers["cas"] = lambda world: world.data.setdefault("k", 9)
+    run.hooks["cas"] = lambda toy: toy.data.setdefault("k", 9)
     run.run()
     failures = run.ops(type="fail")
     assert len(failures) > 100
@@ -192,7 +193,7 @@ def test_definite_refusals_fail_with_code_detail_and_what_was_observed(toy):
     }
 
 
-def test_a_mismatch_that_saw_nothing_still_says_that_it_saw_nothing(toy):
+def test_mismatch_on_an_absent_key_records_none_as_observed(toy):
     run = toy()
     run.workload = msgspec.structs.replace(
         run.workload, generator=repeat({"f": "cas", "key": "k", "value": [1, 2]})
@@ -206,16 +207,16 @@ def test_a_mismatch_that_saw_nothing_still_says_that_it_saw_nothing(toy):
     ("details", "ext", "verdict"),
     [({}, {"mismatch": True}, "valid"), ({"observed": None}, {"observed": None}, "invalid")],
 )
-def test_a_mismatch_that_tells_no_value_is_not_one_that_saw_nothing(
+def test_mismatch_without_an_observed_value_differs_from_one_that_observed_none(
     toy, tmp_path, by_itself, details, ext, verdict
 ):
     run = toy()
 
-    def refuse(world):
+    def refuse(toy):
         raise Definite("cas-mismatch", **details)
 
     class Careful(type(run.workload.client(None))):
-        """Handles a refusal itself."""
+        """A client that catches ``Definite`` itself."""
 
         async def open(self, node):
             return Careful(self.open_kv, await self.open_kv(node))
@@ -227,7 +228,7 @@ def test_a_mismatch_that_tells_no_value_is_not_one_that_saw_nothing(
                 observed = {"observed": no.observed}
                 return msgspec.structs.replace(op, type="fail", error=str(no), ext=observed)
 
-    run.answers["cas"] = refuse
+    run.hooks["cas"] = refuse
     cas = {"f": "cas", "key": "k", "value": [1, 2]}
     write = {"f": "write", "key": "k", "value": 9}
     run.workload = msgspec.structs.replace(
@@ -249,35 +250,35 @@ def test_a_mismatch_that_tells_no_value_is_not_one_that_saw_nothing(
     ("raised", "error"),
     [
         (ConnectionResetError("peer\nis gone"), "ConnectionResetError: peer is gone"),
-        (Undetermined("timeout", "no answer in 2 s"), "timeout: no answer in 2 s"),
+        (Undetermined("timeout", "no response in 2 s"), "timeout: no response in 2 s"),
         (asyncio.CancelledError("channel closed"), "CancelledError: channel closed"),
     ],
 )
-def test_anything_else_is_info_and_the_worker_goes_on_as_a_new_process(toy, raised, error):
+def test_other_exceptions_are_info_and_start_a_new_process(toy, raised, error):
     run = toy()
 
-    def fails(world):
+    def fails(toy):
         raise raised
 
-    run.answers["write"] = fails
+    run.hooks["write"] = fails
     run.run()
     check_well_formed(run.recorder.ops)
     infos = [op for op in run.ops(type="info") if op.process >= 0]
     assert len(infos) > 20
     assert {op.error for op in infos} == {error}
-    # Processes of a thread: t, t + 3, t + 6 ..., each ended by an info but the last.
+    # Thread t runs the processes t, t + 3, t + 6 and so on. All but the last end with an info.
     for thread in range(3):
         processes = sorted(
             {op.process for op in run.ops(type="invoke") if op.process % 3 == thread}
         )
         assert processes == list(range(thread, processes[-1] + 1, 3))
-    # The client was closed and opened anew for each operation that followed an info.
+    # The client was closed and reopened after each info.
     assert len(run.opened) == run.closed_sessions > 20
 
 
-def test_a_client_that_cannot_be_opened_fails_without_having_acted(toy):
+def test_operation_fails_if_its_client_cannot_be_opened(toy):
     run = toy()
-    run.refuse_open["n2"] = ConnectionRefusedError("port 1")
+    run.open_errors["n2"] = ConnectionRefusedError("port 1")
     run.run()
     check_well_formed(run.recorder.ops)
     completions = [op for op in run.ops(node="n2") if op.type != "invoke"]
@@ -286,13 +287,13 @@ def test_a_client_that_cannot_be_opened_fails_without_having_acted(toy):
     }
 
 
-def test_an_operation_that_never_ends_is_ended_by_the_harness_as_info(toy):
+def test_hanging_operation_times_out_as_info(toy):
     run = toy(time_limit_s=30.0, options={"op-timeout": 1.0})
 
-    async def pause(world):
-        await world.testbed.node("n1").pause()
+    async def pause(toy):
+        await toy.testbed.node("n1").pause()
 
-    run.run(timed_actions={2.0: lambda world: asyncio.ensure_future(pause(world))})
+    run.run(timed_actions={2.0: lambda toy: asyncio.ensure_future(pause(toy))})
     check_well_formed(run.recorder.ops)
     timeouts = [op for op in run.ops(type="info", node="n1") if op.error.startswith("timeout:")]
     assert len(timeouts) >= 2
@@ -310,7 +311,7 @@ def test_an_operation_that_never_ends_is_ended_by_the_harness_as_info(toy):
 
 
 def test_completions_are_handled_before_new_invocations(toy, toys):
-    """Nothing is invoked between a client's reply and the record of its completion."""
+    """No operation is invoked between a client's response and the recording of its completion."""
     answered_processes, checked_invocations = set(), []
 
     class RecordingClient(toys.ToyClient):
@@ -343,7 +344,7 @@ def test_completions_are_handled_before_new_invocations(toy, toys):
 # --- faults ------------------------------------------------------------------------------------
 
 
-def test_a_directed_schedule_is_carried_out_at_its_times_and_healed(toy):
+def test_scheduled_faults_run_at_their_times_and_are_healed(toy):
     schedule = (
         ScheduledFault(time_ns=2 * SECOND, f="start-kill", targets=("n1",), id="k"),
         ScheduledFault(time_ns=1 * SECOND, f="start-pause", targets=("n2",), id="p"),
@@ -365,7 +366,7 @@ def test_a_directed_schedule_is_carried_out_at_its_times_and_healed(toy):
     assert {op.type for op in nemesis_ops} == {"info"}
     assert len(nemesis_ops) == 2 * len(requests)
     assert run.phases()["heal"].index < requests[4].index < run.phases()["final"].index
-    # The recorded faults are those that a schedule file needs to repeat them.
+    # The recorded faults can be used as a schedule file to repeat them.
     assert run.recorder.faults[0] == ScheduledFault(
         time_ns=requests[0].time_ns, f="start-pause", targets=("n2",), id="p"
     )
@@ -375,14 +376,14 @@ def test_a_directed_schedule_is_carried_out_at_its_times_and_healed(toy):
     assert run.testbed.net.healed == 1
 
 
-def test_a_schedule_that_no_nemesis_understands_is_refused_by_name(toy):
+def test_schedule_with_an_unknown_fault_is_rejected(toy):
     run = toy(schedule=(ScheduledFault(time_ns=1, f="start-flood"),))
-    with pytest.raises(HarnessError, match=r"start-flood.*known: start-jump"):
+    with pytest.raises(HarnessError, match=r"start-flood.*Known functions: start-jump"):
         run.run()
     assert run.testbed.closed
 
 
-def test_random_faults_beside_the_clients_stop_at_the_time_limit(toy):
+def test_random_faults_run_alongside_clients_until_the_time_limit(toy):
     value = {"id": "a", "fault": "kill", "targets": ["n1"]}
     faults = delay(
         0.5, cycle([{"f": "start-kill", "value": value}, {"f": "stop-kill", "value": value}])
@@ -393,13 +394,13 @@ def test_random_faults_beside_the_clients_stop_at_the_time_limit(toy):
     check_well_formed(run.recorder.ops)
     starts = [op for op in run.ops(f="start-kill") if "proof" not in op.value]
     stops = [op for op in run.ops(f="stop-kill") if "proof" not in op.value]
-    assert len(starts) == 4  # at 0.5, 1.5, 2.5, 3.5 s of the run, though clients are always due
-    assert len(stops) == 5  # and once more by the final generator
+    assert len(starts) == 4  # at 0.5, 1.5, 2.5 and 3.5 s, although clients are always due
+    assert len(stops) == 5  # the fifth comes from the final generator
     assert stops[-1].index > run.phases()["heal"].index
     assert {op.error for op in run.ops(type="fail")} == {"refused: n1 is killed"}
 
 
-def test_what_servers_say_of_their_settings_is_kept_with_the_run(toy):
+def test_server_settings_are_recorded(toy):
     run = toy()
     run.run()
     (event,) = [event for event in run.recorder.events if event["kind"] == "settings"]
@@ -407,16 +408,16 @@ def test_what_servers_say_of_their_settings_is_kept_with_the_run(toy):
     assert event["time_ns"] == 0.5 * SECOND
 
 
-def test_a_nemesis_that_raises_is_recorded_and_the_run_goes_on(toy):
+def test_nemesis_exception_is_recorded_and_the_run_continues(toy):
     run = toy(schedule=(ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n9",)),))
     assert not run.run().interrupted
     failures = [op for op in run.ops(f="start-kill") if op.error]
     assert [op.error for op in failures] == ["KeyError: 'n9'"]
 
 
-def test_a_crash_is_recorded_once_and_the_node_comes_back_at_the_end(toy):
+def test_crash_is_recorded_once_and_the_node_is_restarted_at_the_end(toy):
     run = toy()
-    run.run(timed_actions={2.0: lambda world: world.testbed.crash("n2")})
+    run.run(timed_actions={2.0: lambda toy: toy.testbed.crash("n2")})
     crashes = run.ops(f="node-crash")
     assert [(op.node, op.type, op.process) for op in crashes] == [("n2", "info", NEMESIS)]
     assert crashes[0].value == {
@@ -426,20 +427,18 @@ def test_a_crash_is_recorded_once_and_the_node_comes_back_at_the_end(toy):
     later_successes = [
         op for op in run.ops(type="ok", node="n1") if op.index > crashes[0].index
     ]
-    assert len(later_successes) > 20  # the run went on
+    assert len(later_successes) > 20  # the run continued
     assert run.testbed.node("n2").log == ["restart"]
     final = run.phases()["final"]
     assert [op for op in run.ops(type="ok", node="n2") if op.index > final.index]
 
 
 @pytest.mark.parametrize(("status", "crashed"), [("exited", ["n3"]), ("killed", [])])
-def test_a_node_that_does_not_start_again_is_a_crash_only_if_it_ended_by_itself(
-    toy, status, crashed
-):
+def test_failed_restart_is_a_crash_only_if_the_node_exited_on_its_own(toy, status, crashed):
     run = toy(options={"recovery-seconds": 2})
 
-    def kill(world):
-        node = world.testbed.node("n3")
+    def kill(toy):
+        node = toy.testbed.node("n3")
         node.status = "killed"
         node.restart_fails = status
 
@@ -452,7 +451,7 @@ def test_a_node_that_does_not_start_again_is_a_crash_only_if_it_ended_by_itself(
 # --- interruption and failures ---------------------------------------------------------------------
 
 
-def test_an_interrupted_run_heals_closes_and_says_so(toy):
+def test_interrupted_run_heals_closes_and_records_the_interruption(toy):
     schedule = (ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n1",), id="k"),)
     run = toy(time_limit_s=1000.0, schedule=schedule, final=repeat({"f": "read"}))
     outcome = run.run(stop_at=3.0)
@@ -473,11 +472,11 @@ def test_an_interruption_does_not_wait_for_operations_that_hang(toy):
     assert outcome.time_s < 12
     check_well_formed(run.recorder.ops)
     unfinished_ops = [op for op in run.ops(type="info") if op.process >= 0]
-    assert {op.error for op in unfinished_ops} == {"interrupted: the test was ended"}
+    assert {op.error for op in unfinished_ops} == {"interrupted: the test was stopped"}
     assert {op.node for op in unfinished_ops} == {"n1", "n2"}
 
 
-def test_an_interruption_before_the_system_serves_ends_at_once(toy):
+def test_interruption_before_the_system_is_ready_stops_immediately(toy):
     run = toy()
     run.boot_s = 50.0
     outcome = run.run(stop_at=1.0)
@@ -486,7 +485,7 @@ def test_an_interruption_before_the_system_serves_ends_at_once(toy):
     assert run.testbed.closed
 
 
-def test_cancelling_heals_and_closes(toy):
+def test_cancellation_heals_and_closes(toy):
     schedule = (ScheduledFault(time_ns=SECOND, f="start-pause", targets=("n1",), id="p"),)
     run = toy(time_limit_s=1000.0, schedule=schedule)
     with pytest.raises(asyncio.CancelledError):
@@ -521,7 +520,7 @@ def test_a_generator_that_raises_keeps_the_history_and_heals(toy):
     assert run.system.stopped
 
 
-def test_a_client_that_breaks_its_contract_ends_the_test_with_all_problems(toy, toys):
+def test_client_contract_violation_aborts_the_test_and_lists_all_problems(toy, toys):
     class Wrong(toys.ToyClient):
         async def open(self, node):
             return Wrong(self.open_kv, await self.open_kv(node))
@@ -534,15 +533,15 @@ def test_a_client_that_breaks_its_contract_ends_the_test_with_all_problems(toy, 
     with pytest.raises(HarnessError) as info:
         run.run()
     for problem in (
-        "process should stay",
-        "f should stay",
-        "type should be ok or fail or info",
+        "process must remain",
+        "f must remain",
+        "type must be ok or fail or info",
     ):
         assert problem in str(info.value)
     assert run.testbed.closed
 
 
-def test_a_value_that_is_not_json_is_told(toy):
+def test_value_that_is_not_json_is_reported(toy):
     run = toy()
 
     def op(op):
@@ -559,19 +558,19 @@ def test_a_value_that_is_not_json_is_told(toy):
     assert run.testbed.closed
 
 
-def test_a_system_that_does_not_come_up_is_not_the_harness_s_fault(toy):
+def test_system_that_never_becomes_ready_is_not_a_harness_error(toy):
     run = toy(options={"ready-seconds": 5})
     run.boot_s = 50.0
-    with pytest.raises(CannotError, match="does not serve after 5 s"):
+    with pytest.raises(CannotError, match="was not ready after 5 s"):
         run.run()
     assert run.testbed.closed
     run = toy(options={"ready-seconds": 5})
     run.boot_s = 50.0
-    with pytest.raises(NodeFailed, match="node n2: ended before it was ready: exit code 3"):
-        run.run(timed_actions={1.0: lambda world: world.testbed.crash("n2")})
+    with pytest.raises(NodeFailed, match="node n2: exited before it was ready: exit code 3"):
+        run.run(timed_actions={1.0: lambda toy: toy.testbed.crash("n2")})
 
 
-def test_time_that_stands_still_is_told_instead_of_hanging(toy, toys, monkeypatch):
+def test_stuck_time_is_reported_instead_of_hanging(toy, toys, monkeypatch):
     monkeypatch.setattr("splitbrain.harness.driver._STALLED_STEPS_MAX", 2_000)
 
     class Instant(toys.ToyClient):
@@ -583,7 +582,7 @@ def test_time_that_stands_still_is_told_instead_of_hanging(toy, toys, monkeypatc
 
     run = toy(rate_hz=0.0)
     run.workload = msgspec.structs.replace(run.workload, client=Instant)
-    with pytest.raises(HarnessError, match="time stands still"):
+    with pytest.raises(HarnessError, match="time is stuck"):
         run.run()
 
 
@@ -598,7 +597,7 @@ def test_equal_seeds_give_equal_histories(toy):
     assert first.recorder.ops != other.recorder.ops
 
 
-def test_progress_is_told(toy):
+def test_progress_is_reported(toy):
     run = toy(
         schedule=(ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n1",), id="k"),)
     )
@@ -609,7 +608,7 @@ def test_progress_is_told(toy):
     assert any(state.faults == ("kill",) for state in run.progress)
 
 
-def test_faults_that_the_user_marks_stand_in_the_history_like_any_other(toy):
+def test_user_marked_faults_appear_in_the_history(toy):
     run = toy()
     marks = {1.5: {"a": "restart"}, 3.0: {"b": "restart"}}
     run.run(
@@ -622,11 +621,11 @@ def test_faults_that_the_user_marks_stand_in_the_history_like_any_other(toy):
     assert (first.fault, first.marked, first.once) == ("restart", True, False)
     assert 1.5e9 <= first.begin_ns <= 1.8e9
     assert 3.0e9 <= first.end_ns <= 3.3e9
-    assert second.end_ns is None, "only the user knows when it is over"
+    assert second.end_ns is None, "only the user can end a marked fault"
     assert any(state.faults == ("restart",) for state in run.progress)
 
 
-def test_on_a_real_loop(toy):
+def test_driver_runs_on_a_real_event_loop(toy):
     run = toy(time_limit_s=0.5, rate_hz=200.0)
     run.boot_s = 0.0
     assert not run.run(real=True).interrupted

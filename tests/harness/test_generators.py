@@ -1,4 +1,4 @@
-"""The laws of the combinators, on simulated clients."""
+"""The behavior of the generator combinators, with simulated clients."""
 
 import collections
 import itertools
@@ -54,26 +54,26 @@ def shape(ops):
 
 
 def slow(seconds):
-    """A completion that takes so long."""
+    """Return a completion function that succeeds after ``seconds``."""
     return lambda op, random: (round(seconds * SECOND), replace(op, type="ok"))
 
 
 # --- lifting --------------------------------------------------------------------------------------
 
 
-def test_nothing_yields_nothing():
+def test_empty_generators_yield_nothing():
     assert simulate(None) == []
     assert simulate([]) == []
     assert simulate([None, [], [None]]) == []
     assert simulate(cycle(None)) == []
 
 
-def test_fields_that_are_given_are_kept():
+def test_explicit_fields_are_kept():
     [op] = invocations({"f": "read", "process": 1, "time_ns": 700})
     assert (op.process, op.time_ns) == (1, 700)
 
 
-def test_a_callable_is_called_for_ever_and_its_results_played_out():
+def test_callable_is_called_again_after_its_result_is_exhausted():
     calls = itertools.count()
 
     def two():
@@ -83,7 +83,7 @@ def test_a_callable_is_called_for_ever_and_its_results_played_out():
     assert names(ops) == ["a", "b", "a", "b", "a"]
 
 
-def test_a_callable_may_look_at_the_test_and_the_context():
+def test_callable_can_receive_the_test_and_the_context():
     def look(test, ctx):
         return {"f": "look", "value": (test["concurrency"], ctx.time_ns, ctx.free_threads)}
 
@@ -91,12 +91,12 @@ def test_a_callable_may_look_at_the_test_and_the_context():
     assert first.value == (2, 0, (0, 1))
 
 
-def test_a_callable_that_gives_none_is_exhausted():
+def test_callable_that_returns_none_is_exhausted():
     results = iter([READ, READ, None, READ])
     assert len(invocations(on_threads({0}, lambda: next(results)))) == 2
 
 
-def test_a_callable_is_not_called_while_nobody_is_free():
+def test_callable_is_not_called_while_all_threads_are_busy():
     calls = []
 
     def call():
@@ -116,7 +116,7 @@ def test_many_results_of_a_callable_do_not_nest():
     assert repr(gen).count("Concat") < 5
 
 
-def test_an_iterator_is_read_as_far_as_needed_and_gives_the_same_again():
+def test_iterator_is_read_lazily_and_cached():
     read = []
 
     def numbers():
@@ -141,15 +141,15 @@ def test_a_list_is_copied():
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        ("read", "cannot be made a generator"),
-        (7, "cannot be made a generator"),
-        ({"value": 3}, "no field 'f'"),
+        ("read", "cannot convert 'read' to a generator"),
+        (7, "cannot convert 7 to a generator"),
+        ({"value": 3}, "no string field 'f'"),
         ({"f": "read", "vaule": 3}, "unknown field 'vaule'"),
         (lambda a: None, "takes 1 arguments"),
         ({"a", "b"}, "no fixed order"),
     ],
 )
-def test_what_cannot_be_lifted_is_told(wrong, message):
+def test_value_that_cannot_be_lifted_is_reported(wrong, message):
     with pytest.raises(HarnessError, match=message):
         lift(wrong)
 
@@ -159,7 +159,7 @@ def test_what_cannot_be_lifted_is_told(wrong, message):
     [itertools.repeat(None), list, filter(lambda op: False, repeat(READ))],
     ids=["iterator", "callable", "filter"],
 )
-def test_generators_that_yield_nothing_for_ever_are_told_instead_of_hanging(endless):
+def test_endless_empty_generators_are_reported_instead_of_hanging(endless):
     with pytest.raises(HarnessError, match="in a row"):
         invocations(endless)
 
@@ -174,7 +174,7 @@ def test_on_threads_by_set_and_by_predicate():
     assert {op.process for op in invocations(odd, concurrency=4)} == {-1 % 4 - 4, 1, 3}
 
 
-def test_on_threads_learns_of_its_own_events_only():
+def test_on_threads_receives_only_the_events_of_its_threads():
     learned = set()
 
     def handler(this, test, ctx, event):
@@ -183,11 +183,11 @@ def test_on_threads_learns_of_its_own_events_only():
 
     observer = on_threads({1}, on_update(handler, repeat({"f": "a"}, times=5)))
     simulate(clients(any_of(observer, repeat({"f": "b"}, times=20))), concurrency=3)
-    # Operations of the other generator on thread 1 count, too: events are filtered by thread.
+    # Events are filtered by thread, so the other generator's operations on thread 1 also count.
     assert learned == {(1, (1,))}
 
 
-def test_clients_and_nemesis_share_nothing():
+def test_clients_and_nemesis_use_separate_threads():
     gen = clients(repeat(READ, times=40), repeat({"f": "start-kill"}, times=5))
     ops = simulate(gen, concurrency=3)
     assert {op.process for op in ops if op.f == "read"} == {0, 1, 2}
@@ -198,20 +198,20 @@ def test_clients_and_nemesis_share_nothing():
     assert {(op.f, op.process) for op in swapped} == {("start-kill", -1), ("read", 0)}
 
 
-def test_reserve_goes_on_with_the_rest_when_a_part_is_exhausted():
+def test_reserve_continues_when_one_group_is_exhausted():
     gen = reserve(1, repeat({"f": "a"}, times=2), repeat({"f": "b"}, times=9))
     counts = collections.Counter(names(invocations(clients(gen), concurrency=3)))
     assert counts == {"a": 2, "b": 9}
 
 
-def test_reserve_tells_each_part_of_its_own_events():
+def test_reserve_passes_each_group_its_own_events():
     gen = reserve(1, until_ok(repeat({"f": "a"})), repeat({"f": "b"}, times=20))
     ops = simulate(clients(gen), concurrency=2)
     assert names(ops).count("a") == 2
 
 
 @pytest.mark.parametrize("shares", [(1, READ), (0, READ, READ), ("x", READ, READ)])
-def test_reserve_tells_wrong_shares(shares):
+def test_reserve_rejects_invalid_arguments(shares):
     with pytest.raises(HarnessError, match="reserve"):
         reserve(*shares)
 
@@ -219,19 +219,19 @@ def test_reserve_tells_wrong_shares(shares):
 # --- choice -------------------------------------------------------------------------------------
 
 
-def test_any_of_is_fair_among_equals():
+def test_any_of_breaks_ties_fairly():
     gen = any_of(repeat({"f": "a"}), repeat({"f": "b"}), repeat({"f": "c"}))
     counts = collections.Counter(names(invocations(gen, max_ops=3000)))
     assert all(900 < counts[f] < 1100 for f in "abc")
 
 
-def test_mix_yields_everything_of_all():
+def test_mix_yields_every_operation_of_every_generator():
     gen = mix([{"f": "a"}] * 3, [{"f": "b"}] * 50, None)
     counts = collections.Counter(names(invocations(gen)))
     assert counts == {"a": 3, "b": 50}
 
 
-def test_mix_is_not_held_up_by_a_pending_generator():
+def test_mix_is_not_blocked_by_a_pending_generator():
     gen = mix(synchronize(repeat({"f": "a"})), repeat({"f": "b"}))
     ops = invocations(clients(gen), concurrency=2, max_ops=50, completion=slow(1))
     assert {"b"} <= set(names(ops))
@@ -241,7 +241,7 @@ def test_mix_is_not_held_up_by_a_pending_generator():
 # --- bounds -------------------------------------------------------------------------------------
 
 
-def test_time_limit_ends_even_while_everybody_is_busy():
+def test_time_limit_ends_even_while_all_threads_are_busy():
     gen = clients(time_limit(3, stagger(0.1, repeat(READ))))
     ops = simulate(gen, concurrency=2, completion=slow(10))
     assert names(ops) == ["read"] * 4
@@ -251,7 +251,7 @@ def test_time_limit_ends_even_while_everybody_is_busy():
 # --- pace ---------------------------------------------------------------------------------------
 
 
-def test_stagger_does_not_make_up_for_lost_time():
+def test_stagger_does_not_catch_up_after_a_delay():
     ops = invocations(
         on_threads({0}, stagger(0.1, repeat(READ))), max_ops=20, completion=slow(1)
     )
@@ -266,7 +266,7 @@ def test_sleep_keeps_one_thread_busy_and_is_not_recorded():
     assert names(invocations(on_threads({0}, concat(sleep(1), READ)))) == ["read"]
 
 
-def test_cycle_times_that_begins_quietly_keeps_its_start_among_other_events():
+def test_cycle_times_with_an_idle_first_window_keeps_its_start_time():
     quiet = cycle_times(5, None, 1, repeat({"f": "start-kill"}, times=2))
     gen = any_of(nemesis(quiet), clients(delay(0.1, repeat(READ, times=100))))
     kills = [op.time_ns for op in invocations(gen) if op.f == "start-kill"]
@@ -274,7 +274,7 @@ def test_cycle_times_that_begins_quietly_keeps_its_start_among_other_events():
 
 
 @pytest.mark.parametrize("turns", [(), (5,), (5, READ, 0, READ)])
-def test_cycle_times_tells_wrong_turns(turns):
+def test_cycle_times_rejects_invalid_arguments(turns):
     with pytest.raises(HarnessError, match="cycle_times"):
         cycle_times(*turns)
 
@@ -302,7 +302,7 @@ def test_concat_does_not_wait_but_then_does():
     assert [op.f for op in then_ops] == ["a"] * 4 + ["b"] * 2
 
 
-def test_concat_lets_only_its_front_learn():
+def test_concat_passes_events_only_to_its_current_generator():
     gen = on_threads({0}, concat(until_ok(repeat({"f": "a"})), until_ok(repeat({"f": "b"}))))
     ops = simulate(gen, completion=imperfect, seed=5)
     assert [op.f for op in ops if op.type == "ok"] == ["a", "b"]
@@ -311,7 +311,7 @@ def test_concat_lets_only_its_front_learn():
 # --- change ----------------------------------------------------------------------------------------
 
 
-def test_on_update_can_replace_what_follows():
+def test_on_update_can_replace_the_generator():
     def handler(this, test, ctx, event):
         return [WRITE, WRITE] if event.type == "fail" else this
 
@@ -335,16 +335,16 @@ def test_trace_changes_nothing():
 # --- keys ----------------------------------------------------------------------------------------
 
 
-def test_concurrent_keys_take_from_an_endless_supply():
+def test_concurrent_keys_accepts_an_infinite_key_sequence():
     gen = clients(concurrent_keys(1, itertools.count(), lambda key: limit(3, repeat(READ))))
     ops = invocations(gen, concurrency=4, max_ops=300)
     counts = collections.Counter(op.key for op in ops)
-    assert sorted(counts) == list(range(len(counts)))  # no key is left out
+    assert sorted(counts) == list(range(len(counts)))  # no key is skipped
     assert set(counts.values()) - {1, 2} == {3}
     assert sum(count < 3 for count in counts.values()) <= 4
 
 
-def test_a_key_that_a_group_took_but_could_not_use_yet_is_not_lost():
+def test_key_that_a_group_took_but_has_not_used_yet_is_not_lost():
     def make(key):
         later = {"f": "read", "time_ns": key * SECOND}
         return [later, later] if key % 2 else limit(2, repeat(READ))
@@ -355,7 +355,7 @@ def test_a_key_that_a_group_took_but_could_not_use_yet_is_not_lost():
         assert collections.Counter(op.key for op in ops) == dict.fromkeys(range(20), 2)
 
 
-def test_a_key_s_generator_learns_of_its_own_events_only():
+def test_generator_of_a_key_receives_only_its_own_events():
     gen = clients(concurrent_keys(2, "abcdefgh", lambda key: until_ok(repeat(READ))))
     for seed in range(5):
         ops = simulate(gen, concurrency=4, completion=imperfect, seed=seed)
@@ -363,9 +363,6 @@ def test_a_key_s_generator_learns_of_its_own_events_only():
             assert "ok" in [op.type for op in ops if op.key == key]
 
 
-def test_concurrent_keys_want_whole_groups():
+def test_concurrent_keys_requires_complete_groups():
     with pytest.raises(HarnessError, match="multiple of 3"):
         invocations(clients(concurrent_keys(3, "ab", lambda key: READ)), concurrency=4)
-
-
-# --- golden and general -------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Jepsen's process semantics, step by step: time and completions go in, actions come out."""
+"""Jepsen's process semantics, tested step by step against the interpreter's actions."""
 
 import pytest
 from msgspec.structs import replace
@@ -31,7 +31,7 @@ MS = 10**6
 
 
 class Recorded:
-    """An interpreter with its record."""
+    """An interpreter, together with the events that it has recorded."""
 
     def __init__(self, generator, *, concurrency=2, nodes=(), with_nemesis=True):
         self.record = []
@@ -51,7 +51,7 @@ class Recorded:
 
 
 class Fixed:
-    """A generator that always returns the same answer, and records its events."""
+    """A generator that always returns the same offer, and records the events it receives."""
 
     def __init__(self, answer):
         self.answer = answer
@@ -71,7 +71,7 @@ def completion(action, kind, **fields):
     return replace(action.op, type=kind, **fields)
 
 
-def test_info_makes_the_thread_a_new_process():
+def test_info_starts_a_new_process_on_the_thread():
     run = Recorded(on_threads({1}, repeat({"f": "w"})), concurrency=3)
     processes = []
     for kind in ("ok", "info", "fail", "info", "info", "ok"):
@@ -82,7 +82,7 @@ def test_info_makes_the_thread_a_new_process():
     assert processes == [1, 1, 4, 4, 7, 10]
 
 
-def test_a_generator_learns_of_an_info_before_the_process_changes():
+def test_generator_receives_an_info_before_the_process_changes():
     gen = Fixed(lambda ctx: Emit(Op(time_ns=0, process=0, type="invoke", f="w"), gen))
     run = Recorded(gen, concurrency=1, with_nemesis=False)
     action = run.poll(0)
@@ -90,7 +90,7 @@ def test_a_generator_learns_of_an_info_before_the_process_changes():
     assert gen.learned == [("invoke", 0, ()), ("info", 0, (0,))]
 
 
-def test_the_nemesis_is_info_before_and_after_and_keeps_its_number():
+def test_nemesis_events_are_info_and_its_process_never_changes():
     run = Recorded(nemesis(repeat({"f": "start-kill"})))
     for _ in range(2):
         action = run.poll(0)
@@ -99,10 +99,10 @@ def test_the_nemesis_is_info_before_and_after_and_keeps_its_number():
     assert run.types() == [(n, NEMESIS, "info", "start-kill") for n in range(4)]
 
 
-def test_indexes_are_dense_and_times_never_go_back():
+def test_indexes_are_consecutive_and_times_never_decrease():
     run = Recorded(on_threads({0}, repeat({"f": "r"})))
     first = run.poll(100)
-    run.complete(0, completion(first, "ok"), 90)  # a clock that went back
+    run.complete(0, completion(first, "ok"), 90)  # the clock went backward
     second = run.poll(95)
     run.interpreter.record_event(Op(process=NEMESIS, type="info", f="phase"), 120)
     run.complete(0, completion(second, "ok"), 130)
@@ -111,7 +111,7 @@ def test_indexes_are_dense_and_times_never_go_back():
     ]  # fmt: skip
 
 
-def test_an_operation_for_later_waits_and_is_invoked_at_the_time_that_is():
+def test_future_operation_waits_and_is_recorded_at_its_actual_time():
     run = Recorded(on_threads({0}, delay(1, repeat({"f": "r"}, times=2))))
     first = run.poll(7)
     run.complete(0, completion(first, "ok"), 8)
@@ -122,8 +122,8 @@ def test_an_operation_for_later_waits_and_is_invoked_at_the_time_that_is():
     assert late.op.time_ns == 10**9 + 500
 
 
-def test_an_event_makes_it_ask_again():
-    """An offer for a later time is dropped at the next event: there may be a better one."""
+def test_generator_is_polled_again_after_an_event():
+    """An offer for a later time is discarded at the next event, which may allow a better one."""
     calls = []
 
     class Watching:
@@ -145,12 +145,12 @@ def test_an_event_makes_it_ask_again():
     assert first.thread == 1
     assert run.poll(1) == WaitUntil(50 * MS)
     assert run.poll(2) == WaitUntil(50 * MS)
-    assert calls == [False, False]  # not asked again without an event
+    assert calls == [False, False]  # not polled again without an event
     run.complete(1, completion(first, "ok"), 3)
     assert isinstance(run.poll(3), Invoke)
 
 
-def test_pending_is_asked_again_ever_less_often_until_something_happens():
+def test_pending_generator_is_polled_with_exponential_backoff():
     gen = Fixed(PENDING)
     run = Recorded(gen)
     waits, now = [], 0
@@ -161,7 +161,7 @@ def test_pending_is_asked_again_ever_less_often_until_something_happens():
     assert waits == [1, 2, 4, 8, 16, 16, 16, 16]
 
 
-def test_nobody_free_waits_for_an_event_without_asking():
+def test_generator_is_not_polled_while_all_threads_are_busy():
     run = Recorded(repeat({"f": "r"}), concurrency=1, with_nemesis=False)
     action = run.poll(0)
     run.interpreter.generator = Fixed(lambda ctx: pytest.fail("asked"))
@@ -169,7 +169,7 @@ def test_nobody_free_waits_for_an_event_without_asking():
     assert run.interpreter.op_in_flight(0) == action.op
 
 
-def test_exhausted_is_done_only_when_nothing_is_in_flight():
+def test_exhausted_generator_is_done_only_when_nothing_is_in_flight():
     run = Recorded({"f": "r"})
     action = run.poll(0)
     assert run.poll(1) == WaitForEvent()
@@ -178,7 +178,7 @@ def test_exhausted_is_done_only_when_nothing_is_in_flight():
     assert run.poll(2) == Done()
 
 
-def test_sleep_and_log_occupy_a_thread_but_leave_no_trace():
+def test_sleep_and_log_occupy_a_thread_but_are_not_recorded():
     run = Recorded(on_threads({0}, concat(sleep(2), {"f": "r"})))
     action = run.poll(0)
     assert isinstance(action, Pseudo)
@@ -189,7 +189,7 @@ def test_sleep_and_log_occupy_a_thread_but_leave_no_trace():
     assert [op.f for op in run.record] == ["r"]
 
 
-def test_another_generator_goes_on_with_the_same_processes_and_indexes():
+def test_next_generator_continues_with_the_same_processes_and_indexes():
     run = Recorded(on_threads({0}, limit(1, repeat({"f": "a"}))))
     run.complete(0, completion(run.poll(0), "info"), 1)
     run.interpreter.begin(lift(on_threads({0}, {"f": "b"})))
@@ -197,8 +197,8 @@ def test_another_generator_goes_on_with_the_same_processes_and_indexes():
     assert run.types()[-1] == (2, 2, "invoke", "b")
 
 
-def test_completing_what_was_never_begun_is_told():
-    with pytest.raises(HarnessError, match="thread 1 completed 'r' but had nothing"):
+def test_completion_without_an_invocation_is_reported():
+    with pytest.raises(HarnessError, match="thread 1 completed 'r', but had no operation"):
         Recorded(None).complete(1, Op(process=1, type="ok", f="r"), 0)
 
 
@@ -214,7 +214,7 @@ def test_an_exception_names_generator_context_and_event():
     text = str(info.value)
     for part in (
         "op",
-        "time 77 ns",
+        "at 77 ns",
         "free threads [-1, 0, 1]",
         "ValueError: no such thing",
         "boom",
@@ -223,7 +223,7 @@ def test_an_exception_names_generator_context_and_event():
     assert isinstance(info.value.__cause__, ValueError)
 
 
-def test_an_exception_in_update_names_the_event_which_has_been_recorded():
+def test_exception_in_update_names_the_event_and_the_event_is_recorded():
     class Fails:
         def op(self, test, ctx):
             return Emit(Op(time_ns=0, process=0, type="invoke", f="w", value=3), self)
@@ -235,7 +235,9 @@ def test_an_exception_in_update_names_the_event_which_has_been_recorded():
 
     run = Recorded(Fails())
     action = run.poll(0)
-    with pytest.raises(HarnessError, match=r"update at event Op\(.*type='ok', f='w', value=3"):
+    with pytest.raises(
+        HarnessError, match=r"update\(\) for the event Op\(.*type='ok', f='w', value=3"
+    ):
         run.complete(0, completion(action, "ok"), 4)
     assert [op.type for op in run.record] == ["invoke", "ok"]
 
@@ -245,25 +247,25 @@ def test_an_exception_in_update_names_the_event_which_has_been_recorded():
     [
         (
             Op(time_ns=0, process=1, type="invoke", f="r"),
-            ["process 1 is busy, free are [-1, 0]"],
+            ["process 1 is busy (free threads: [-1, 0])"],
         ),
-        (Op(time_ns=0, process=3, type="invoke", f="r"), ["process should be 1, was 3"]),
+        (Op(time_ns=0, process=3, type="invoke", f="r"), ["process must be 1, not 3"]),
         (
             Op(time_ns=None, process=0, type="ok", f=None),
             [
-                "type should be invoke, was 'ok'",
-                "f should be a string",
-                "time_ns should be an int",
+                "type must be invoke, not 'ok'",
+                "f must be a string",
+                "time_ns must be an int",
             ],
         ),
-        (Op(time_ns=0, process=0, type="info", f="r"), ["type should be invoke, was 'info'"]),
+        (Op(time_ns=0, process=0, type="info", f="r"), ["type must be invoke, not 'info'"]),
         (
             Op(time_ns=0, process=None, type="invoke", f="r"),
-            ["process should be an integer >= -1"],
+            ["process must be an integer >= -1"],
         ),
     ],
 )
-def test_an_unsound_operation_is_told_with_all_its_problems(op, problems):
+def test_invalid_operation_is_reported_with_all_its_problems(op, problems):
     run = Recorded(on_threads({1}, {"f": "r"}))
     run.poll(0)
     run.interpreter.generator = Fixed(Emit(op, None))
@@ -273,6 +275,6 @@ def test_an_unsound_operation_is_told_with_all_its_problems(op, problems):
         assert problem in str(info.value)
 
 
-def test_an_answer_that_is_no_answer_is_told():
-    with pytest.raises(HarnessError, match=r"must give Emit\(op, next\), PENDING or None"):
+def test_invalid_offer_is_reported():
+    with pytest.raises(HarnessError, match=r"must return PENDING, None, or Emit\(op, next\)"):
         Recorded(Fixed({"f": "read"})).poll(0)

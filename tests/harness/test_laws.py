@@ -1,6 +1,7 @@
-"""Laws of the combinators as properties: over drawn parameters, seeds and outcomes.
+"""Property tests of the combinators, over random parameters, seeds and outcomes.
 
-Statistical bounds are six standard deviations; seeds are fixed or derandomized, so nothing flakes.
+Statistical bounds are six standard deviations, and seeds are fixed or derandomized, so the tests
+are not flaky.
 """
 
 import collections
@@ -59,14 +60,14 @@ def reads(times=None, f="read"):
 
 
 def varied(op, random):
-    """Any outcome, after up to a second."""
+    """Complete with a random outcome after up to one second."""
     return int(random.random() * SECOND), replace(
         op, type=random.choice(("ok", "fail", "info"))
     )
 
 
 def in_flight(history, f):
-    """The maximum number of concurrent operations of that name."""
+    """Return the maximum number of concurrent operations with the function ``f``."""
     open_, max_count = set(), 0
     for op in history:
         if op.f == f:
@@ -80,7 +81,7 @@ def in_flight(history, f):
 
 @laws
 @given(arms=st.integers(1, 6), seed=SEEDS)
-def test_a_mix_gives_equal_shares(arms, seed):
+def test_mix_chooses_generators_uniformly(arms, seed):
     gen = mix([reads(f=str(arm)) for arm in range(arms)])
     counts = collections.Counter(op.f for op in invocations(gen, seed=seed, max_ops=2000))
     deviation = math.sqrt(2000 / arms * (1 - 1 / arms))
@@ -90,8 +91,8 @@ def test_a_mix_gives_equal_shares(arms, seed):
 
 @laws
 @given(gaps=st.lists(st.sampled_from([0.2, 0.3, 0.5, 0.7]), min_size=1, max_size=4), seed=SEEDS)
-def test_any_takes_the_soonest(gaps, seed):
-    """Each generator behaves as it would alone: none is delayed by another."""
+def test_any_of_takes_the_earliest_operation(gaps, seed):
+    """Each generator behaves as it would alone, without being delayed by the others."""
     gen = any_of([delay(gap, reads(7, f=str(n))) for n, gap in enumerate(gaps)])
     ops = invocations(gen, concurrency=10, seed=seed)
     for n, gap in enumerate(gaps):
@@ -101,7 +102,7 @@ def test_any_takes_the_soonest(gaps, seed):
 
 @laws
 @given(counts=st.lists(st.integers(1, 9), min_size=1, max_size=4), seed=SEEDS)
-def test_the_shortest_any_ends_with_the_first_that_ends(counts, seed):
+def test_shortest_any_ends_when_the_first_generator_is_exhausted(counts, seed):
     arms = [reads(count, f=str(n)) for n, count in enumerate(counts)]
     ops = invocations(shortest_any(arms), seed=seed, completion=varied)
     op_counts = collections.Counter(op.f for op in ops)
@@ -112,7 +113,7 @@ def test_the_shortest_any_ends_with_the_first_that_ends(counts, seed):
 
 @laws
 @given(first=st.integers(0, 9), second=st.integers(0, 9), threads=THREADS)
-def test_flip_flop_alternates_until_one_has_no_more(first, second, threads):
+def test_flip_flop_alternates_until_one_generator_is_exhausted(first, second, threads):
     ops = invocations(flip_flop(reads(first, "a"), reads(second, "b")), concurrency=threads)
     length = 2 * first if first <= second else 2 * second + 1
     assert [op.f for op in ops] == ["a" if n % 2 == 0 else "b" for n in range(length)]
@@ -123,7 +124,7 @@ def test_flip_flop_alternates_until_one_has_no_more(first, second, threads):
 
 @laws
 @given(sizes=st.lists(st.integers(1, 3), max_size=3), rest=st.integers(1, 3), seed=SEEDS)
-def test_reserve_keeps_each_part_to_its_threads(sizes, rest, seed):
+def test_reserve_restricts_each_generator_to_its_threads(sizes, rest, seed):
     parts = itertools.chain.from_iterable((n, reads(f=str(i))) for i, n in enumerate(sizes))
     threads = sum(sizes) + rest
     ops = invocations(
@@ -142,7 +143,7 @@ def test_reserve_keeps_each_part_to_its_threads(sizes, rest, seed):
 
 @laws
 @given(length=st.integers(1, 5), threads=THREADS, seed=SEEDS)
-def test_each_thread_goes_through_its_copy_once_whatever_it_is_called(length, threads, seed):
+def test_each_thread_runs_its_copy_once_across_process_changes(length, threads, seed):
     gen = clients(each_thread([{"f": str(n)} for n in range(length)]))
     ops = invocations(gen, concurrency=threads, completion=varied, seed=seed)
     by_thread = collections.defaultdict(list)
@@ -153,7 +154,7 @@ def test_each_thread_goes_through_its_copy_once_whatever_it_is_called(length, th
 
 @laws
 @given(length=st.integers(2, 5), threads=THREADS, seed=SEEDS)
-def test_each_process_begins_its_copy_at_the_beginning(length, threads, seed):
+def test_each_process_starts_its_copy_from_the_beginning(length, threads, seed):
     gen = clients(limit(80, each_process([{"f": str(n)} for n in range(length)])))
     history = simulate(gen, concurrency=threads, completion=varied, seed=seed)
     by_process, crashed = collections.defaultdict(list), set()
@@ -163,7 +164,8 @@ def test_each_process_begins_its_copy_at_the_beginning(length, threads, seed):
         elif op.type == "info":
             crashed.add(op.process)
     assert all(steps == list(range(len(steps))) for steps in by_process.values())
-    if len([op for op in history if op.type == "invoke"]) < 80:  # it ended by itself
+    # It ended before reaching the limit
+    if len([op for op in history if op.type == "invoke"]) < 80:
         complete_processes = [p for p, steps in by_process.items() if len(steps) == length]
         assert set(by_process) - crashed <= set(complete_processes)
 
@@ -178,7 +180,7 @@ def test_each_process_ends_when_every_process_has_ended():
     assert len(ops) == 7
 
 
-def test_each_process_learns_of_its_own_events():
+def test_each_process_receives_its_own_events():
     gen = clients(each_process(until_ok(reads())))
     for seed in range(5):
         ops = simulate(gen, concurrency=4, completion=imperfect, seed=seed)
@@ -187,23 +189,21 @@ def test_each_process_learns_of_its_own_events():
         assert {process % 4 for process in oks} == {0, 1, 2, 3}
 
 
-# --- number and span ----------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------------
 
 
 @laws
 @given(max_count=st.integers(1, 5), threads=THREADS, seed=SEEDS)
-def test_a_concurrency_limit_bounds_its_own_operations_and_uses_all_of_it(
-    max_count, threads, seed
-):
-    # The others end first.  From then on only the limit keeps threads idle.
+def test_concurrency_limit_is_reached_but_not_exceeded(max_count, threads, seed):
+    # The other operations finish first. After that, only the limit keeps threads idle.
     gen = clients(any_of(concurrency_limit(max_count, reads(60, "mine")), reads(20, "other")))
     history = simulate(gen, concurrency=threads, completion=varied, seed=seed)
     assert in_flight(history, "mine") == min(max_count, threads)
     assert sum(op.type == "invoke" and op.f == "mine" for op in history) == 60
 
 
-def test_a_concurrency_limit_holds_where_events_are_not_told():
-    """``mix`` does not pass on events; the limit must neither break nor hang."""
+def test_concurrency_limit_holds_without_receiving_events():
+    """``mix`` does not forward events, but the limit must still hold and must not hang."""
     gen = clients(mix(concurrency_limit(1, reads(40, "mine")), reads(40, "other")))
     for seed in range(6):
         history = simulate(gen, concurrency=5, completion=varied, seed=seed)
@@ -211,13 +211,13 @@ def test_a_concurrency_limit_holds_where_events_are_not_told():
         assert len([op for op in history if op.type == "invoke"]) == 80
 
 
-def test_a_concurrency_limit_of_the_nemesis():
-    """The nemesis has operations whose invocations are info, too."""
+def test_concurrency_limit_works_on_the_nemesis():
+    """The invocations of the nemesis also have the type info."""
     gen = nemesis(concurrency_limit(1, reads(5, "start-kill")))
     assert len(invocations(gen, completion=varied)) == 5
 
 
-def test_a_concurrency_limit_of_nothing_is_refused():
+def test_concurrency_limit_of_zero_is_rejected():
     with pytest.raises(HarnessError, match="at least 1"):
         concurrency_limit(0, reads())
 
@@ -239,7 +239,7 @@ def test_a_time_limit_counts_from_its_first_operation(span, gap, late, threads):
     begin = ops[0].time_ns
     assert begin == round(late * SECOND)
     assert ops[-1].time_ns < begin + round(span * SECOND)
-    assert ops[-1].time_ns > begin + (span - 2 * gap) * SECOND - 10  # it went on to the end
+    assert ops[-1].time_ns > begin + (span - 2 * gap) * SECOND - 10  # it ran until the limit
 
 
 @laws
@@ -257,7 +257,7 @@ def test_until_ok_ends_after_an_ok(seed, threads):
 
 @laws
 @given(gap=st.floats(0.001, 2), threads=THREADS, seed=SEEDS)
-def test_a_stagger_has_its_mean_over_all_threads(gap, threads, seed):
+def test_stagger_keeps_its_mean_interval_across_all_threads(gap, threads, seed):
     ops = invocations(
         clients(stagger(gap, reads())), concurrency=threads, max_ops=800, seed=seed
     )
@@ -267,14 +267,14 @@ def test_a_stagger_has_its_mean_over_all_threads(gap, threads, seed):
 
 @laws
 @given(gap=st.floats(0.01, 2), threads=THREADS, seed=SEEDS)
-def test_delay_is_exact_and_makes_up_for_what_was_late(gap, threads, seed):
+def test_delay_is_exact_and_catches_up_after_late_operations(gap, threads, seed):
     gap_ns = round(gap * SECOND)
     exact = invocations(clients(delay(gap, reads(30))), concurrency=threads, seed=seed)
     assert [op.time_ns for op in exact] == [n * gap_ns for n in range(30)]
     delayed = invocations(
         clients(delay(gap, reads(30))), concurrency=threads, completion=varied, seed=seed
     )
-    # Never early; late only while no thread was free, and then as soon as one is.
+    # Operations are never early, and are late only while all threads are busy.
     assert all(op.time_ns >= n * gap_ns for n, op in enumerate(delayed))
     if gap > 1:
         assert delayed[-1].time_ns == 29 * gap_ns
@@ -282,7 +282,7 @@ def test_delay_is_exact_and_makes_up_for_what_was_late(gap, threads, seed):
 
 @laws
 @given(spans=st.lists(st.integers(1, 4), min_size=1, max_size=4), seed=SEEDS)
-def test_cycle_times_keeps_to_its_windows_and_its_state(spans, seed):
+def test_cycle_times_respects_its_windows_and_resumes_each_generator(spans, seed):
     generators = [
         stagger(0.2, [{"f": str(n), "value": v} for v in range(400)]) for n in range(len(spans))
     ]
@@ -298,7 +298,7 @@ def test_cycle_times_keeps_to_its_windows_and_its_state(spans, seed):
         assert values == list(range(len(values)))
 
 
-def test_a_cached_offer_stands_and_costs_one_question():
+def test_cache_avoids_repeated_calls_without_changing_the_operations():
     call_times = []
 
     def costly(test, ctx):
@@ -317,7 +317,7 @@ def test_a_cached_offer_stands_and_costs_one_question():
 
 @laws
 @given(seed=SEEDS, threads=THREADS, keep=st.sampled_from([0, 0.05, 3]))
-def test_a_cache_loses_and_doubles_nothing(seed, threads, keep):
+def test_cache_neither_loses_nor_duplicates_operations(seed, threads, keep):
     numbers = [{"f": "w", "value": n} for n in range(40)]
     gen = clients(any_of(cache(keep, stagger(0.2, numbers)), stagger(0.1, reads(60))))
     ops = invocations(gen, concurrency=threads, completion=varied, seed=seed)
@@ -325,7 +325,7 @@ def test_a_cache_loses_and_doubles_nothing(seed, threads, keep):
     assert len(ops) == 100
 
 
-def test_a_cached_offer_is_dropped_when_it_is_too_old():
+def test_cached_offer_expires():
     ctx = Context.start(2, Random(1).stream("x"), nemesis=False)
     calls = []
     gen = cache(1, lambda: calls.append(1) or {"f": "r", "time_ns": 50 * SECOND})
@@ -336,7 +336,7 @@ def test_a_cached_offer_is_dropped_when_it_is_too_old():
         assert len(calls) == count
 
 
-# --- later ----------------------------------------------------------------------------------------
+# --- deferred generators --------------------------------------------------------------------------
 
 
 def test_a_promise_is_pending_until_it_is_kept():
@@ -346,17 +346,17 @@ def test_a_promise_is_pending_until_it_is_kept():
     assert promise.op({}, ctx) is PENDING
     promise.keep([{"f": "a"}, {"f": "b"}])
     assert [op.f for op in invocations(promise)] == ["a", "b"]
-    with pytest.raises(HarnessError, match="kept once"):
+    with pytest.raises(HarnessError, match="can be called only once"):
         promise.keep({"f": "c"})
 
 
-def test_a_promise_learns_once_it_is_kept():
+def test_kept_promise_receives_events():
     promise = Promise()
     promise.keep(until_ok(reads(9)))
     assert len(invocations(on_threads({0}, promise))) == 1
 
 
-def test_a_lazy_generator_is_made_once_when_its_turn_comes():
+def test_lazy_generator_is_created_once_on_first_use():
     calls = []
     final = lazily(lambda: calls.append(1) or until_ok(reads(9, "final")))
     ops = invocations(on_threads({0}, phases(reads(3), final)))
@@ -369,7 +369,7 @@ def test_a_lazy_generator_is_made_once_when_its_turn_comes():
 
 @laws
 @given(size=st.integers(1, 3), groups=st.integers(1, 4), keys=st.integers(1, 9), seed=SEEDS)
-def test_independent_keys_have_their_threads_and_no_others(size, groups, keys, seed):
+def test_each_concurrent_key_uses_only_its_group_of_threads(size, groups, keys, seed):
     gen = clients(concurrent_keys(size, range(keys), lambda key: reads(12)))
     threads = size * groups
     history = simulate(gen, concurrency=threads, completion=varied, seed=seed)
@@ -384,7 +384,7 @@ def test_independent_keys_have_their_threads_and_no_others(size, groups, keys, s
         assert len({op.process % threads // size for op in started_ops if op.key == key}) == 1
 
 
-# --- what every generator must be -----------------------------------------------------------------
+# --- laws that all generators obey ----------------------------------------------------------------
 
 FAMILY = st.recursive(
     st.sampled_from(["r", "w"]).map(lambda f: reads(5, f)),
@@ -412,8 +412,8 @@ FAMILY = st.recursive(
 
 @settings(max_examples=150)
 @given(gen=FAMILY, threads=st.integers(2, 5), seed=st.integers(0, 9))
-def test_any_composition_is_a_value_and_keeps_the_rules_of_processes(gen, threads, seed):
-    """Two runs have the same history; a process has one operation at a time, and none after an info."""
+def test_any_composition_is_deterministic_and_obeys_process_semantics(gen, threads, seed):
+    """Two runs have the same history. A process runs one operation at a time, and none after info."""
     gen = clients(gen)
     run = lambda: simulate(gen, concurrency=threads, completion=varied, seed=seed, max_ops=150)  # noqa: E731
     history = run()
@@ -431,4 +431,4 @@ def test_any_composition_is_a_value_and_keeps_the_rules_of_processes(gen, thread
             if op.type == "info":
                 ended_processes.add(op.process)
     if sum(op.type == "invoke" for op in history) < 150:
-        assert not busy_processes, "it ended with something in flight"
+        assert not busy_processes, "the run ended with an operation in flight"

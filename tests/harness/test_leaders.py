@@ -1,4 +1,4 @@
-"""Leaders and their terms, of a system that must be polled for them."""
+"""Tracking leaders and their terms in a system that must be polled for them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.harness import setup as leaders
 from splitbrain.results.report.roles import leader_terms
 
 
-def test_a_deposed_leader_that_believes_in_itself_keeps_its_term(
+def test_deposed_leader_that_still_claims_leadership_keeps_its_term(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leaders, "_POLL_INTERVAL_S", 0)
@@ -42,7 +42,7 @@ def test_a_deposed_leader_that_believes_in_itself_keeps_its_term(
     ]
 
 
-def test_a_region_that_has_ended_in_another_is_led_by_nobody() -> None:
+def test_term_ends_when_its_region_is_merged_away() -> None:
     events = [
         {"kind": "leader", "node": "n1", "term": 5, "time_ns": 2},
         {"kind": "gone", "node": "n1", "time_ns": 7},

@@ -1,4 +1,4 @@
-"""Checks of what clients return, composed nemeses, open faults, and cancelled operations."""
+"""Client validation, composed nemeses, active faults and canceled operations."""
 
 import asyncio
 
@@ -15,11 +15,14 @@ from splitbrain.history.op import NEMESIS, Op
 READ = Op(index=4, time_ns=5, process=3, type="invoke", f="read", key="k")
 
 
-def test_what_open_gives_must_be_a_client():
+def test_open_must_return_a_client():
     class Half:
         open = setup = close = None
 
-    with pytest.raises(HarnessError, match=r"open\('n1'\) gave .* lacks invoke, teardown"):
+    with pytest.raises(
+        HarnessError,
+        match=r"open\('n1'\) must return a client, but returned .* missing invoke, teardown",
+    ):
         check_client(Half(), Half(), "n1")
 
 
@@ -42,7 +45,7 @@ class Nemesis:
             raise OSError("stuck")
 
 
-def test_operations_go_to_the_nemesis_that_understands_them():
+def test_operations_are_routed_to_the_nemesis_that_handles_them():
     kill, cut = Nemesis("start-kill", "stop-kill"), Nemesis("start-partition")
     composed = ComposedNemesis([kill, cut])
     assert composed.functions == kill.functions | cut.functions
@@ -51,7 +54,7 @@ def test_operations_go_to_the_nemesis_that_understands_them():
         await composed.setup()
         for f in ("start-partition", "stop-kill"):
             await composed.invoke(Op(process=NEMESIS, type="info", f=f))
-        with pytest.raises(HarnessError, match=r"no nemesis understands 'start-flood'; known"):
+        with pytest.raises(HarnessError, match=r"no nemesis handles 'start-flood'\. Known"):
             await composed.invoke(Op(process=NEMESIS, type="info", f="start-flood"))
 
     asyncio.run(main())
@@ -59,12 +62,12 @@ def test_operations_go_to_the_nemesis_that_understands_them():
     assert cut.calls == ["setup", "start-partition"]
 
 
-def test_two_nemeses_of_one_function_are_refused():
-    with pytest.raises(HarnessError, match="several nemeses understand a, b"):
+def test_two_nemeses_with_the_same_function_are_rejected():
+    with pytest.raises(HarnessError, match="more than one nemesis handles a, b"):
         ComposedNemesis([Nemesis("a", "b", "c"), Nemesis("b", "a")])
 
 
-def test_all_are_torn_down_even_if_one_fails():
+def test_all_nemeses_are_torn_down_even_if_one_fails():
     first, second = Nemesis("a"), Nemesis("b", fails=True)
     with pytest.raises(OSError, match="stuck"):
         asyncio.run(ComposedNemesis([first, second]).teardown())
@@ -83,7 +86,7 @@ def test_open_faults_are_those_without_a_stop():
         nemesis_op("start-kill", id="b", fault="kill", targets=["leader"]),
         nemesis_op("start-jump", id="c", fault="clock-jump"),
         nemesis_op("stop-kill", id="a"),
-        # The completion knows who the leader was.
+        # The completion has the resolved target.
         nemesis_op("start-kill", id="b", fault="kill", targets=["n3"], proof=[]),
         nemesis_op("phase", phase="heal"),
     ):
@@ -97,7 +100,7 @@ def test_open_faults_are_those_without_a_stop():
 
 
 class Stubborn:
-    """A client that returns a result of its own when its operation is cancelled."""
+    """A client that catches the cancellation of its operation and returns its own result."""
 
     def __init__(self, answer):
         self.answer = answer
@@ -125,7 +128,7 @@ class Stubborn:
     ("answer", "kind"),
     [(Definite("aborted"), "info"), ("fail", "info"), (ValueError("x"), "info"), ("ok", "ok")],
 )
-def test_an_operation_that_was_cut_off_is_not_undone_whatever_its_client_says(answer, kind):
+def test_expired_operation_is_never_recorded_as_failed(answer, kind):
     completions = []
 
     async def main():

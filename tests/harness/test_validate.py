@@ -1,4 +1,4 @@
-"""Checks of what plug-ins return: an error lists all problems, and names the plug-in."""
+"""Validation of plugin results. Each error lists all problems and names the plugin."""
 
 import asyncio
 import re
@@ -29,7 +29,7 @@ START = Op(
 
 @pytest.fixture
 def plugin(tmp_path):
-    """A user's module with a class that is used as client and as generator."""
+    """A plugin module with a class that serves as both a client and a generator."""
     path = tmp_path / "own.py"
     path.write_text(
         "\n\nclass Own:\n    def op(self, *_):\n        return 7\n    update = op\n"
@@ -45,7 +45,7 @@ def message_of(check, *arguments):
     return str(info.value)
 
 
-def test_a_client_s_problems_are_told_all_at_once_with_its_file(plugin):
+def test_all_problems_of_a_client_are_reported_with_its_file(plugin):
     module, path = plugin
     answer = Op(
         index=9, time_ns=8, process=4, type="invoke", f="write", value=object(),
@@ -53,18 +53,18 @@ def test_a_client_s_problems_are_told_all_at_once_with_its_file(plugin):
     )  # fmt: skip
     text = message_of(check_client_answer, READ, answer, module.Own())
     for part in (
-        f"client Own ({path}:3) broke its contract",
-        "process should stay 3, was 4",
-        "f should stay 'read', was 'write'",
-        "key should stay 'k', was None",
-        "type should be ok or fail or info, was 'invoke'",
-        "index is the harness's to set (leave it 4), was 9",
-        "time_ns is the harness's to set (leave it 5), was 8",
-        "error should be a string or None, was ['x']",
+        f"client Own ({path}:3) violated its contract",
+        "process must remain 3, but is 4",
+        "f must remain 'read', but is 'write'",
+        "key must remain 'k', but is None",
+        "type must be ok or fail or info, not 'invoke'",
+        "index is set by the harness and must remain 4, but is 9",
+        "time_ns is set by the harness and must remain 5, but is 8",
+        "error must be a string or None, not ['x']",
         "value cannot be written as JSON",
         "ext cannot be written as JSON",
-        "invocation Op(time_ns=5, process=3",
-        "completion Op(time_ns=8, process=4",
+        "invocation was Op(time_ns=5, process=3",
+        "completion was Op(time_ns=8, process=4",
     ):
         assert part in text
 
@@ -74,7 +74,7 @@ def test_a_client_s_problems_are_told_all_at_once_with_its_file(plugin):
     [(None, True), ([1, {"a": "b"}], True), (b"x", True), (object(), False),
      ("\ud800", False), ({(1, 2): 3}, False)],
 )  # fmt: skip
-def test_a_value_must_be_writable(value, fine):
+def test_value_must_be_serializable(value, fine):
     answer = msgspec.structs.replace(READ, type="ok", value=value)
     if fine:
         assert check_client_answer(READ, answer) is answer
@@ -84,25 +84,23 @@ def test_a_value_must_be_writable(value, fine):
         )
 
 
-def test_an_answer_that_is_no_op_is_told():
-    assert "an Op should be returned, was NoneType" in message_of(
-        check_client_answer, READ, None
-    )
+def test_completion_that_is_not_an_op_is_reported():
+    assert "it must return an Op, not NoneType" in message_of(check_client_answer, READ, None)
 
 
-def test_an_answer_made_anew_needs_neither_index_nor_time():
+def test_newly_created_completion_needs_no_index_or_time():
     answer = Op(process=3, type="ok", f="read", key="k", value=1)
     assert check_client_answer(READ, answer) is answer
 
 
-def test_a_plain_function_where_a_coroutine_is_needed_is_told(plugin):
+def test_plain_function_instead_of_a_coroutine_is_reported(plugin):
     module, path = plugin
     text = message_of(check_awaitable, READ, module.Own(), "invoke")
-    assert f"Own ({path}:3).invoke gave Op(" in text
+    assert f"Own ({path}:3).invoke returned Op(" in text
     assert "async def invoke" in text
 
 
-def test_a_client_whose_invoke_is_no_coroutine_ends_the_test():
+def test_client_with_a_synchronous_invoke_aborts_the_test():
     """Otherwise each of its operations would have an indeterminate outcome."""
 
     class Plain:
@@ -135,7 +133,7 @@ def test_a_client_whose_invoke_is_no_coroutine_ends_the_test():
     assert "async def invoke" in str(failure)
 
 
-def test_a_generator_s_problems_are_told_all_at_once(plugin):
+def test_all_problems_of_a_generator_are_reported_together(plugin):
     module, path = plugin
 
     class Wrong:
@@ -147,30 +145,32 @@ def test_a_generator_s_problems_are_told_all_at_once(plugin):
 
     text = message_of(invocations, Wrong())
     for part in (
-        "process should be 1, was 9",
-        "type should be invoke, was 'ok'",
-        "f should be a string, was 3",
-        "time_ns should be 0 or more (now is 0), was -1",
+        "process must be 1, not 9",
+        "type must be invoke, not 'ok'",
+        "f must be a string, not 3",
+        "time_ns must be at least 0, not -1 (the current time is 0)",
         "value cannot be written as JSON",
-        "what follows is 'nothing', no generator",
+        "the successor must be a generator, not 'nothing'",
     ):
         assert part in text
     text = message_of(invocations, module.Own())
-    message = f"generator Own ({path}:3) gave 7; it must give Emit(op, next), PENDING or None"
+    message = (
+        f"generator Own ({path}:3) returned 7. It must return PENDING, None, or Emit(op, next)"
+    )
     assert message in text
     assert message in message_of(invocations, clients(stagger(1, module.Own()))), (
-        "no combinator's fault"
+        "the error must name the plugin, not a combinator"
     )
 
 
 @pytest.mark.parametrize(
     ("following", "becomes", "problem"),
     [
-        ("nothing", None, "what follows is 'nothing', no generator"),
-        (None, "rust", "gave 'rust' for what follows event Op("),
+        ("nothing", None, "the successor must be a generator, not 'nothing'"),
+        (None, "rust", "returned 'rust' from update for the event Op("),
     ],
 )
-def test_what_follows_is_checked_where_it_is_given_whatever_is_around_it(
+def test_invalid_successor_is_attributed_to_its_generator_inside_combinators(
     following, becomes, problem
 ):
     class Forgets:
@@ -184,11 +184,11 @@ def test_what_follows_is_checked_where_it_is_given_whatever_is_around_it(
             return becomes or self
 
     text = message_of(invocations, clients(stagger(1, Forgets())))
-    assert re.match(rf"generator \S+Forgets \({__file__}:\d+\) gave ", text)
+    assert re.match(rf"generator \S+Forgets \({__file__}:\d+\) (produced|returned) ", text)
     assert problem in text
 
 
-def test_an_emit_of_no_op_is_told():
+def test_emit_without_an_op_is_reported():
     class Dicts:
         def op(self, test, ctx):
             return Emit({"f": "read"}, self)
@@ -196,30 +196,28 @@ def test_an_emit_of_no_op_is_told():
         def update(self, test, ctx, event):
             return self
 
-    assert "gave Emit of {'f': 'read'}" in message_of(invocations, Dicts())
+    assert "returned an Emit of {'f': 'read'}" in message_of(invocations, Dicts())
 
 
-def test_an_exception_names_the_line_the_question_and_the_generator():
+def test_exception_report_names_the_line_the_method_and_the_generator():
     gen = map(lambda op: op.value["x"], lift({"f": "read", "value": {}}))
     text = message_of(invocations, gen)
-    for part in ("failed in op, time 0 ns, free threads [-1, 0, 1]: KeyError: 'x'",
+    for part in ("failed in op() at 0 ns with free threads [-1, 0, 1]: KeyError: 'x'",
                  f"at {__file__}:", "<lambda> (", ") inside Map("):  # fmt: skip
         assert part in text
 
 
-def test_a_nemesis_s_problems_are_told_all_at_once():
+def test_all_problems_of_a_nemesis_are_reported_together():
     value = {"id": "other", "fault": "pause", "targets": "n1", "parameters": [],
              "proof": [{"target": "n1", "effective": "yes"}, 3, {"target": "n", "x": 1}]}  # fmt: skip
     wrong_type = msgspec.structs.replace(START, type="ok")
-    assert "type should be info, was 'ok'" in message_of(
-        check_nemesis_answer, START, wrong_type
-    )
+    assert "type must be info, not 'ok'" in message_of(check_nemesis_answer, START, wrong_type)
     text = message_of(check_nemesis_answer, START, msgspec.structs.replace(START, value=value))
     for part in (
-        "value's id should stay 'kill-1', was 'other'",
-        "value's fault should stay 'kill', was 'pause'",
-        "value's targets should be a list of names, was 'n1'",
-        "value's parameters should be a mapping, was []",
+        "value['id'] must remain 'kill-1', but is 'other'",
+        "value['fault'] must remain 'kill', but is 'pause'",
+        "value['targets'] must be a list of names, not 'n1'",
+        "value['parameters'] must be a mapping, not []",
         "Expected `bool | null`, got `str`",
         "proof 3: Expected `object`, got `int`",
         "unknown field 'x'",
@@ -227,12 +225,12 @@ def test_a_nemesis_s_problems_are_told_all_at_once():
         assert part in text
 
 
-def test_a_nemesis_that_forgets_what_it_was_asked_is_told():
+def test_nemesis_completion_without_a_value_is_reported():
     text = message_of(check_nemesis_answer, START, msgspec.structs.replace(START, value=None))
-    assert "value should be a mapping with the id 'kill-1', was None" in text
+    assert "value must be a mapping with the id 'kill-1', not None" in text
 
 
-def test_a_sound_nemesis_passes():
+def test_valid_nemesis_completion_passes():
     proof = [{"target": "n1", "effective": None, "observed": "gone"}]
     answer = msgspec.structs.replace(
         START, value={**START.value, "targets": ("n1",), "proof": proof}
@@ -241,6 +239,6 @@ def test_a_sound_nemesis_passes():
     assert proof_problems(proof[0]) == []
 
 
-def test_ours_are_named_without_a_file():
+def test_built_in_objects_are_named_without_a_file():
     assert describe_origin(READ) == "Op"
     assert describe_origin(ClientWorker) == "ClientWorker"

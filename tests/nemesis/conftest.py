@@ -1,4 +1,4 @@
-"""Shared by tests of the nemesis: a real cluster on a testbed, and injectors that do nothing."""
+"""Fixtures for the nemesis tests: a minitikv cluster on a testbed, and injectors with no effect."""
 
 from __future__ import annotations
 
@@ -43,12 +43,12 @@ MINITIKV = bundled_faults("minitikv")
 ALL_ROLES, ALL_SHAPES = roles_and_shapes(MINITIKV.system, ())
 
 
-def nemesis_of(world: RunContext, plugins: Mapping[str, Any] = {}) -> Nemesis:
-    """A nemesis with the generic faults, those of minitikv, and these plugins."""
-    return fault_packages(world, faults_of(world.spec, Minitikv(), plugins))[0].nemesis
+def nemesis_of(run: RunContext, plugins: Mapping[str, Any] = {}) -> Nemesis:
+    """Return a nemesis with the generic faults, minitikv's faults and the given plugins."""
+    return fault_packages(run, faults_of(run.spec, Minitikv(), plugins))[0].nemesis
 
 
-class Deaf:
+class Inert:
     """A proxy that ignores some method calls, and replaces some attributes."""
 
     def __init__(
@@ -67,22 +67,22 @@ class Deaf:
         """Do nothing."""
 
 
-def deafen(testbed: Testbed) -> Testbed:
-    """The testbed with injectors that do nothing; healing, starting and observing still work."""
+def make_inert(testbed: Testbed) -> Testbed:
+    """Wrap the testbed so that injections have no effect. Its other methods still work."""
     nodes = {
-        name: Deaf(node, ("kill", "power", "pause", "starve", "throttle", "put"), {})
+        name: Inert(node, ("kill", "power", "pause", "starve", "throttle", "put"), {})
         for name, node in testbed.nodes.items()
     }
     replacements = {
         "nodes": nodes,
         "node": nodes.__getitem__,
-        "net": Deaf(testbed.net, ("cut", "shape"), {}),
-        "clock": Deaf(testbed.clock, ("jump", "strobe", "drift"), {}),
+        "net": Inert(testbed.net, ("cut", "shape"), {}),
+        "clock": Inert(testbed.clock, ("jump", "strobe", "drift"), {}),
     }
-    return Deaf(testbed, ("slow_disk", "fail_disk"), replacements)  # type: ignore[return-value]
+    return Inert(testbed, ("slow_disk", "fail_disk"), replacements)  # type: ignore[return-value]
 
 
-class DeafSubstrate:
+class InertSubstrate:
     """A substrate on whose testbeds faults have no effect."""
 
     def __init__(self, inner: Substrate) -> None:
@@ -92,20 +92,20 @@ class DeafSubstrate:
         return getattr(self._inner, name)
 
     async def open(self, info: RunInfo) -> Testbed:
-        return deafen(await self._inner.open(info))
+        return make_inert(await self._inner.open(info))
 
 
 class Stand:
-    """A cluster that serves, and a nemesis to be tested on it.
+    """A running cluster, and a nemesis to test on it.
 
     Attributes:
-        testbed: the real one, for observations.
+        testbed: the unwrapped testbed, for observations.
         values: the value of each start's completion, by id.
     """
 
-    def __init__(self, testbed: Testbed, running: RunningSystem, world: RunContext) -> None:
-        self.testbed, self.running, self.world = testbed, running, world
-        self.nemesis = nemesis_of(world)
+    def __init__(self, testbed: Testbed, running: RunningSystem, run: RunContext) -> None:
+        self.testbed, self.running, self.run = testbed, running, run
+        self.nemesis = nemesis_of(run)
         self.values: dict[str, Any] = {}
         self._load: list[asyncio.Task[None]] = []
 
@@ -115,12 +115,12 @@ class Stand:
             if primaries:
                 return primaries[0]
             await asyncio.sleep(0.1)
-        raise AssertionError("nobody leads")
+        raise AssertionError("no leader was elected")
 
     async def other(self) -> str:
-        """A node that is not the leader."""
+        """Return a node that is not the leader."""
         leader = await self.leader()
-        return next(name for name in self.world.spec.nodes if name != leader)
+        return next(name for name in self.run.spec.nodes if name != leader)
 
     async def invoke(self, f: str, value: Any) -> Mapping[str, Any]:
         completion = await self.nemesis.invoke(
@@ -149,14 +149,14 @@ class Stand:
         await self.invoke("heal-all", None)
 
     async def load(self, sessions: int = 5) -> None:
-        """Start clients that write without pause."""
+        """Start clients that write continuously."""
 
         async def write(number: int) -> None:
-            session = await self.running.kv(self.world.spec.nodes[number])
+            session = await self.running.kv(self.run.spec.nodes[number])
             for count in range(1_000_000):
                 try:
                     await session.put(f"load-{number}", count)
-                except Exception:  # noqa: BLE001 - under faults any error may occur
+                except Exception:  # noqa: BLE001  # faults can cause any error
                     await asyncio.sleep(0.05)
 
         self._load = [asyncio.create_task(write(number)) for number in range(sessions)]
@@ -178,7 +178,7 @@ def on_stand(
     body: Body,
     directory: Path | None = None,
     *,
-    deaf: bool = False,
+    inert: bool = False,
     nodes: tuple[str, ...] = NODES,
     seed: int = 7,
     vocabulary: str = "kv",
@@ -186,7 +186,7 @@ def on_stand(
     topology: str = "",
     **settings: Any,
 ) -> None:
-    """Run ``body`` on a cluster of its own, with these settings as options."""
+    """Run ``body`` on a new cluster, with ``settings`` as its options."""
     spec = TestSpec(
         workload="register",
         substrate=substrate.name,
@@ -208,9 +208,9 @@ def on_stand(
                 spec, testbed, random.child("system"), LoopPacer(testbed)
             )
             await running.ready()
-            world = RunContext(
+            run = RunContext(
                 spec=spec,
-                testbed=deafen(testbed) if deaf else testbed,
+                testbed=make_inert(testbed) if inert else testbed,
                 running=running,
                 random=random.child("nemesis"),
                 faults=substrate.supports & frozenset(system.fault_model),
@@ -220,7 +220,7 @@ def on_stand(
                 serving=system.client_nodes(spec),
                 data_files=system.data_files,
             )
-            stand = Stand(testbed, running, world)
+            stand = Stand(testbed, running, run)
             try:
                 await body(stand)
             finally:
@@ -232,7 +232,7 @@ def on_stand(
 
 
 def on(**options: Any) -> Callable[[Any], Any]:
-    """Runs an async test on a simulated cluster with these options."""
+    """Set the options of the simulated cluster on which an async test runs."""
 
     def set_options(test: Any) -> Any:
         test.options = options
@@ -243,17 +243,17 @@ def on(**options: Any) -> Callable[[Any], Any]:
 
 @pytest.fixture
 def stand() -> None:
-    """For an async test: a simulated cluster that serves, and a nemesis; created when it begins."""
+    """A placeholder that ``pytest_pyfunc_call`` replaces with a ``Stand`` in async tests."""
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """An async test is the body of a simulation."""
+    """Run each async test inside a simulation."""
     test = pyfuncitem.obj
     if not inspect.iscoroutinefunction(test):
         return None
     arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}
     parametrized = {
-        name: arguments[name] for name in ("deaf", "vocabulary") if name in arguments
+        name: arguments[name] for name in ("inert", "vocabulary") if name in arguments
     }
     options = {**getattr(test, "options", {}), **parametrized}
     on_stand(SimSubstrate(), lambda stand: test(**{**arguments, "stand": stand}), **options)
@@ -262,7 +262,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 @pytest.fixture
 def sim() -> Callable[..., None]:
-    """Runs a body on a simulated cluster."""
+    """A function that runs a test body on a simulated cluster."""
 
     def run(body: Body, **options: Any) -> None:
         on_stand(SimSubstrate(), body, **options)
@@ -272,7 +272,7 @@ def sim() -> Callable[..., None]:
 
 @pytest.fixture
 def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Runs a body on three local processes; no files of the user are read or written."""
+    """A function that runs a test body on three local processes, isolated from user files."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
 
@@ -285,7 +285,7 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None
 
 @pytest.fixture
 def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
-    """Runs a body on three containers; skips, with the reason, where that is not possible."""
+    """A function that runs a test body on three containers. Skips if Docker is unusable."""
     from splitbrain.substrates.docker.substrate import DockerSubstrate
 
     substrate = DockerSubstrate()
@@ -301,12 +301,12 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Non
 
 
 def effects(value: Mapping[str, Any]) -> list[Any]:
-    """For each proof what masked it, or else whether the fault had an effect: True, False, None."""
+    """Return each proof's mask if it has one, or else its ``effective`` value."""
     return [proof.get("masked") or proof.get("effective") for proof in value["proof"]]
 
 
 def nemesis_operations(directory: Path) -> list[tuple[Op, Op]]:
-    """The requests to the nemesis of a run with their completions, in order."""
+    """Return a run's nemesis invocations with their completions, in order."""
     history = read_run(directory).history
     ends = (
         (op, history.completion(op.index))
@@ -323,13 +323,13 @@ def nemesis_operations(directory: Path) -> list[tuple[Op, Op]]:
 
 
 def run_small_cluster(
-    workload: str = "bank", *, deaf: bool = False, directory: str | None = None, **fields: Any
+    workload: str = "bank", *, inert: bool = False, directory: str | None = None, **fields: Any
 ) -> tuple[History, Result]:
-    """Run a small cluster, by default in simulation; returns history and verdict."""
+    """Run a small cluster, by default in simulation, and return its history and result."""
     small = {"nodes": NODES[:3], "concurrency": 6, "rate_hz": 40.0, "substrate": "sim"}
     test = resolve(TestSpec(workload=workload, **{**small, **fields}), CATALOG)
-    if deaf:
-        test = msgspec.structs.replace(test, substrate=DeafSubstrate(test.substrate))
+    if inert:
+        test = msgspec.structs.replace(test, substrate=InertSubstrate(test.substrate))
     history = record_run(test, directory).history()
     return history, evaluate_run(catalog.parts_of(test.spec, CATALOG), history)
 
@@ -338,15 +338,15 @@ MOVES = ("transfer", "split", "merge", "move-peer")
 
 
 def drawing(nemeses: Mapping[str, type[FaultInjector]]) -> dict[str, FaultInjector]:
-    """Injectors without a testbed, which can only draw."""
+    """Create injectors without a testbed. Only their ``draw`` method works."""
     spec = TestSpec(workload="register", nodes=NODES)
-    world: Any = SimpleNamespace(spec=spec, faults=frozenset(Fault), limits={}, election_s=1.0)
-    context = FaultContext(world, MINITIKV.system)
+    run: Any = SimpleNamespace(spec=spec, faults=frozenset(Fault), limits={}, election_s=1.0)
+    context = FaultContext(run, MINITIKV.system)
     return {name: context.instance(nemesis) for name, nemesis in nemeses.items()}
 
 
 def toy_faults(names: Sequence[str]) -> dict[str, FaultInjector]:
-    """The bundled faults with simple draws under their own names; half of ``clock`` has no stop."""
+    """Create bundled faults with simplified draws. Half of the ``clock`` draws are one-shot."""
 
     def draw(self: FaultInjector, stream: Stream) -> Injection:
         name = stream.choice(self.members).name if self.members else self.name
@@ -360,12 +360,12 @@ def toy_faults(names: Sequence[str]) -> dict[str, FaultInjector]:
 
 
 def operations(generator: Any, horizon_s: float = 300, *, late_ns: int = 0) -> list[Op]:
-    """The operations of a nemesis that needs ``late_ns`` for each."""
+    """Return the operations of a nemesis that takes ``late_ns`` to execute each one."""
     ctx = Context.start(10, global_random.Random(0)).restrict(NEMESIS_ONLY)
     ops: list[Op] = []
     while True:
         answer = generator.op({}, ctx)
-        assert generator.op({}, ctx) == answer, "asking twice gives one answer"
+        assert generator.op({}, ctx) == answer, "polling twice must return the same offer"
         if answer.op.time_ns > horizon_s * 1e9:
             return ops
         ops.append(answer.op)

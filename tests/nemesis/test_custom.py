@@ -1,4 +1,4 @@
-"""A user's own faults, in a file given by ``--load``: a small class, or three functions."""
+"""Custom faults in a ``--load`` file, defined as a class or as three functions."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, PluginError, UnknownName
+from splitbrain.nemesis.base import FaultContext
+from splitbrain.nemesis.targets import SystemFaults
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.resolve import resolve
@@ -25,7 +27,7 @@ from tests.runs import run_stored
 from .conftest import Stand, effects, nemesis_of
 
 OWN = '''
-"""Leaders that change without need."""
+"""Transfers the leadership for no reason."""
 
 import asyncio
 
@@ -39,11 +41,11 @@ class Unrest(FaultInjector):
         return Injection(self.name, ("follower",))
 
     async def start(self, injection):
-        leader, *_ = await self.world.running.primaries()
+        leader, *_ = await self.run.running.primaries()
         (to,) = await self.resolve_targets(injection)
-        await self.world.running.admin(ACTION, {"node": leader, "to": to})
+        await self.run.running.admin(ACTION, {"node": leader, "to": to})
         await asyncio.sleep(1)
-        after = await self.world.running.primaries()
+        after = await self.run.running.primaries()
         return [Proof(target=to, effective=after[:1] == [to], observed=str(after))]
 
 
@@ -69,7 +71,7 @@ SPEC = TestSpec(
 @pytest.mark.parametrize(
     ("action", "verdict"), [("transfer-leader", "valid"), ("status", "unknown")]
 )
-def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
+def test_custom_fault_is_scheduled_and_must_be_proven(
     load, tmp_path: Path, action: str, verdict: str
 ) -> None:
     names = load(OWN.replace("ACTION", repr(action)))
@@ -80,7 +82,7 @@ def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
         return
     faults = read_run(finished.directory).faults
     assert {fault.f for fault in faults} == {"start-unrest", "stop-unrest"}
-    # Its recorded faults are a schedule, like those of any other fault.
+    # The recorded faults can be replayed as a schedule, like those of a built-in fault.
     schedule = find_schedule(str(finished.directory / "faults.jsonl"), Minitikv()).faults
     repeated_spec = msgspec.structs.replace(SPEC, nemesis=(), schedule=schedule)
     repeated_faults = read_run(
@@ -89,7 +91,7 @@ def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
     assert [(f.f, f.targets) for f in repeated_faults] == [(f.f, f.targets) for f in faults]
 
 
-def test_a_fault_of_ones_own_may_be_over_at_once(load, tmp_path: Path) -> None:
+def test_custom_fault_can_be_one_shot(load, tmp_path: Path) -> None:
     text = OWN.replace("ACTION", "'transfer-leader'")
     text = text.replace("    name = ", "    one_shot = True\n    name = ")
     finished = run_stored(SPEC, load(text), tmp_path / "store")
@@ -99,7 +101,7 @@ def test_a_fault_of_ones_own_may_be_over_at_once(load, tmp_path: Path) -> None:
     assert all(band.once and band.end_ns for band in fault_bands(run.history))
 
 
-def test_without_its_file_it_is_unknown() -> None:
+def test_custom_fault_is_unknown_without_its_file() -> None:
     with pytest.raises(UnknownName, match="turmoil"):
         resolve(SPEC, catalog.builtin())
 
@@ -110,27 +112,35 @@ def test_without_its_file_it_is_unknown() -> None:
         ("NEMESES = {'x': 3}", r"own.py:1: NEMESES\['x'\] is not callable"),
         (
             "class X: pass\nNEMESES = {'x': X}",
-            r"own.py:2: NEMESES\['x'\] has no frozenset faults",
+            r"own.py:2: NEMESES\['x'\] is not a fault",
         ),
         (
             "import splitbrain\nsplitbrain.fault('x', print, print, 3)",
-            "own.py:2: TypeError: fault 'x': seen must be an async function of .world, node., was 3",
+            (
+                "own.py:2: TypeError: fault 'x': probe must be an async function that takes "
+                ".run, node., not 3"
+            ),
         ),
         (
             "import splitbrain\nsplitbrain.fault('x', print, lambda node: 1, print)",
-            "own.py:2: TypeError: fault 'x': mend must be an async function of",
+            "own.py:2: TypeError: fault 'x': heal must be an async function that takes",
         ),
         (
             "import splitbrain\nsplitbrain.fault('kill', print, print, print)",
-            "own.py:2: ValueError: 'kill' is the name of a bundled fault; choose another",
+            (
+                "own.py:2: ValueError: 'kill' is the name of a built-in fault. Choose a "
+                "different name"
+            ),
         ),
         (
             "import splitbrain\nsplitbrain.fault('my fault', print, print, print)",
-            "own.py:2: ValueError: 'my fault' is not a valid name for a fault",
+            "own.py:2: ValueError: invalid fault name 'my fault'",
         ),
     ],
 )
-def test_a_mistake_is_named_by_file_and_line(load, text: str, problem: str) -> None:
+def test_invalid_definition_is_reported_with_file_and_line(
+    load, text: str, problem: str
+) -> None:
     with pytest.raises(PluginError, match=problem):
         load(text)
 
@@ -138,12 +148,12 @@ def test_a_mistake_is_named_by_file_and_line(load, text: str, problem: str) -> N
 @pytest.mark.parametrize(
     ("name", "problem"),
     [
-        ("kill", "two families have the fault 'kill'"),
-        ("gc", "the fault 'gc'"),
+        ("kill", "two faults are named 'kill'"),
+        ("gc", "two faults are named 'gc'"),
         ("", "has no name"),
     ],
 )
-def test_a_fault_needs_a_name_of_its_own(load, name: str, problem: str) -> None:
+def test_fault_needs_a_unique_name(load, name: str, problem: str) -> None:
     names = load(OWN.replace('"unrest"', repr(name)))
     spec = msgspec.structs.replace(SPEC, system="etcd", substrate="local")
     with pytest.raises(HarnessError, match=problem) as error:
@@ -155,7 +165,7 @@ def test_a_fault_needs_a_name_of_its_own(load, name: str, problem: str) -> None:
 
 
 class Marks:
-    """A fault that only adds the node to a set; records the calls of its functions."""
+    """A fault that only adds the node to a set, and records the calls to its functions."""
 
     def __init__(self) -> None:
         self.marked_nodes: set[str] = set()
@@ -167,16 +177,16 @@ class Marks:
         if (function, node) in self.failing:
             raise ConnectionError(f"{function} of {node}")
 
-    async def hurt(self, world: RunContext, node: str) -> None:
-        await self._call("hurt", node)
+    async def inject(self, run: RunContext, node: str) -> None:
+        await self._call("inject", node)
         self.marked_nodes.add(node)
 
-    async def mend(self, world: RunContext, node: str) -> None:
-        await self._call("mend", node)
+    async def heal(self, run: RunContext, node: str) -> None:
+        await self._call("heal", node)
         self.marked_nodes.discard(node)
 
-    async def seen(self, world: RunContext, node: str) -> bool:
-        await self._call("seen", node)
+    async def probe(self, run: RunContext, node: str) -> bool:
+        await self._call("probe", node)
         return node in self.marked_nodes
 
     def nodes_of(self, function: str) -> list[str]:
@@ -184,15 +194,22 @@ class Marks:
 
 
 def with_marks(stand: Any, **replacements: Any) -> Marks:
-    """Give the stand a nemesis that also has the fault ``marks``."""
+    """Add the ``marks`` fault to the stand's nemesis."""
     marks = Marks()
-    functions = {"hurt": marks.hurt, "mend": marks.mend, "seen": marks.seen, **replacements}
+    functions = {
+        "inject": marks.inject,
+        "heal": marks.heal,
+        "probe": marks.probe,
+        **replacements,
+    }
     families = {"marks": splitbrain.fault("marks", **functions)}
-    stand.nemesis = nemesis_of(stand.world, families)
+    stand.nemesis = nemesis_of(stand.run, families)
     return marks
 
 
-async def test_a_fault_of_three_functions_looks_hurts_looks_and_mends(stand: Stand) -> None:
+async def test_function_fault_probes_before_and_after_injecting_and_after_healing(
+    stand: Stand,
+) -> None:
     marks = with_marks(stand)
     started = await stand.start("marks", "leader", "n4")
     assert started["targets"] == list(dict.fromkeys([await stand.leader(), "n4"]))
@@ -202,11 +219,11 @@ async def test_a_fault_of_three_functions_looks_hurts_looks_and_mends(stand: Sta
     assert (stopped["targets"], set(effects(stopped))) == (started["targets"], {True})
     assert not marks.marked_nodes
     parts = [part for part, node in marks.calls if node == "n4"]
-    assert parts == ["seen", "hurt", "seen", "mend", "seen"]
+    assert parts == ["probe", "inject", "probe", "heal", "probe"]
 
 
-def test_what_was_there_before_or_never_came_proves_nothing(sim) -> None:
-    async def nothing(world, node) -> None:
+def test_preexisting_missing_or_unhealed_effect_is_not_proven(sim) -> None:
+    async def nothing(run, node) -> None:
         pass
 
     async def body(stand) -> None:
@@ -214,13 +231,15 @@ def test_what_was_there_before_or_never_came_proves_nothing(sim) -> None:
         marks.marked_nodes.add("n1")
         (proof,) = (await stand.start("marks", "n1"))["proof"]
         assert "effective" not in proof
-        assert proof["observed"] == "seen already before it was done"
-        with_marks(stand, hurt=nothing)
+        assert proof["observed"] == "the probe detected the fault before it was injected"
+        with_marks(stand, inject=nothing)
         assert effects(await stand.start("marks", "n1", "n2")) == [False, False]
-        marks = with_marks(stand, mend=nothing)
+        marks = with_marks(stand, heal=nothing)
         await stand.start("marks", "n1")
         assert effects(await stand.stop("marks")) == [False]
-        with pytest.raises(RuntimeError, match="marks is still seen on n1 after its mend"):
+        with pytest.raises(
+            RuntimeError, match="marks is still present on n1 after it was healed"
+        ):
             await stand.heal()
         marks.marked_nodes.clear()
         await stand.heal()
@@ -228,35 +247,35 @@ def test_what_was_there_before_or_never_came_proves_nothing(sim) -> None:
     sim(body)
 
 
-async def test_a_node_that_another_fault_holds_is_masked_and_left_alone(stand: Stand) -> None:
+async def test_node_that_is_already_down_is_masked_and_skipped(stand: Stand) -> None:
     marks = with_marks(stand)
     await stand.start("pause", "n1")
     await stand.start("power", "n2")
     assert effects(await stand.start("marks", "n1", "n2", "n3")) == ["pause", "power", True]
-    assert marks.nodes_of("hurt") == ["n3"]
+    assert marks.nodes_of("inject") == ["n3"]
     await stand.stop("marks")
-    assert marks.nodes_of("mend") == ["n3"]
+    assert marks.nodes_of("heal") == ["n3"]
 
 
-def test_a_hurt_that_stops_the_node_itself_is_not_masked_by_that(sim) -> None:
-    async def hurt(world, node) -> None:
-        await world.testbed.node(node).pause()
+def test_fault_that_pauses_its_node_does_not_mask_itself(sim) -> None:
+    async def inject(run, node) -> None:
+        await run.testbed.node(node).pause()
 
-    async def mend(world, node) -> None:
-        await world.testbed.node(node).resume()
+    async def heal(run, node) -> None:
+        await run.testbed.node(node).resume()
 
-    async def seen(world, node) -> bool:
-        return (await world.testbed.node(node).observe()).process == "stopped"
+    async def probe(run, node) -> bool:
+        return (await run.testbed.node(node).observe()).process == "stopped"
 
     async def body(stand) -> None:
-        with_marks(stand, hurt=hurt, mend=mend, seen=seen)
+        with_marks(stand, inject=inject, heal=heal, probe=probe)
         assert effects(await stand.start("marks", "n1")) == [True]
         assert effects(await stand.stop("marks")) == [True]
 
     sim(body)
 
 
-async def test_a_node_held_twice_is_mended_when_the_last_one_ends(stand: Stand) -> None:
+async def test_node_with_two_injections_is_healed_when_the_last_one_stops(stand: Stand) -> None:
     marks = with_marks(stand)
     await stand.start("marks", "n1", "n2", id="a")
     assert effects(await stand.start("marks", "n2", "n3", id="b")) == ["marks", True]
@@ -265,15 +284,15 @@ async def test_a_node_held_twice_is_mended_when_the_last_one_ends(stand: Stand) 
     assert effects(await stand.stop("marks", id="b")) == [True, True]
     assert not marks.marked_nodes
     assert (
-        sorted(marks.nodes_of("hurt")) == sorted(marks.nodes_of("mend")) == ["n1", "n2", "n3"]
+        sorted(marks.nodes_of("inject")) == sorted(marks.nodes_of("heal")) == ["n1", "n2", "n3"]
     )
 
 
-async def test_a_paused_node_is_mended_once_it_goes_on(stand: Stand) -> None:
+async def test_paused_node_is_healed_when_it_resumes(stand: Stand) -> None:
     marks = with_marks(stand)
     await stand.start("marks", "n1")
     await stand.start("pause", "n1")
-    marks.failing.add(("mend", "n1"))
+    marks.failing.add(("heal", "n1"))
     assert effects(await stand.stop("marks")) == ["pause"]
     marks.failing.clear()
     assert marks.marked_nodes == {"n1"}
@@ -286,8 +305,8 @@ async def test_healing_tries_every_node_raises_the_first_failure_and_can_be_repe
 ) -> None:
     marks = with_marks(stand)
     await stand.start("marks", "all")
-    marks.failing |= {("mend", "n2"), ("mend", "n4"), ("seen", "n5")}
-    with pytest.raises(ConnectionError, match="mend of n2"):
+    marks.failing |= {("heal", "n2"), ("heal", "n4"), ("probe", "n5")}
+    with pytest.raises(ConnectionError, match="heal of n2"):
         await stand.heal()
     assert marks.marked_nodes == {"n2", "n4"}
     marks.failing.clear()
@@ -295,40 +314,42 @@ async def test_healing_tries_every_node_raises_the_first_failure_and_can_be_repe
     assert not marks.marked_nodes
     count = len(marks.calls)
     await stand.heal()
-    assert len(marks.calls) == count, "nothing was open any more"
-    assert effects(await stand.start("marks", "n1", id="anew")) == [True], "or held"
+    assert len(marks.calls) == count, "no node needed healing"
+    assert effects(await stand.start("marks", "n1", id="again")) == [True], (
+        "no earlier injection still masks the node"
+    )
 
 
-async def test_a_hurt_that_fails_half_way_is_mended_all_the_same(stand: Stand) -> None:
+async def test_partly_failed_injection_is_still_healed(stand: Stand) -> None:
     marks = with_marks(stand)
-    marks.failing.add(("hurt", "n3"))
-    with pytest.raises(ConnectionError, match="hurt of n3"):
+    marks.failing.add(("inject", "n3"))
+    with pytest.raises(ConnectionError, match="inject of n3"):
         await stand.start("marks", "n2", "n3")
     assert marks.marked_nodes == {"n2"}
     await stand.stop("marks")
     assert not marks.marked_nodes
-    assert sorted(marks.nodes_of("mend")) == ["n2", "n3"]
+    assert sorted(marks.nodes_of("heal")) == ["n2", "n3"]
 
 
-def test_a_harm_that_was_never_seen_is_not_seen_no_more(sim, tmp_path: Path, load) -> None:
-    """A ``hurt`` that fails, in a whole run and on the stand."""
+def test_healing_a_fault_that_was_never_detected_proves_nothing(
+    sim, tmp_path: Path, load
+) -> None:
+    """``inject`` raises an error, first in a whole run and then on the stand."""
     names = load(
         "import splitbrain\n"
-        "async def hurt(world, node): raise RuntimeError('no rights')\n"
-        "async def mend(world, node): pass\n"
-        "async def seen(world, node): return False\n"
-        "NEMESES = {'never': splitbrain.fault('never', hurt, mend, seen)}\n"
+        "async def inject(run, node): raise RuntimeError('no rights')\n"
+        "async def heal(run, node): pass\n"
+        "async def probe(run, node): return False\n"
+        "NEMESES = {'never': splitbrain.fault('never', inject, heal, probe)}\n"
     )
     spec = msgspec.structs.replace(SPEC, nemesis=("never",), time_limit_s=15)
     finished = run_stored(spec, names, tmp_path / "store")
-    assert finished.sentence == (
-        "UNKNOWN: no effect: the fault never was never shown to take effect: its start ended in "
-        f"RuntimeError: no rights; no anomaly in {finished.operations} operations."
-    )
+    assert finished.sentence == "UNKNOWN: the never fault had no confirmed effect"
+    assert "RuntimeError: no rights" in str(finished)
 
     async def body(stand) -> None:
         marks = with_marks(stand)
-        marks.failing.add(("hurt", "n1"))
+        marks.failing.add(("inject", "n1"))
         with pytest.raises(ConnectionError):
             await stand.start("marks", "n1")
         (proof,) = (await stand.stop("marks"))["proof"]
@@ -340,15 +361,19 @@ def test_a_harm_that_was_never_seen_is_not_seen_no_more(sim, tmp_path: Path, loa
 @pytest.mark.parametrize(
     ("part", "function", "problem"),
     [
-        ("seen", "async def wrong(world, node): return 1", "gave 1 for n1 where True or False"),
         (
-            "hurt",
-            "def wrong(world, node): pass",
-            "gave None for n1 where a coroutine is needed",
+            "probe",
+            "async def wrong(run, node): return 1",
+            "returned 1 for n1 instead of True or False",
+        ),
+        (
+            "inject",
+            "def wrong(run, node): pass",
+            "returned None for n1 instead of a coroutine",
         ),
     ],
 )
-def test_a_function_that_breaks_its_contract_is_named_with_its_file(
+def test_function_that_violates_its_contract_is_reported_with_its_file(
     sim, load, part: str, function: str, problem: str
 ) -> None:
     load(function)
@@ -362,7 +387,56 @@ def test_a_function_that_breaks_its_contract_is_named_with_its_file(
     sim(body)
 
 
-def test_the_public_names_are_there_and_cost_nothing_until_they_are_used() -> None:
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    "keywords",
+    [("inject", "heal", "probe"), ("hurt", "mend", "seen"), ("inject", "mend", "probe")],
+)
+async def test_new_and_old_keywords_work_without_a_warning(stand: Stand, keywords) -> None:
+    marks = Marks()
+    functions = dict(zip(keywords, (marks.inject, marks.heal, marks.probe), strict=True))
+    stand.nemesis = nemesis_of(stand.run, {"marks": splitbrain.fault("marks", **functions)})
+    assert effects(await stand.start("marks", "n1")) == [True]
+    assert effects(await stand.stop("marks")) == [True]
+
+
+@pytest.mark.parametrize(
+    ("new", "old"), [("inject", "hurt"), ("heal", "mend"), ("probe", "seen")]
+)
+def test_function_given_under_both_keywords_is_rejected(new: str, old: str) -> None:
+    with pytest.raises(
+        TypeError, match=f"{old} is an older name for {new}, but both were given"
+    ):
+        splitbrain.fault("x", print, print, print, **{old: print})
+
+
+def test_missing_function_is_rejected() -> None:
+    with pytest.raises(TypeError, match=r"probe must be an async function .*, not None"):
+        splitbrain.fault("x", print, print)
+
+
+async def test_run_context_is_also_available_as_world(stand: Stand) -> None:
+    injector = splitbrain.FaultInjector(FaultContext(stand.run, SystemFaults()))
+    assert injector.run is injector.world is injector.context.world is stand.run
+
+
+async def test_fault_may_define_its_own_run_method(stand: Stand) -> None:
+    class Command(splitbrain.FaultInjector):
+        name = "command"
+
+        def run(self, node: str) -> str:
+            return f"ran on {node}"
+
+        async def start(self, injection):
+            (node,) = await self.resolve_targets(injection)
+            return [self.proof(node, True, self.run(node))]
+
+    stand.nemesis = nemesis_of(stand.run, {"command": Command})
+    (proof,) = (await stand.start("command", "n1"))["proof"]
+    assert proof["observed"] == "ran on n1"
+
+
+def test_public_names_exist_and_are_imported_lazily() -> None:
     program = (
         "import sys, splitbrain\n"
         "before = set(sys.modules)\n"

@@ -1,4 +1,4 @@
-"""Each fault on the simulated cluster: it has an effect and proves it, and its stop ends the effect."""
+"""On a simulated cluster, each fault takes effect, proves it, and is healed by its stop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ LINKS = tuple((i, j) for i in NODES for j in NODES if i != j)
 
 
 @pytest.mark.parametrize("shape", ALL_SHAPES)
-async def test_partition(stand: Stand, shape: str) -> None:
+async def test_partition_cuts_and_heals_exactly_its_links(stand: Stand, shape: str) -> None:
     leader = await stand.leader()
     value = await stand.start("partition", shape=shape)
     cut = {tuple(pair) for pair in value["parameters"]["cut"]}
@@ -26,7 +26,7 @@ async def test_partition(stand: Stand, shape: str) -> None:
     assert all((await stand.testbed.net.reach(LINKS, timeout_s=0.5)).values())
 
 
-async def test_a_partition_by_pairs_and_by_targets(stand: Stand) -> None:
+async def test_partition_can_be_specified_by_links_or_by_targets(stand: Stand) -> None:
     value = await stand.start("partition", cut=[["n1", "n2"]], id="a")
     assert value["parameters"]["cut"] == [["n1", "n2"]]
     value = await stand.start("partition", "n4", "n5", id="b")
@@ -43,7 +43,9 @@ async def test_a_partition_by_pairs_and_by_targets(stand: Stand) -> None:
     assert [link for link in LINKS if not reached[link]] == [("n1", "n2")]
 
 
-async def test_the_next_leader_is_cut_off_and_the_last_one_is_back(stand: Stand) -> None:
+async def test_next_leader_shape_isolates_the_new_leader_and_reconnects_the_old_one(
+    stand: Stand,
+) -> None:
     first = await stand.leader()
     await stand.start("partition", shape="next-leader", id="a")
     await asyncio.sleep(3)
@@ -58,8 +60,8 @@ async def test_the_next_leader_is_cut_off_and_the_last_one_is_back(stand: Stand)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-async def test_a_grudge_silences_one_way_of_real_messages(stand: Stand, role: str) -> None:
-    """The receiver gets nothing from the nodes in its grudge, and all nodes still hear it."""
+async def test_grudge_blocks_messages_in_one_direction(stand: Stand, role: str) -> None:
+    """The receiver gets nothing from the nodes in its grudge, but its own messages arrive."""
     leader, other = await stand.leader(), await stand.other()
     receiver, sender = (leader, other) if role == "leader" else (other, leader)
     value = await stand.start("partition", grudge={receiver: [sender]})
@@ -84,7 +86,9 @@ async def test_a_grudge_silences_one_way_of_real_messages(stand: Stand, role: st
 @pytest.mark.parametrize(
     ("fault", "process"), [("kill", "absent"), ("power", "absent"), ("pause", "stopped")]
 )
-async def test_faults_of_processes(stand: Stand, fault: str, process: str) -> None:
+async def test_process_faults_affect_only_their_targets_until_stopped(
+    stand: Stand, fault: str, process: str
+) -> None:
     leader = await stand.leader()
     value = await stand.start(fault, "leader", "n1")
     assert value["targets"] == list(dict.fromkeys([leader, "n1"]))
@@ -116,7 +120,9 @@ async def _speed(stand: Stand, name: str) -> float:
 
 
 @pytest.mark.parametrize("delta_ms", [-288_000.0, 3.0])
-async def test_a_clock_jump(stand: Stand, delta_ms: float) -> None:
+async def test_clock_jump_shifts_the_wall_clock_until_healed(
+    stand: Stand, delta_ms: float
+) -> None:
     value = await stand.start("clock-jump", "n2", "n3", delta_ms=delta_ms)
     assert effects(value) == [True, True]
     for name in NODES:
@@ -129,7 +135,9 @@ async def test_a_clock_jump(stand: Stand, delta_ms: float) -> None:
 @pytest.mark.parametrize(
     ("period_ms", "delta_ms"), [(8.0, 4.0), (37.0, 262_144.0), (1024.0, 4.0)]
 )
-async def test_a_clock_strobe(stand: Stand, period_ms: float, delta_ms: float) -> None:
+async def test_clock_strobe_alternates_between_two_offsets(
+    stand: Stand, period_ms: float, delta_ms: float
+) -> None:
     value = await stand.start("clock-strobe", "n2", delta_ms=delta_ms, period_ms=period_ms)
     assert effects(value) == [True]
     offsets = set()
@@ -142,7 +150,7 @@ async def test_a_clock_strobe(stand: Stand, period_ms: float, delta_ms: float) -
 
 
 @pytest.mark.parametrize("rate", [-0.1, 0.05])
-async def test_a_clock_drift(stand: Stand, rate: float) -> None:
+async def test_clock_drift_changes_the_clock_speed(stand: Stand, rate: float) -> None:
     assert effects(await stand.start("clock-drift", "n2", rate=rate)) == [True]
     assert await _speed(stand, "n2") == pytest.approx(1 + rate, abs=1e-6)
     assert effects(await stand.stop("clock-drift")) == [True]
@@ -150,29 +158,29 @@ async def test_a_clock_drift(stand: Stand, rate: float) -> None:
     assert await _wall_off_ms(stand, "n2") == 0
 
 
-async def test_a_delay(stand: Stand) -> None:
+async def test_delay_slows_only_the_links_of_its_target(stand: Stand) -> None:
     net = stand.testbed.net
     assert effects(await stand.start("delay", "n2", delay_ms=100, jitter_ms=20)) == [True]
     assert 200 <= await net.round_trip_ms("n2", "n4") < 250
-    assert await net.round_trip_ms("n3", "n4") < 100, "other links are as they were"
+    assert await net.round_trip_ms("n3", "n4") < 100, "other links are unaffected"
     await stand.stop("delay")
     assert await net.round_trip_ms("n2", "n4") < 100
 
 
 @pytest.mark.parametrize("rate_kbps", [50.0, 300.0])
-async def test_a_rate(stand: Stand, rate_kbps: float) -> None:
+async def test_rate_limits_only_the_links_of_its_target(stand: Stand, rate_kbps: float) -> None:
     await stand.load()
     assert effects(await stand.start("rate", "n2", rate_kbps=rate_kbps)) == [True]
     slow_ms = await _burst_ms(stand, "n2", "n4")
-    assert slow_ms > 100 * 480 / rate_kbps, "a hundred messages of 60 bytes and more"
-    assert await _burst_ms(stand, "n3", "n4") < 50, "other links are as they were"
+    assert slow_ms > 100 * 480 / rate_kbps, "100 messages of at least 60 bytes each"
+    assert await _burst_ms(stand, "n3", "n4") < 50, "other links are unaffected"
     await stand.stop("rate")
     await asyncio.sleep(1)
     assert await _burst_ms(stand, "n2", "n4") < 50
 
 
 @pytest.mark.parametrize("direction", ["from", "to"])
-async def test_a_delay_of_one_direction(stand: Stand, direction: str) -> None:
+async def test_one_way_delay_affects_only_one_direction(stand: Stand, direction: str) -> None:
     await stand.load()
     leader = await stand.leader()
     other = next(node for node in NODES if node != leader)
@@ -192,7 +200,7 @@ async def test_a_delay_of_one_direction(stand: Stand, direction: str) -> None:
 
 
 async def _burst_ms(stand: Stand, source: str, target: str) -> float:
-    """The longest round trip of a hundred echoes that are sent at once."""
+    """Return the longest round trip among 100 concurrent echoes."""
     net = stand.testbed.net
     calls = [net.round_trip_ms(source, target, timeout_s=20) for _ in range(100)]
     return max(
@@ -210,15 +218,15 @@ async def _burst_ms(stand: Stand, source: str, target: str) -> float:
         ("corruption", "all", {"corrupt": 0.05}),
     ],
 )
-async def test_faults_of_chance_are_proven_over_their_band(
+async def test_probabilistic_faults_are_proven_at_their_stop(
     stand: Stand, fault, target, size
 ) -> None:
     await stand.load()
     value = await stand.start(fault, target, **size)
-    assert value["proof"] == [], "nothing can be said yet"
+    assert value["proof"] == [], "there is no proof before the stop"
     await asyncio.sleep(3)
     assert effects(await stand.stop(fault)) == [True]
-    await asyncio.sleep(0.5)  # copies and held messages that are still on their way
+    await asyncio.sleep(0.5)  # let duplicated and delayed messages arrive
     before = await stand.testbed.net.counts()
     await asyncio.sleep(2)
     after = await stand.testbed.net.counts()
@@ -228,11 +236,11 @@ async def test_faults_of_chance_are_proven_over_their_band(
     sent = sum(after[link].sent - before[link].sent for link in LINKS)
     received = sum(after[link].received - before[link].received for link in LINKS)
     assert sent > 500
-    assert abs(sent - received) < 30, "but for those on their way"
+    assert abs(sent - received) < 30, "only messages in flight are missing"
 
 
 async def _put_ms(stand: Stand) -> float:
-    """The duration of the fastest of some writes."""
+    """Return the duration of the fastest of five writes."""
     session = await stand.running.kv(await stand.leader())
     quickest = 1e9
     for number in range(5):
@@ -243,10 +251,10 @@ async def _put_ms(stand: Stand) -> float:
     return quickest
 
 
-async def test_a_slow_disk_is_timed_by_its_node(stand: Stand) -> None:
+async def test_slow_disk_is_proven_by_sync_times(stand: Stand) -> None:
     usual_ms = await _put_ms(stand)
     value = await stand.start("disk-slow", "all", extra_ms=200.0)
-    assert effects(value) == [], "nothing can be said yet"
+    assert effects(value) == [], "there is no proof before the stop"
     assert await _put_ms(stand) >= 200 > usual_ms
     assert effects(await stand.stop("disk-slow")) == [True] * 5
     assert await _put_ms(stand) < 200
@@ -255,7 +263,7 @@ async def test_a_slow_disk_is_timed_by_its_node(stand: Stand) -> None:
 
 
 @pytest.mark.parametrize("fault", ["disk-error", "disk-full"])
-async def test_a_store_whose_disk_fails_ends_and_keeps_what_it_acknowledged(
+async def test_store_exits_on_a_disk_failure_and_restarts_after_the_repair(
     stand: Stand, fault: str
 ) -> None:
     await stand.load()
@@ -267,7 +275,7 @@ async def test_a_store_whose_disk_fails_ends_and_keeps_what_it_acknowledged(
     await stand.start("kill", "n1")
     await stand.stop("kill")
     statuses = [stand.testbed.node(name).state().status for name in NODES]
-    assert statuses == ["exited"] * 5, "nobody starts a node on a failing disk"
+    assert statuses == ["exited"] * 5, "no node is restarted on a failing disk"
     await stand.stop(fault)
     await asyncio.sleep(3)
     assert [stand.testbed.node(name).state().status for name in NODES] == ["running"] * 5
@@ -277,7 +285,7 @@ async def test_a_store_whose_disk_fails_ends_and_keeps_what_it_acknowledged(
     assert (await stand.testbed.node("n2").observe()).process == "running"
 
 
-async def test_an_admin_action_moves_the_leadership(stand: Stand) -> None:
+async def test_admin_action_transfers_the_leadership(stand: Stand) -> None:
     leader, other = await stand.leader(), await stand.other()
     value = await stand.start("admin", "leader", action="transfer-leader", to=other)
     assert value["targets"] == [leader]
@@ -287,7 +295,7 @@ async def test_an_admin_action_moves_the_leadership(stand: Stand) -> None:
     assert effects(value) == [None]
 
 
-async def test_heal_all_heals_all(stand: Stand) -> None:
+async def test_heal_all_heals_every_fault(stand: Stand) -> None:
     await stand.start("partition", shape="random-halves")
     await stand.start("kill", "n1")
     await stand.start("pause", "n2")
@@ -322,7 +330,7 @@ async def test_nodes_that_were_paused_together_still_elect_a_leader(stand: Stand
         await asyncio.sleep(2)
 
 
-async def test_faults_of_one_disk_add_up_to_the_worst(stand: Stand) -> None:
+async def test_worst_of_several_disk_faults_applies(stand: Stand) -> None:
     await stand.load()
     disk = stand.testbed.node("n2").disk  # type: ignore[attr-defined]
     await stand.start("disk-slow", "n2", id="a", extra_ms=100.0)
@@ -337,11 +345,13 @@ async def test_faults_of_one_disk_add_up_to_the_worst(stand: Stand) -> None:
     assert stand.testbed.node("n2").state().status == "running"
     await stand.start("disk-slow", "n3", id="e", extra_ms=100.0)
     await stand.start("truncate", "n3", id="f")
-    assert effects(await stand.stop("disk-slow", id="e")) == ["truncate"], "another process"
+    assert effects(await stand.stop("disk-slow", id="e")) == ["truncate"], (
+        "the node was restarted"
+    )
 
 
 @pytest.mark.parametrize("fault", ["bit-flip", "truncate"])
-async def test_a_store_on_damaged_data_is_alone_until_they_are_whole(
+async def test_store_with_corrupted_data_is_partitioned_until_it_is_restored(
     stand: Stand, fault: str
 ) -> None:
     await stand.load()
@@ -357,7 +367,7 @@ async def test_a_store_on_damaged_data_is_alone_until_they_are_whole(
     await stand.start("kill", "n1", "n2")
     await stand.stop("kill")
     assert node.state().status == ("exited" if refuses_to_start else "killed"), (
-        "not on such data"
+        "the node must not be restarted on corrupted data"
     )
     damaged = await node.get("raft.log")
     await stand.stop(fault)
@@ -370,7 +380,7 @@ async def test_a_store_on_damaged_data_is_alone_until_they_are_whole(
     assert await _put_ms(stand) < 50
 
 
-async def test_a_raft_group_gets_other_members(stand: Stand) -> None:
+async def test_change_members_sets_the_requested_voters(stand: Stand) -> None:
     await stand.load()
     for voters in (["n1", "n2", "n3"], ["n3", "n4", "n5"], ["n1", "n2", "n3", "n4", "n5"]):
         value = await stand.start("change-members", voters=voters)

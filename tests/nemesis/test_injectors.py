@@ -1,4 +1,4 @@
-"""Built-in faults and plugins are written, registered and run in the same way."""
+"""Built-in faults and plugin faults are written, registered and run in the same way."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from splitbrain import Fault, FaultInjector, Options, option
 
 
 class HiccupOptions(Options, owner="hiccup"):
-    hiccups: int = option(1, "Number of times that the node stands still.")
+    hiccups: int = option(1, "Number of times that the node is paused.")
 
 
 class Hiccup(FaultInjector):
     name = "hiccup"
-    description = "a node stands still"
+    description = "Pauses a node briefly."
     legend = "node had a hiccup"
     one_shot = True
     kind = Fault.PAUSE
@@ -40,7 +40,7 @@ class Hiccup(FaultInjector):
 
     async def start(self, injection):
         name, *_ = await self.resolve_targets(injection)
-        node, states = self.world.testbed.node(name), []
+        node, states = self.run.testbed.node(name), []
         for _ in range(self.options.hiccups):
             await node.pause()
             states.append((await node.observe()).process)
@@ -69,7 +69,7 @@ def spec_of(fault: str, **options: int) -> TestSpec:
     )
 
 
-def test_a_copy_of_a_built_in_fault_is_a_plugin(tmp_path: Path) -> None:
+def test_copy_of_a_built_in_fault_works_as_a_plugin(tmp_path: Path) -> None:
     text = Path(restart.__file__).read_text().replace('"restart"', '"reboot"')
     names = load(
         tmp_path / "reboot.py",
@@ -112,32 +112,30 @@ def test_the_requirements_of_a_plugin_are_checked_before_the_run(
 
 
 async def test_every_bundled_fault_draws_valid_injections(stand: Stand) -> None:
-    context = FaultContext(stand.world, MINITIKV.system)
+    context = FaultContext(stand.run, MINITIKV.system)
     for name, nemesis in MINITIKV.nemeses.items():
         for number in range(30):
             injection = checked_draw(context.instance(nemesis), Random(number).stream(name))
             assert set(injection.targets) <= set(ALL_ROLES)
 
 
-def test_a_wrong_draw_is_reported_with_its_class() -> None:
+def test_invalid_draw_is_reported_with_its_class() -> None:
     class Rot(FaultInjector):
         name = "rot"
 
         def draw(self, stream: Stream) -> Injection:
             return Injection("rust", "n1")  # type: ignore[arg-type]
 
-    problems = (
-        "targets should be a list of names, was 'n1'; fault should be one of rot, was 'rust'"
-    )
-    with pytest.raises(HarnessError, match=rf"Rot.* broke its contract in draw: {problems}"):
+    problems = "targets must be a list of names, not 'n1'; fault must be one of rot, not 'rust'"
+    with pytest.raises(HarnessError, match=rf"Rot.* violated its contract in draw: {problems}"):
         checked_draw(drawing({"rot": Rot})["rot"], Random(1).stream("rot"))
 
 
-def test_faults_that_stored_histories_treat_as_one_shot_still_are() -> None:
+def test_faults_that_stored_histories_treat_as_one_shot_are_still_one_shot() -> None:
     assert {name for name, fault in MINITIKV.injectors.items() if fault.one_shot} >= ONE_SHOT
 
 
-def test_a_test_of_postgres_does_not_import_the_faults_of_minitikv(tmp_path: Path) -> None:
+def test_postgres_run_does_not_import_minitikv_faults(tmp_path: Path) -> None:
     (tmp_path / "hiccup.py").write_text(HICCUP)
     program = """
 import contextlib, sys

@@ -1,4 +1,4 @@
-"""Limits of memory and processor time in containers, proven by the kernel's counters."""
+"""Memory and CPU limits in containers, proven by the kernel's counters."""
 
 from __future__ import annotations
 
@@ -13,20 +13,22 @@ from .conftest import Stand, effects
 pytestmark = [pytest.mark.docker, pytest.mark.processes]
 
 
-def test_nodes_are_starved_and_held_back_and_recover(docker) -> None:
+def test_nodes_recover_from_oom_kills_and_cpu_throttling(docker) -> None:
     async def body(stand: Stand) -> None:
         await stand.load()
         leader = await stand.leader()
         value = await stand.start("oom", leader)
         assert effects(value) == [True]
         assert "out of memory" in value["proof"][0]["observed"]
-        assert stand.testbed.crashes() == (), "it was told to"
+        assert stand.testbed.crashes() == (), "an injected kill is not a crash"
         assert effects(await stand.stop("oom")) == [True]
         other = await stand.other()
-        await stand.start("cpu", other, cores=0.3)  # enough to start again with
+        await stand.start("cpu", other, cores=0.3)  # enough for a restart
         await stand.start("oom", other, id="again")
-        assert effects(await stand.stop("oom", id="again")) == [True], "memory is there again"
-        assert effects(await stand.stop("cpu")) == ["oom"], "its process is another one"
+        assert effects(await stand.stop("oom", id="again")) == [True], (
+            "the memory limit is restored"
+        )
+        assert effects(await stand.stop("cpu")) == ["oom"], "the process was restarted"
         await stand.start("cpu", "all", id="all", cores=0.01)  # less than heartbeats need
         await asyncio.sleep(2)
         assert effects(await stand.stop("cpu", id="all")) == [True] * 3
@@ -41,7 +43,7 @@ def test_nodes_are_starved_and_held_back_and_recover(docker) -> None:
 
 
 @pytest.mark.deep
-def test_limits_that_do_nothing_are_denied(docker) -> None:
+def test_limits_without_effect_are_disproven(docker) -> None:
     async def body(stand: Stand) -> None:
         await stand.load()
         assert effects(await stand.start("oom", "n1")) == [False]
@@ -51,12 +53,12 @@ def test_limits_that_do_nothing_are_denied(docker) -> None:
         assert set(effects(await stand.stop("cpu"))) == {False}
         await stand.testbed.node("n2").kill()
         value = await stand.start("oom", "n2", id="dead")
-        assert effects(value) != [True], "a kill is no want of memory"
+        assert effects(value) != [True], "an ordinary kill does not prove an out-of-memory kill"
 
-    docker(body, deaf=True)
+    docker(body, inert=True)
 
 
 @pytest.mark.parametrize("fault", ["oom", "cpu"])
-async def test_elsewhere_they_are_refused(stand: Stand, fault: str) -> None:
+async def test_limits_are_rejected_outside_docker(stand: Stand, fault: str) -> None:
     with pytest.raises((Unsupported, HarnessError), match="use --on docker"):
         await stand.start(fault, "n1", cores=0.1)

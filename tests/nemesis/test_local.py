@@ -1,4 +1,4 @@
-"""Each fault on real processes: it has an effect and proves it, and its stop ends the effect."""
+"""On real processes, each fault takes effect, proves it, and is healed by its stop."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ LINKS = tuple((i, j) for i in NODES[:3] for j in NODES[:3] if i != j)
 
 
 async def _await_links(stand: Stand) -> None:
-    """Wait until all links work: nodes that were just started dial each other with pauses."""
+    """Wait until all links work. Newly started nodes connect to each other with backoff."""
     for _ in range(5):
         if all((await stand.testbed.net.reach(LINKS, timeout_s=2)).values()):
             return
-    raise AssertionError("links do not come up")
+    raise AssertionError("the links did not come up")
 
 
-def test_links_and_processes(local) -> None:
+def test_link_and_process_faults_take_effect(local) -> None:
     async def body(stand: Stand) -> None:
         await _await_links(stand)
         value = await stand.start("partition", shape="isolate-leader")
@@ -60,7 +60,7 @@ def test_links_and_processes(local) -> None:
     local(body)
 
 
-def test_clocks(local) -> None:
+def test_clock_faults_take_effect(local) -> None:
     async def body(stand: Stand) -> None:
         async def off_ms(name: str) -> float:
             observation = await stand.testbed.node(name).observe()
@@ -84,7 +84,7 @@ def test_clocks(local) -> None:
     local(body)
 
 
-def test_injectors_that_do_nothing_are_denied(local) -> None:
+def test_injectors_without_effect_are_disproven(local) -> None:
     async def body(stand: Stand) -> None:
         await _await_links(stand)
         sizes = {"delta_ms": 50, "period_ms": 40, "rate": 0.1}
@@ -97,18 +97,18 @@ def test_injectors_that_do_nothing_are_denied(local) -> None:
             assert effects(await stand.start(fault, "n1", **sizes)) == [False]
             if fault != "clock-jump":
                 await stand.stop(fault)
-        # On a busy machine an echo may be slow without a fault: then the proof is not conclusive.
+        # On a busy machine an echo can be slow without a fault, which makes the proof inconclusive.
         results = [
             effects(await stand.start("delay", "n1", delay_ms=300, id=str(number)))[0]
             for number in range(2)
         ]
         assert results[0] is False
-        assert results[1] == "delay", "the book says that one is in force"
+        assert results[1] == "delay", "the ledger records the first delay as active"
 
-    local(body, deaf=True)
+    local(body, inert=True)
 
 
-def test_disks(local) -> None:
+def test_disk_faults_take_effect(local) -> None:
     async def body(stand: Stand) -> None:
         await _await_links(stand)
         await stand.load(3)
@@ -118,7 +118,7 @@ def test_disks(local) -> None:
         for fault, words in (
             ("disk-full", "No space left on device"),
             ("bit-flip", "raft.log is corrupt at byte"),
-            ("truncate", "the node runs on it"),
+            ("truncate", "the node kept running"),
         ):
             value = await stand.start(fault, "leader")
             assert effects(value) == [True], value["proof"]

@@ -1,4 +1,4 @@
-"""If another fault explains an observation, the proof is masked: neither effective nor denied."""
+"""If another fault could explain an observation, the proof is masked and shows nothing."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from .conftest import Stand, effects, on
 
 def with_and_without_effect(body):
     """The masks must be the same whether or not the second fault has an effect."""
-    return pytest.mark.parametrize("deaf_second", [False, True])(body)
+    return pytest.mark.parametrize("inert_second", [False, True])(body)
 
 
 class Silenced:
-    """A context in which faults have no effect on the stand's testbed."""
+    """A context manager that disables fault injection on the stand's testbed."""
 
     def __init__(self, stand: Stand, names: tuple[str, ...]) -> None:
         self._testbed, self._names = stand.testbed, names
@@ -40,38 +40,38 @@ class Silenced:
 INJECTIONS = ("cut", "shape", "kill", "power", "pause", "jump", "strobe", "drift")
 
 
-def silenced(stand: Stand, deaf: bool) -> Silenced:
-    return Silenced(stand, INJECTIONS if deaf else ())
+def silenced(stand: Stand, inert: bool) -> Silenced:
+    return Silenced(stand, INJECTIONS if inert else ())
 
 
 @with_and_without_effect
-async def test_pause_on_a_killed_node_and_kill_on_a_paused_one(
-    stand: Stand, deaf_second
+async def test_kill_masks_a_pause_but_pause_does_not_mask_a_kill(
+    stand: Stand, inert_second
 ) -> None:
     await stand.start("kill", "n1")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         assert effects(await stand.start("pause", "n1", "n2"))[0] == "kill"
     assert effects(await stand.stop("pause"))[0] == "kill"
     assert effects(await stand.stop("kill")) == [True]
     await stand.start("pause", "n3")
-    with silenced(stand, deaf_second):
-        # A paused process can be killed, and that can be seen.
-        assert effects(await stand.start("kill", "n3", id="b")) == [not deaf_second]
+    with silenced(stand, inert_second):
+        # Killing a paused process has an observable effect.
+        assert effects(await stand.start("kill", "n3", id="b")) == [not inert_second]
 
 
 @with_and_without_effect
-async def test_kill_on_a_node_without_power(stand: Stand, deaf_second) -> None:
+async def test_power_loss_masks_a_kill(stand: Stand, inert_second) -> None:
     await stand.start("power", "n1", "n2")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("kill", "n2", "n3")
-    assert effects(value) == ["power", not deaf_second]
+    assert effects(value) == ["power", not inert_second]
     await stand.stop("kill")
     processes = [(await stand.testbed.node(n).observe()).process for n in ("n1", "n2", "n3")]
-    assert processes == ["absent", "absent", "running"], "the other fault still holds n2"
+    assert processes == ["absent", "absent", "running"], "the power fault still keeps n2 down"
     assert effects(await stand.stop("power")) == [True, True]
 
 
-async def test_faults_of_one_id_end_each_by_its_own_stop(stand: Stand) -> None:
+async def test_different_faults_with_the_same_id_stop_independently(stand: Stand) -> None:
     await stand.start("pause", "n1", id="x")
     await stand.start("kill", "n2", id="x")
     assert effects(await stand.stop("kill", id="x")) == [True]
@@ -79,7 +79,7 @@ async def test_faults_of_one_id_end_each_by_its_own_stop(stand: Stand) -> None:
     assert effects(await stand.stop("pause", id="x")) == [True]
 
 
-async def test_two_pauses_of_one_node_end_with_the_last(stand: Stand) -> None:
+async def test_node_paused_twice_resumes_after_the_last_stop(stand: Stand) -> None:
     await stand.start("pause", "n1", id="a")
     assert effects(await stand.start("pause", "n1", "n2", id="b")) == ["pause", True]
     assert effects(await stand.stop("pause", id="a")) == ["pause"]
@@ -88,32 +88,34 @@ async def test_two_pauses_of_one_node_end_with_the_last(stand: Stand) -> None:
 
 
 @with_and_without_effect
-async def test_a_partition_of_dead_and_paused_nodes(stand: Stand, deaf_second) -> None:
+async def test_partition_is_masked_on_dead_and_paused_nodes(stand: Stand, inert_second) -> None:
     await stand.start("kill", "n1")
     await stand.start("pause", "n2")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("partition", "n1", "n2")
     assert set(effects(value)) == {"kill", "pause"}
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("partition", "n1", "n3", id="b")
     effects_by_link = {
         p["target"]: e for p, e in zip(value["proof"], effects(value), strict=True)
     }
-    assert effects_by_link["n3->n4"] is (not deaf_second)
+    assert effects_by_link["n3->n4"] is (not inert_second)
     assert effects_by_link["n1->n4"] == "kill"
     assert effects_by_link["n2->n3"] == "pause"
 
 
 @with_and_without_effect
-async def test_a_partition_inside_another(stand: Stand, deaf_second) -> None:
+async def test_partition_is_masked_on_links_that_are_already_cut(
+    stand: Stand, inert_second
+) -> None:
     await stand.start("partition", "n1", id="a")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("partition", "n1", "n2", id="b")
     effects_by_link = {
         p["target"]: e for p, e in zip(value["proof"], effects(value), strict=True)
     }
     assert {effects_by_link["n1->n3"], effects_by_link["n4->n1"]} == {"partition"}
-    assert {effects_by_link["n2->n3"], effects_by_link["n4->n2"]} == {not deaf_second}
+    assert {effects_by_link["n2->n3"], effects_by_link["n4->n2"]} == {not inert_second}
     value = await stand.stop("partition", id="b")
     effects_by_link = {
         p["target"]: e for p, e in zip(value["proof"], effects(value), strict=True)
@@ -123,38 +125,40 @@ async def test_a_partition_inside_another(stand: Stand, deaf_second) -> None:
 
 
 @with_and_without_effect
-async def test_a_partition_of_slow_and_lossy_links(stand: Stand, deaf_second) -> None:
-    """Late probes are waited for, and lost ones are sent again."""
+async def test_partition_is_proven_on_slow_and_lossy_links(stand: Stand, inert_second) -> None:
+    """The fault waits for late probes and resends lost ones."""
     await stand.start("delay", "all", delay_ms=300, jitter_ms=200)
     await stand.start("loss", "all", loss=0.3)
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("partition", shape="isolate-leader")
     results = effects(value)
-    assert results.count(not deaf_second) >= 6
-    assert deaf_second not in results
-    assert set(results) <= {not deaf_second, "delay", "loss"}
+    assert results.count(not inert_second) >= 6
+    assert inert_second not in results
+    assert set(results) <= {not inert_second, "delay", "loss"}
 
 
 @pytest.mark.parametrize("fault", ["clock-jump", "clock-strobe", "clock-drift"])
 @with_and_without_effect
-async def test_clocks_of_dead_and_paused_nodes(stand: Stand, deaf_second, fault) -> None:
+async def test_clock_faults_are_masked_on_dead_and_paused_nodes(
+    stand: Stand, inert_second, fault
+) -> None:
     await stand.start("kill", "n1")
     await stand.start("pause", "n2")
     sizes = {"delta_ms": 50.0, "period_ms": 20.0, "rate": 0.1}
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start(fault, "n1", "n2", "n3", **sizes)
-    assert effects(value) == ["kill", "pause", not deaf_second]
+    assert effects(value) == ["kill", "pause", not inert_second]
 
 
 @with_and_without_effect
-async def test_clock_faults_over_each_other(stand: Stand, deaf_second) -> None:
+async def test_overlapping_clock_faults_mask_each_other(stand: Stand, inert_second) -> None:
     sizes = {"delta_ms": 50.0, "period_ms": 200.0, "rate": 0.1}
     await stand.start("clock-strobe", "n1", id="a", **sizes)
     await stand.start("clock-drift", "n1", id="b", **sizes)
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         assert effects(await stand.start("clock-jump", "n1", "n2", id="c", **sizes)) == [
             "clock-strobe",
-            not deaf_second,
+            not inert_second,
         ]
         assert effects(await stand.start("clock-strobe", "n1", id="d", **sizes)) == [
             "clock-strobe"
@@ -165,19 +169,19 @@ async def test_clock_faults_over_each_other(stand: Stand, deaf_second) -> None:
 
 
 @with_and_without_effect
-async def test_a_strobe_and_a_jump_of_a_drifting_clock(stand: Stand, deaf_second) -> None:
-    """The drift changes the wall clock too, by more than a small strobe does."""
+async def test_drift_does_not_mask_a_strobe_or_a_jump(stand: Stand, inert_second) -> None:
+    """The drift also changes the wall clock, by more than a small strobe does."""
     await stand.start("clock-drift", "n1", rate=0.1)
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         strobe = await stand.start("clock-strobe", "n1", delta_ms=4.0, period_ms=1024.0)
-    assert effects(strobe) == [not deaf_second]
+    assert effects(strobe) == [not inert_second]
     await stand.stop("clock-strobe")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         jump = await stand.start("clock-jump", "n1", delta_ms=11.4)
-    assert effects(jump) == [not deaf_second]
+    assert effects(jump) == [not inert_second]
 
 
-async def test_one_clock_fault_ends_and_the_other_stays(stand: Stand) -> None:
+async def test_stopping_one_clock_fault_keeps_the_other_active(stand: Stand) -> None:
     await stand.start("clock-drift", "n1", rate=0.1)
     await stand.start("clock-strobe", "n1", "n2", delta_ms=4.0, period_ms=64.0)
     assert effects(await stand.stop("clock-strobe")) == ["clock-drift", True]
@@ -189,7 +193,7 @@ async def test_one_clock_fault_ends_and_the_other_stays(stand: Stand) -> None:
     assert speed == pytest.approx(1.1, abs=1e-3)
 
 
-async def test_a_clock_is_righted_once_its_paused_node_goes_on(stand: Stand) -> None:
+async def test_clock_is_reset_when_its_paused_node_resumes(stand: Stand) -> None:
     await stand.start("clock-jump", "n1", delta_ms=5000, id="j")
     await stand.start("clock-drift", "n1", rate=0.1)
     await stand.start("pause", "n1")
@@ -199,7 +203,7 @@ async def test_a_clock_is_righted_once_its_paused_node_goes_on(stand: Stand) -> 
     assert observation.wall_ns == observation.base_wall_ns
 
 
-CHANCE = [
+PROBABILISTIC = [
     ("loss", {"loss": 0.1}),
     ("duplication", {"duplicate": 0.1}),
     ("reordering", {"reorder": 0.2}),
@@ -215,62 +219,66 @@ QUICK = {("loss", "kill"), ("duplication", "pause"), ("reordering", "partition")
         pytest.param(
             fault, size, other, marks=[] if (fault, other) in QUICK else [pytest.mark.deep]
         )
-        for fault, size in CHANCE
+        for fault, size in PROBABILISTIC
         for other in ("kill", "power", "pause", "partition")
     ],
 )
 @with_and_without_effect
-async def test_faults_of_chance_beside_others(
-    stand: Stand, deaf_second, fault, size, other
+async def test_probabilistic_faults_are_proven_on_links_without_other_faults(
+    stand: Stand, inert_second, fault, size, other
 ) -> None:
-    """A killed or cut-off node gets no messages: that must not be taken for the fault ``loss``."""
+    """A killed or partitioned node receives no messages, which must not count as ``loss``."""
     await stand.load()
     other_node = await stand.other()
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         await stand.start(fault, "all", **size)
     await asyncio.sleep(1)
     await stand.start(other, other_node)
     await asyncio.sleep(2)
     await stand.stop(other)
     await asyncio.sleep(1)
-    assert effects(await stand.stop(fault)) == [not deaf_second]
+    assert effects(await stand.stop(fault)) == [not inert_second]
 
 
-@pytest.mark.parametrize(("fault", "size"), CHANCE)
+@pytest.mark.parametrize(("fault", "size"), PROBABILISTIC)
 @with_and_without_effect
-async def test_faults_of_chance_on_links_that_another_fault_touched(
-    stand: Stand, deaf_second, fault, size
+async def test_probabilistic_faults_are_masked_on_links_that_another_fault_affected(
+    stand: Stand, inert_second, fault, size
 ) -> None:
     await stand.load()
     name = await stand.other()
     await stand.start("kill", name)
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         await stand.start(fault, name, **size)
     await stand.stop("kill")
     await asyncio.sleep(3)
-    assert effects(await stand.stop(fault)) == ["kill"], "it was dead for a part of the band"
+    assert effects(await stand.stop(fault)) == ["kill"], (
+        "the node was dead for part of the fault"
+    )
 
 
 @with_and_without_effect
-async def test_a_delay_of_dead_or_slow_links(stand: Stand, deaf_second) -> None:
+async def test_delay_is_masked_only_if_all_its_links_are_dead(
+    stand: Stand, inert_second
+) -> None:
     await stand.start("kill", "n1")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         assert effects(await stand.start("delay", "n1", delay_ms=50, id="a")) == ["kill"]
         value = await stand.start("delay", "n1", "n2", delay_ms=50, id="b")
-    assert effects(value) == [not deaf_second], "n2's other links can be seen"
+    assert effects(value) == [not inert_second], "n2's other links can still be measured"
 
 
 @with_and_without_effect
-async def test_a_delay_over_another(stand: Stand, deaf_second) -> None:
+async def test_delay_is_masked_by_an_earlier_delay(stand: Stand, inert_second) -> None:
     await stand.start("delay", "all", delay_ms=60, id="a")
-    with silenced(stand, deaf_second):
+    with silenced(stand, inert_second):
         value = await stand.start("delay", "n1", delay_ms=50, id="b")
     assert effects(value) == ["delay"]
 
 
-@on(deaf=True)
-async def test_few_messages_deny_nothing(stand: Stand) -> None:
-    """Without writes, and in so short a time, no lost message proves nothing."""
+@on(inert=True)
+async def test_too_few_messages_do_not_disprove_loss(stand: Stand) -> None:
+    """Without writes and in so short a time, the absence of lost messages shows nothing."""
     await stand.start("loss", "n1", loss=0.05)
     await asyncio.sleep(0.1)
     assert effects(await stand.stop("loss")) == [None]

@@ -1,4 +1,4 @@
-"""An injector that does nothing must be detected, by the fault's proof and by the verdict."""
+"""An injector that has no effect must be detected, both by its proof and by the verdict."""
 
 from __future__ import annotations
 
@@ -39,23 +39,23 @@ FAULTS: list[tuple[str, tuple[str, ...], dict[str, Any]]] = [
     ("bit-flip", ("n1",), {"alone": False}),
     ("truncate", ("minority",), {}),
 ]
-OVER_THEIR_BAND = ("loss", "duplication", "reordering", "corruption", "disk-slow")
-OVER_THEIR_BAND += ("disk-error", "disk-full")
+PROVEN_AT_STOP = ("loss", "duplication", "reordering", "corruption", "disk-slow")
+PROVEN_AT_STOP += ("disk-error", "disk-full")
 
 
-@on(deaf=True)
-async def test_an_injector_that_does_nothing_is_denied(stand: Stand) -> None:
+@on(inert=True)
+async def test_injector_without_effect_is_disproven(stand: Stand) -> None:
     await stand.load()
     for fault, targets, parameters in FAULTS:
         value = await stand.start(fault, *targets, **parameters)
-        if fault in OVER_THEIR_BAND:
+        if fault in PROVEN_AT_STOP:
             await asyncio.sleep(3)
             value = await stand.stop(fault)
         assert set(effects(value)) == {False}, (fault, targets, parameters)
         await stand.heal()
 
 
-HASTY: list[tuple[str, dict[str, Any]]] = [
+INSTANT: list[tuple[str, dict[str, Any]]] = [
     ("partition", {"cut": [["n1", "n2"], ["n2", "n1"]], "proof": False}),
     ("delay", {"links": [["n1", "n3"]], "delay_ms": 400.0}),
     ("loss", {"links": [["n1", "n3"], ["n3", "n1"]], "loss": 0.9}),
@@ -66,12 +66,12 @@ HASTY: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize("deaf", [False, True])
-@pytest.mark.parametrize(("fault", "parameters"), HASTY)
-async def test_a_hasty_fault_of_a_schedule_is_proven_by_counts(
-    stand: Stand, fault, parameters, deaf
+@pytest.mark.parametrize("inert", [False, True])
+@pytest.mark.parametrize(("fault", "parameters"), INSTANT)
+async def test_instant_scheduled_fault_is_proven_by_message_counts(
+    stand: Stand, fault, parameters, inert
 ) -> None:
-    """Its start and stop take no time, and yet it is proven or denied."""
+    """The start and the stop take no time, but the fault is still proven or disproven."""
     while await stand.leader() != "n1":
         await stand.invoke(
             "start-admin",
@@ -87,27 +87,27 @@ async def test_a_hasty_fault_of_a_schedule_is_proven_by_counts(
     await asyncio.sleep(1)
     began_ns = stand.testbed.time_ns()
     assert effects(await stand.start(fault, **parameters)) == []
-    assert stand.testbed.time_ns() - began_ns < 1_000_000, "but to ask who leads"
+    assert stand.testbed.time_ns() - began_ns < 1_000_000, "only the leader lookup takes time"
     await asyncio.sleep(1)
     stopped_ns = stand.testbed.time_ns()
     proof = effects(await stand.stop(fault))
     assert stand.testbed.time_ns() == stopped_ns
-    # A follower that hears nothing may have nothing to send: that shows nothing.
-    assert set(proof) - {None} == {not deaf}
+    # A follower that receives nothing may have nothing to send, which is inconclusive.
+    assert set(proof) - {None} == {not inert}
 
 
-@pytest.mark.parametrize("deaf", [False, True])
+@pytest.mark.parametrize("inert", [False, True])
 @on(topology="3dc", site_delay_ms=20)
-async def test_the_way_between_sites_is_no_delay(stand: Stand, deaf) -> None:
+async def test_latency_between_sites_does_not_count_as_a_delay(stand: Stand, inert) -> None:
     await stand.load()
     links = [["n1", "n2"], ["n2", "n1"]]
     assert effects(await stand.start("delay", links=links, delay_ms=30.0)) == []
     await asyncio.sleep(3)
-    assert effects(await stand.stop("delay")) == [not deaf]
+    assert effects(await stand.stop("delay")) == [not inert]
 
 
 def verdict(nemesis: str, **settings: Any) -> Result:
-    """The verdict of one whole run."""
+    """Return the result of one whole run."""
     sizes = {"nodes": NODES, "concurrency": 10, "rate_hz": 100.0, "time_limit_s": 15, "seed": 3}
     return run_small_cluster("register", nemesis=(nemesis,), **sizes, **settings)[1]
 
@@ -120,20 +120,20 @@ def verdict(nemesis: str, **settings: Any) -> Result:
         if fault.kinds & SimSubstrate.supports
     ],
 )
-def test_a_whole_run_without_effect_is_unknown(nemesis: str) -> None:
-    result = verdict(nemesis, deaf=True)
+def test_run_whose_faults_have_no_effect_is_unknown(nemesis: str) -> None:
+    result = verdict(nemesis, inert=True)
     assert (result.verdict, result.reason) == ("unknown", "no-effect"), result.summary
-    assert f"the fault {nemesis} was never shown to take effect" in result.summary
-    assert verdict(nemesis, deaf=False).verdict == "valid", "the same run with the fault"
+    assert f"the {nemesis} fault had no confirmed effect" in result.summary
+    assert verdict(nemesis, inert=False).verdict == "valid", "the same run with a working fault"
 
 
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize("nemesis", ["partition", "kill", "power", "pause", "clock", "delay"])
-def test_a_whole_local_run_without_effect_is_unknown(
+def test_local_run_whose_faults_have_no_effect_is_unknown(
     nemesis: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
-    result = verdict(nemesis, deaf=True, substrate="local", directory=str(tmp_path / "run"))
+    result = verdict(nemesis, inert=True, substrate="local", directory=str(tmp_path / "run"))
     assert (result.verdict, result.reason) == ("unknown", "no-effect"), result.summary

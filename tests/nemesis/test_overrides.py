@@ -1,4 +1,4 @@
-"""The options targets, shapes and quiet: they have effect in real runs, and wrong ones are refused."""
+"""The targets, shapes and quiet options take effect in runs, and invalid values are rejected."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SPEC = TestSpec(workload="register", substrate="sim", nemesis=("partition", "kil
 
 
 class Own(FaultInjector):
-    """Draws faults whose targets are no roles, or cannot be overridden."""
+    """Draws faults whose targets either are not roles or cannot be overridden."""
 
     name = "own"
 
@@ -42,7 +42,7 @@ class Own(FaultInjector):
 
 
 def first_faults(seed: int, overrides: Overrides, count: int = 40) -> list[PlannedFault]:
-    """The first faults of a rotation of all families."""
+    """Return the first faults of a plan with several kinds of faults."""
     bundled = {
         name: MINITIKV.nemeses[name] for name in ("partition", "kill", "clock", "network")
     }
@@ -60,7 +60,9 @@ OVERRIDES = st.builds(
 
 @given(seed=st.integers(0, 1 << 30), overrides=OVERRIDES)
 @settings(deadline=None)
-def test_what_is_not_wished_for_stays_as_it_was_drawn(seed: int, overrides: Overrides) -> None:
+def test_overrides_leave_other_random_choices_unchanged(
+    seed: int, overrides: Overrides
+) -> None:
     for overridden, drawn in zip(
         first_faults(seed, overrides), first_faults(seed, Overrides()), strict=True
     ):
@@ -84,7 +86,7 @@ def _with_draft(fault: PlannedFault, **changes: Any) -> PlannedFault:
 
 @given(seed=st.integers(0, 1 << 30))
 @settings(deadline=None, max_examples=30)
-def test_every_word_has_its_turn_before_any_has_the_next(seed: int) -> None:
+def test_every_shape_is_used_once_before_any_repeats(seed: int) -> None:
     shapes = ("halves", "bridge", "isolate-one")
     plan = first_faults(seed, Overrides(shapes=shapes), 90)
     drawn_shapes = [
@@ -96,7 +98,7 @@ def test_every_word_has_its_turn_before_any_has_the_next(seed: int) -> None:
     )
 
 
-def test_shapes_for_a_purpose_come_only_when_asked_for() -> None:
+def test_special_purpose_shapes_are_used_only_on_request() -> None:
     drawn = [fault for seed in range(60) for fault in first_faults(seed, Overrides())]
     shapes = {fault.draft.parameters.get("shape") for fault in drawn} - {None}
     assert shapes == set(ALL_SHAPES) - {
@@ -111,7 +113,7 @@ def test_shapes_for_a_purpose_come_only_when_asked_for() -> None:
 
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.deep)])
-def test_a_run_has_the_shapes_targets_and_quiet_times_that_it_was_asked_for(
+def test_run_uses_the_requested_shapes_targets_and_quiet_periods(
     tmp_path: Path, seed: int
 ) -> None:
     options = {"shapes": "halves, bridge", "targets": "follower", "quiet": 4}
@@ -150,7 +152,7 @@ def test_a_run_has_the_shapes_targets_and_quiet_times_that_it_was_asked_for(
 # --- invalid options ----------------------------------------------------------------------------
 
 
-def refused(*words: str) -> tuple[int, str]:
+def rejected(*words: str) -> tuple[int, str]:
     result = CliRunner().invoke(main, [*words], prog_name="splitbrain")
     assert result.stdout == ""
     (line,) = result.stderr.splitlines()
@@ -165,17 +167,18 @@ def refused(*words: str) -> tuple[int, str]:
             "shapes=halves;bridge",
             "unknown partition shape 'halves;bridge'; did you mean halves",
         ),
-        ("shapes=3", "unknown partition shape '3'; known: bridge, halves"),
+        ("shapes=3", "unknown partition shape '3'; choose from bridge, halves"),
         ("shapes=,", "one or more of random-halves, "),
         ("targets=folower", "unknown target 'folower'; did you mean follower?"),
-        ("targets=n1", "unknown target 'n1'; known: all, busy, follower, leader"),
-        ("quiet=0", "a number from 0.001 to 1000000 is needed"),
-        ("quiet=long", "a number from 0.001 to 1000000 is needed"),
+        ("targets=n1", "unknown target 'n1'; choose from all, busy, follower, leader"),
+        ("quiet=0", "expected a number from 0.001 to 1000000"),
+        ("quiet=long", "expected a number from 0.001 to 1000000"),
     ],
 )
-def test_unknown_words_are_refused_before_the_start(option: str, message: str) -> None:
-    code, line = refused("run", "register", "--on", "sim", "--option", option)
-    assert line.startswith(f"splitbrain: option {option}: ")
+def test_invalid_option_values_are_rejected_before_the_run(option: str, message: str) -> None:
+    code, line = rejected("run", "register", "--on", "sim", "--option", option)
+    name, _, value = option.partition("=")
+    assert line.startswith(f"splitbrain: invalid value {value} for option {name}: ")
     assert message in line
     assert code == 2
 
@@ -189,12 +192,12 @@ def test_unknown_words_are_refused_before_the_start(option: str, message: str) -
         ("targets=follower", 1, 2),
     ],
 )
-def test_words_that_the_testbed_is_too_small_for_are_refused_before_the_start(
+def test_roles_and_shapes_that_need_more_nodes_are_rejected_before_the_run(
     option: str, nodes: int, least: int
 ) -> None:
     words = ("run", "register", "--on", "sim", "--nemesis", "partition,kill")
-    code, line = refused(*words, "--nodes", str(nodes), "--option", option)
-    assert f"option {option} needs {least} nodes or more, and this test has {nodes};" in line
+    code, line = rejected(*words, "--nodes", str(nodes), "--option", option)
+    assert f"option {option} needs at least {least} nodes, but this test has {nodes}." in line
     assert code == 4
     accepted = CliRunner().invoke(
         main, [*words, "--nodes", str(least), "--option", option, "--dry-run"]
@@ -202,14 +205,14 @@ def test_words_that_the_testbed_is_too_small_for_are_refused_before_the_start(
     assert accepted.exit_code == 0, accepted.stderr
 
 
-def test_one_way_shapes_need_a_substrate_that_has_them() -> None:
+def test_one_way_shapes_need_a_substrate_that_supports_them() -> None:
     class TwoWay(SimSubstrate):
         supports = SimSubstrate.supports - {Fault.ONE_WAY}
 
     catalog = msgspec.structs.replace(CATALOG, substrates={**CATALOG.substrates, "sim": TwoWay})
     spec = msgspec.structs.replace(SPEC, options={"shapes": "halves,one-way-in"})
     message = (
-        "option shapes=one-way-in: one-way partitions are not possible on sim: choose a shape"
+        "option shapes=one-way-in: one-way partitions are not supported on sim: choose a shape"
     )
     with pytest.raises(Unsupported, match=message) as caught:
         resolve(spec, catalog)
@@ -218,7 +221,7 @@ def test_one_way_shapes_need_a_substrate_that_has_them() -> None:
     resolve(spec, CATALOG)
 
 
-def test_one_way_shapes_outside_of_the_fault_model_are_told_as_such() -> None:
+def test_one_way_shapes_outside_the_fault_model_are_flagged() -> None:
     from splitbrain.systems.minitikv.system import Minitikv
 
     model = {k: v for k, v in Minitikv.fault_model.items() if k != Fault.ONE_WAY}
@@ -241,11 +244,14 @@ def test_one_way_shapes_outside_of_the_fault_model_are_told_as_such() -> None:
 @pytest.mark.parametrize(
     ("option", "message"),
     [
-        ('shapes = "halvs"', "option shapes=halvs: unknown partition shape 'halvs'"),
-        ('shapes = "bridge"', "option shapes=bridge needs 4 nodes or more"),
+        (
+            'shapes = "halvs"',
+            "invalid value halvs for option shapes: unknown partition shape 'halvs'",
+        ),
+        ('shapes = "bridge"', "option shapes=bridge needs at least 4 nodes"),
     ],
 )
-def test_a_drill_tells_the_line_of_the_option(
+def test_drill_reports_the_line_of_an_invalid_option(
     tmp_path: Path, option: str, message: str
 ) -> None:
     path = tmp_path / "d.toml"
@@ -253,7 +259,7 @@ def test_a_drill_tells_the_line_of_the_option(
         'name = "d"\n[[scenario]]\nname = "s"\nworkload = "register"\non = "sim"\n'
         f'nodes = 3\nnemesis = "partition"\nseeds = [1]\n\n[scenario.options]\n{option}\n'
     )
-    code, line = refused("drill", str(path), "--dry-run")
+    code, line = rejected("drill", str(path), "--dry-run")
     assert f"{path}:11: " in line
     assert message in line
     assert code in (2, 4)

@@ -1,4 +1,4 @@
-"""The guarantees of each shape of partitions, for testbeds of any size and any seed."""
+"""The guarantees of each partition shape, for any number of nodes and any seed."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ NODES = ("n1", "n2", "n3", "n4", "n5")
 
 def draw_cut(shape: str, nodes: list[str], seed: int, leader: str | None = None) -> Pairs:
     pairs = SHAPES[shape](nodes, Random(seed).stream("test"), leader)
-    assert len(pairs) == len(set(pairs)), "no pair comes twice"
+    assert len(pairs) == len(set(pairs)), "no link appears twice"
     return set(pairs)
 
 
 def reachable_nodes(cut: Pairs, nodes: list[str]) -> dict[str, frozenset[str]]:
-    """For each node those with which it can communicate in both directions, including itself."""
+    """Map each node to the nodes that it can reach in both directions, including itself."""
     return {
         node: frozenset(
             other
@@ -48,7 +48,7 @@ def reachable_nodes(cut: Pairs, nodes: list[str]) -> dict[str, frozenset[str]]:
 
 @pytest.mark.parametrize("shape", SHAPES)
 @given(size=st.integers(2, 25), seed=SEEDS)
-def test_a_cut_joins_existing_nodes_and_is_never_empty(
+def test_cut_links_only_existing_nodes_and_is_never_empty(
     shape: str, size: int, seed: int
 ) -> None:
     nodes = [f"n{number + 1}" for number in range(size)]
@@ -71,14 +71,16 @@ def test_halves_follow_the_order_of_the_nodes(nodes: list[str], seed: int) -> No
 
 
 @given(nodes=TESTBEDS, seed=SEEDS)
-def test_random_halves_are_halves_of_any_nodes(nodes: list[str], seed: int) -> None:
+def test_random_halves_splits_the_nodes_evenly(nodes: list[str], seed: int) -> None:
     views = set(reachable_nodes(draw_cut("random-halves", nodes, seed), nodes).values())
     size = len(nodes)
     assert sorted(len(side) for side in views) == [size // 2, size - size // 2]
 
 
 @given(nodes=TESTBEDS, seed=SEEDS, data=st.data())
-def test_the_leader_or_one_alone(nodes: list[str], seed: int, data: st.DataObject) -> None:
+def test_isolating_shapes_isolate_exactly_one_node(
+    nodes: list[str], seed: int, data: st.DataObject
+) -> None:
     leader = data.draw(st.sampled_from(nodes))
     for shape, alone in (("isolate-leader", leader), ("isolate-one", None)):
         views = reachable_nodes(draw_cut(shape, nodes, seed, leader), nodes)
@@ -88,7 +90,9 @@ def test_the_leader_or_one_alone(nodes: list[str], seed: int, data: st.DataObjec
 
 
 @given(nodes=TESTBEDS, seed=SEEDS, data=st.data())
-def test_the_leader_in_a_minority(nodes: list[str], seed: int, data: st.DataObject) -> None:
+def test_leader_in_minority_puts_the_leader_in_the_largest_minority(
+    nodes: list[str], seed: int, data: st.DataObject
+) -> None:
     leader = data.draw(st.sampled_from(nodes))
     views = reachable_nodes(draw_cut("leader-in-minority", nodes, seed, leader), nodes)
     assert len(views[leader]) == (len(nodes) - 1) // 2
@@ -96,7 +100,7 @@ def test_the_leader_in_a_minority(nodes: list[str], seed: int, data: st.DataObje
 
 
 @given(nodes=TESTBEDS, seed=SEEDS)
-def test_a_bridge_sees_all_and_joins_two_halves(nodes: list[str], seed: int) -> None:
+def test_bridge_node_reaches_both_halves(nodes: list[str], seed: int) -> None:
     views = reachable_nodes(draw_cut("bridge", nodes, seed), nodes)
     (bridge,) = (node for node in nodes if views[node] == set(nodes))
     halves = {side for node, side in views.items() if node != bridge}
@@ -106,7 +110,7 @@ def test_a_bridge_sees_all_and_joins_two_halves(nodes: list[str], seed: int) -> 
 
 
 @given(nodes=TESTBEDS, seed=SEEDS)
-def test_in_a_ring_each_sees_a_majority_of_its_own(nodes: list[str], seed: int) -> None:
+def test_each_node_in_a_ring_reaches_a_different_majority(nodes: list[str], seed: int) -> None:
     majorities = set(reachable_nodes(draw_cut("majorities-ring", nodes, seed), nodes).values())
     majority_size = len(nodes) // 2 + 1
     assert len(majorities) == len(nodes)
@@ -114,17 +118,20 @@ def test_in_a_ring_each_sees_a_majority_of_its_own(nodes: list[str], seed: int) 
 
 
 @given(nodes=TESTBEDS, seed=SEEDS)
-def test_one_way_cuts_are_about_one_node(nodes: list[str], seed: int) -> None:
-    deaf, mute = draw_cut("one-way-in", nodes, seed), draw_cut("one-way-out", nodes, seed)
-    ((target,), (source,)) = {j for _, j in deaf}, {i for i, _ in mute}
-    assert deaf == {(node, target) for node in nodes if node != target}
-    assert mute == {(source, node) for node in nodes if node != source}
+def test_one_way_shapes_cut_one_direction_of_one_node(nodes: list[str], seed: int) -> None:
+    no_input, no_output = (
+        draw_cut("one-way-in", nodes, seed),
+        draw_cut("one-way-out", nodes, seed),
+    )
+    ((target,), (source,)) = {j for _, j in no_input}, {i for i, _ in no_output}
+    assert no_input == {(node, target) for node in nodes if node != target}
+    assert no_output == {(source, node) for node in nodes if node != source}
 
 
 LEADERS = ("isolate-leader", "next-leader", "isolate-pd-leader", "isolate-pds")
 
 
-def test_shapes_are_drawn_from_the_stream_alone() -> None:
+def test_shapes_depend_only_on_the_random_stream() -> None:
     for shape in SHAPES:
         cuts = [draw_cut(shape, list(NODES), seed, "n3") for seed in range(40)]
         assert cuts == [draw_cut(shape, list(NODES), seed, "n3") for seed in range(40)]
@@ -132,13 +139,13 @@ def test_shapes_are_drawn_from_the_stream_alone() -> None:
         assert any(a != b for a, b in pairwise(cuts)) != is_fixed
 
 
-# --- cuts that are given ------------------------------------------------------------------------
+# --- explicit cuts ------------------------------------------------------------------------------
 
 LINKS = st.permutations(NODES).map(lambda nodes: (nodes[0], nodes[1]))
 
 
 @given(cut=st.lists(LINKS, max_size=8), grudge=st.lists(LINKS, max_size=8))
-def test_a_grudge_says_from_whom_a_node_takes_nothing(
+def test_grudge_lists_the_blocked_senders_of_each_receiver(
     cut: list[Any], grudge: list[Any]
 ) -> None:
     by_receiver: dict[str, list[str]] = {}
@@ -152,7 +159,7 @@ def test_a_grudge_says_from_whom_a_node_takes_nothing(
     assert len(combined_cut) == len(set(combined_cut))
 
 
-def test_without_a_given_cut_the_shape_decides() -> None:
+def test_shape_applies_only_without_an_explicit_cut() -> None:
     assert explicit_cut({"shape": "bridge"}, NODES) is None
     assert explicit_cut({"cut": []}, NODES) == ()
 
@@ -167,16 +174,16 @@ def test_without_a_given_cut_the_shape_decides() -> None:
         ),
         (
             {"grudge": {"n1": ["xyz"]}},
-            "partition: unknown node in grudge 'xyz'; known: client, n1, n2, n3, n4, n5",
+            "partition: unknown node in grudge 'xyz'; choose from client, n1, n2, n3, n4, n5",
         ),
         ({"grudge": {"n1": ["n1"]}}, "partition: grudge cuts the link from n1 to itself"),
-        ({"cut": [["n1", "n2", "n3"]]}, r'write it as [["n1", "n2"], ...]'),
-        ({"cut": 7}, r'cut is 7; write it as [["n1", "n2"], ...]'),
-        ({"grudge": {"n1": "n2"}}, r'write it as {"n1": ["n2", ...], ...}'),
-        ({"grudge": [["n1", "n2"]]}, r'write it as {"n1": ["n2", ...], ...}'),
+        ({"cut": [["n1", "n2", "n3"]]}, r'expected [["n1", "n2"], ...]'),
+        ({"cut": 7}, r'invalid value 7 for cut: expected [["n1", "n2"], ...]'),
+        ({"grudge": {"n1": "n2"}}, r'expected {"n1": ["n2", ...], ...}'),
+        ({"grudge": [["n1", "n2"]]}, r'expected {"n1": ["n2", ...], ...}'),
     ],
 )
-def test_a_cut_that_is_none_is_refused_in_one_line(
+def test_malformed_cut_is_rejected_with_a_one_line_error(
     parameters: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(HarnessError) as caught:
@@ -185,7 +192,7 @@ def test_a_cut_that_is_none_is_refused_in_one_line(
     assert len(str(caught.value).splitlines()) == 1
 
 
-def test_links_that_no_program_dials_are_no_proof_of_their_cut(sim) -> None:
+def test_cutting_unused_links_is_not_proof_of_effect(sim) -> None:
     cut = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"]]
 
     async def undialled(links: Any) -> Any:
@@ -197,7 +204,7 @@ def test_links_that_no_program_dials_are_no_proof_of_their_cut(sim) -> None:
         assert [proof.get("effective") for proof in proofs] == [None, None, True]
         observations = {proof["observed"] for proof in proofs}
         assert observations == {
-            "neither end ever dialled the other by its `links`",
+            "neither node ever connected to the other through its `links` address",
             "no probe arrived",
         }
         await stand.stop("partition")

@@ -1,4 +1,4 @@
-"""The faults.jsonl of a run that broke; ``tests/commands`` tests that it repeats faults."""
+"""The faults.jsonl of an aborted run. ``tests/commands`` tests that it can be replayed."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from splitbrain.runner import catalog
 from tests.runs import run_stored
 
 
-def test_a_fault_that_never_ended_is_written_as_it_was_asked(tmp_path: Path) -> None:
-    """The nemesis of this run breaks in its first fault."""
+def test_fault_that_never_completed_is_recorded_as_requested(tmp_path: Path) -> None:
+    """The nemesis of this run fails on its first fault."""
     names = catalog.builtin()
     fault = ScheduledFault(time_ns=3 * 10**9, f="start-kill", targets=("n9",), id="k")
     spec = TestSpec(workload="register", substrate="sim", time_limit_s=5, schedule=(fault,))

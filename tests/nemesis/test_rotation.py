@@ -1,4 +1,4 @@
-"""The guarantees of the random schedule hold for many seeds; it depends only on its own seed."""
+"""The random schedule keeps its guarantees for many seeds, and depends only on its seed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ SEEDS = st.integers(0, 1 << 30)
 
 @given(SEEDS, NAME_SETS)
 @settings(max_examples=100, deadline=None)
-def test_the_promises_of_the_rotation(seed: int, names: tuple[str, ...]) -> None:
+def test_turns_keep_their_timing_and_ordering_guarantees(
+    seed: int, names: tuple[str, ...]
+) -> None:
     ops = schedule(seed, names)
     times = [op.time_ns for op in ops]
     assert times == sorted(times)
@@ -49,11 +51,11 @@ def test_the_promises_of_the_rotation(seed: int, names: tuple[str, ...]) -> None
             assert 0.5 * INTERVAL - 1 <= duration_ns <= INTERVAL
             last_end = op.time_ns
         else:
-            assert id_ not in ids, "an id names one fault"
+            assert id_ not in ids, "ids are unique"
             ids.add(id_)
             package = "clock" if fault == "clock-jump" else fault
             if len(order) < len(names):
-                assert not open_, "in the first turn nothing overlaps"
+                assert not open_, "faults do not overlap in the first round"
                 if last_end is not None:
                     assert op.time_ns - last_end <= INTERVAL
             order.append(package)
@@ -68,14 +70,14 @@ def test_the_promises_of_the_rotation(seed: int, names: tuple[str, ...]) -> None
     assert 0.3 * INTERVAL - 1 <= times[0] <= INTERVAL
     for turn in range(len(order) // len(names)):
         turn_packages = order[turn * len(names) : (turn + 1) * len(names)]
-        assert sorted(turn_packages) == sorted(names), (
-            "each has one turn before any has the next"
-        )
-    assert len(open_) <= 2, "what is open at the horizon; all else has had its one stop"
+        assert sorted(turn_packages) == sorted(names), "each fault occurs once per round"
+    assert len(open_) <= 2, (
+        "every fault has had one stop, except those still active at the horizon"
+    )
 
 
-def test_faults_overlap_now_and_then() -> None:
-    """About three in ten lasting faults overlap with another one, after the first turn."""
+def test_faults_sometimes_overlap() -> None:
+    """After the first round, about three in ten lasting faults overlap with another."""
     overlapping = lasting = 0
     for seed in range(30):
         open_ = 0
@@ -97,7 +99,7 @@ def test_the_schedule_is_a_function_of_the_seed(seed: int) -> None:
     assert schedule(seed + 1, NAMES) != once
 
 
-def test_the_schedule_takes_nothing_from_the_clients_stream() -> None:
+def test_schedule_does_not_consume_the_random_stream_of_clients() -> None:
     ctx = Context.start(10, Random(1).stream("generator")).restrict(NEMESIS_ONLY)
     before = ctx.random.getstate()
     generator: Any = random_schedule(toy_faults(NAMES), INTERVAL, 0, Random(3))
@@ -107,7 +109,7 @@ def test_the_schedule_takes_nothing_from_the_clients_stream() -> None:
     assert ctx.random.getstate() == before
 
 
-def test_a_busy_nemesis_is_waited_for_and_late_operations_keep_their_order() -> None:
+def test_schedule_waits_for_a_busy_nemesis_and_keeps_late_operations_in_order() -> None:
     generator: Any = random_schedule(toy_faults(NAMES), INTERVAL, 0, Random(3))
     ctx = Context.start(10, Random(1).stream("g")).restrict(NEMESIS_ONLY)
     assert generator.op({}, ctx.with_busy(NEMESIS)) is PENDING
@@ -118,14 +120,14 @@ def test_a_busy_nemesis_is_waited_for_and_late_operations_keep_their_order() -> 
     assert stop.op.time_ns >= start.op.time_ns + INTERVAL // 2
 
 
-def test_no_packages_no_schedule() -> None:
+def test_schedule_without_faults_is_empty() -> None:
     generator: Any = random_schedule({}, INTERVAL, 0, Random(3))
     ctx = Context.start(10, Random(1).stream("g"))
     assert generator.op({}, ctx) is None
 
 
-def test_what_a_seed_draws_stays() -> None:
-    """A stored spec has only packages and a seed: new kinds of faults must not change its faults."""
+def test_draws_of_a_seed_are_stable() -> None:
+    """A stored spec has only fault names and a seed, so new faults must not change its draws."""
     network = drawing(MINITIKV.nemeses)["network"]
     drafts = [network.draw(Random(7).stream(number)) for number in range(5)]
     assert [(draft.fault, *draft.targets, *draft.parameters.items()) for draft in drafts] == [

@@ -1,4 +1,4 @@
-"""Names and roles are resolved to nodes when a fault starts; its id and the seed decide."""
+"""Roles are resolved to nodes when a fault starts, based on its id and the seed."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from splitbrain.nemesis.packages import injection_of
 from splitbrain.nemesis.targets import LEAST_NODES, resolve_roles
 
 
-def world(size: int = 5, seed: int = 1, stores: int | None = None) -> Any:
+def fake_context(size: int = 5, seed: int = 1, stores: int | None = None) -> Any:
     nodes = tuple(f"n{number + 1}" for number in range(size))
     spec = TestSpec(workload="register", nodes=nodes)
     node = SimpleNamespace(state=lambda: NodeState(status="running"))
@@ -38,27 +38,27 @@ def resolve(
     stores: int | None = None,
 ) -> tuple[str, ...]:
     return resolve_roles(
-        world(size, seed, stores), Injection("kill", targets, id=id_), primaries
+        fake_context(size, seed, stores), Injection("kill", targets, id=id_), primaries
     )
 
 
-def test_names_stay_names_and_none_is_named_twice() -> None:
+def test_node_names_are_kept_and_deduplicated() -> None:
     assert resolve("n2", "n1", "n2") == ("n2", "n1")
     assert resolve("leader", "n3", "n1") == ("n3", "n1")
 
 
-def test_the_leader() -> None:
+def test_leader_resolves_to_the_newest_primary() -> None:
     assert resolve("leader", primaries=("n4", "n1")) == ("n4",)
     unknown = {resolve("leader", primaries=(), id_=str(i)) for i in range(60)}
-    assert len(unknown) == 5, "any node where none is known"
+    assert len(unknown) == 5, "any node, if no leader is known"
 
 
-def test_one_and_nothing_said() -> None:
+def test_one_and_no_target_resolve_to_a_single_random_node() -> None:
     assert {resolve("one", id_=str(i)) for i in range(60)} == {(f"n{i}",) for i in range(1, 6)}
     assert {len(resolve(id_=str(i))) for i in range(20)} == {1}
 
 
-def test_stores_are_those_that_serve_clients() -> None:
+def test_store_roles_resolve_to_nodes_that_serve_clients() -> None:
     for role in ("store", "leader"):
         targets = {resolve(role, primaries=(), id_=str(i), stores=3) for i in range(60)}
         assert targets == {("n1",), ("n2",), ("n3",)}
@@ -69,8 +69,10 @@ def test_stores_are_those_that_serve_clients() -> None:
     ("size", "minorities", "majority"),
     [(1, {1}, 1), (2, {1}, 2), (3, {1}, 2), (4, {1}, 3), (5, {1, 2}, 3), (7, {1, 2, 3}, 4)],
 )
-def test_minority_and_majority(size: int, minorities: set[int], majority: int) -> None:
-    """Of three nodes or more, those outside a minority are a quorum; those outside a majority never."""
+def test_minority_and_majority_have_the_right_sizes(
+    size: int, minorities: set[int], majority: int
+) -> None:
+    """With three or more nodes, a minority fault leaves a quorum. A majority fault never does."""
     targets = [resolve("minority", id_=str(i), size=size) for i in range(60)]
     assert {len(names) for names in targets} == minorities
     assert all(len(resolve("majority", id_=str(i), size=size)) == majority for i in range(20))
@@ -80,7 +82,7 @@ def test_minority_and_majority(size: int, minorities: set[int], majority: int) -
 @given(size=st.integers(1, 25), id_=st.text("ab", max_size=3))
 def test_a_minority_third_is_smaller_than_a_third_and_never_empty(size: int, id_: str) -> None:
     if size < LEAST_NODES["minority-third"]:
-        with pytest.raises(HarnessError, match="kill: no node is minority-third here; name a"):
+        with pytest.raises(HarnessError, match="kill: no node has the role minority-third"):
             resolve("minority-third", id_=id_, size=size)
         return
     assert 0 < len(resolve("minority-third", id_=id_, size=size)) < size / 3
@@ -90,12 +92,12 @@ def test_a_follower_is_any_node_but_the_leader() -> None:
     targets = {resolve("follower", id_=str(i), primaries=("n3", "n1")) for i in range(60)}
     assert targets == {("n1",), ("n2",), ("n4",), ("n5",)}
     unknown = {resolve("follower", primaries=(), id_=str(i)) for i in range(60)}
-    assert len(unknown) == 5, "any node where no leader is known"
-    with pytest.raises(HarnessError, match="kill: no node is follower here"):
+    assert len(unknown) == 5, "any node, if no leader is known"
+    with pytest.raises(HarnessError, match="kill: no node has the role follower"):
         resolve("follower", size=1, primaries=("n1",))
 
 
-def test_the_same_fault_of_the_same_seed_hits_the_same_nodes() -> None:
+def test_same_id_and_seed_resolve_to_the_same_nodes() -> None:
     for target in ("one", "minority", "majority"):
         ids = [str(i) for i in range(30)]
         once = [resolve(target, id_=id_) for id_ in ids]
@@ -103,11 +105,13 @@ def test_the_same_fault_of_the_same_seed_hits_the_same_nodes() -> None:
         assert once != [resolve(target, id_=id_, seed=2) for id_ in ids]
 
 
-def test_an_unknown_target_is_named_with_the_known_ones() -> None:
-    with pytest.raises(HarnessError, match=r"kill: unknown target 'n9'; known: n1, .*leader"):
+def test_unknown_target_is_reported_with_the_valid_ones() -> None:
+    with pytest.raises(
+        HarnessError, match=r"kill: unknown target 'n9'\. Valid targets: n1, .*leader"
+    ):
         resolve("n9")
 
 
-def test_an_operation_that_is_no_fault_is_refused() -> None:
+def test_operation_that_is_not_a_start_or_stop_is_rejected() -> None:
     with pytest.raises(HarnessError, match="'dance' is neither start-<fault> nor stop-<fault>"):
         injection_of(Op(process=NEMESIS, type="invoke", f="dance", value={}))

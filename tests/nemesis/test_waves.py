@@ -1,4 +1,4 @@
-"""Faults in waves: they overlap, leave pauses between waves, and depend only on the seed."""
+"""Faults in waves overlap, leave quiet periods between waves, and depend only on the seed."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def schedule(seed: int, packages: tuple[str, ...], late_ns: int = 0) -> list[Op]
 
 
 def history_of(ops: list[Op]) -> History:
-    """A history in which each operation ends as soon as it begins."""
+    """Return a history in which each operation completes instantly."""
     return History(
         Op(process=-1, type="info", f=op.f, value=op.value, time_ns=op.time_ns)
         for op in ops
@@ -46,7 +46,7 @@ def history_of(ops: list[Op]) -> History:
     )
 
 
-def test_in_a_storm_no_fault_waits_until_others_are_over() -> None:
+def test_no_fault_in_a_storm_waits_for_others_to_end() -> None:
     faults = toy_faults(("partition", "kill", "network", "pause"))
 
     def network_comes_alone(seed: int, *, storm: bool) -> bool:
@@ -66,7 +66,9 @@ PACKAGES = st.lists(st.sampled_from(NAMES), min_size=3, unique=True).map(tuple)
 
 @given(seed=st.integers(0, 1 << 30), packages=PACKAGES, late=st.sampled_from([0, SECOND]))
 @settings(max_examples=60, deadline=None)
-def test_the_promises_of_waves(seed: int, packages: tuple[str, ...], late: int) -> None:
+def test_waves_keep_their_timing_and_ordering_guarantees(
+    seed: int, packages: tuple[str, ...], late: int
+) -> None:
     ops = schedule(seed, packages, late)
     starts = [op for op in ops if op.f.startswith("start-")]
     open_: set[str] = set()
@@ -75,7 +77,7 @@ def test_the_promises_of_waves(seed: int, packages: tuple[str, ...], late: int) 
         if op.f.startswith("start-"):
             number = int(op.value["id"].rpartition("-")[2]) - 1
             if number and number % WAVE_SIZE == 0:
-                assert not open_, "a wave begins when the last one is over"
+                assert not open_, "a wave begins only after the previous one has ended"
                 assert op.time_ns - last_ns >= 0.9 * INTERVAL - 1
             if op.f.removeprefix("start-") not in (*MOVES, "clock-jump"):
                 open_.add(op.value["id"])
@@ -88,12 +90,12 @@ def test_the_promises_of_waves(seed: int, packages: tuple[str, ...], late: int) 
     ]
     assert set(packages_in_order[: WAVE_SIZE * -(-len(packages) // WAVE_SIZE)]) == set(packages)
     undelayed_starts = [op for op in schedule(seed, packages) if op.f.startswith("start-")]
-    # Delays change the times of faults, not the faults.
+    # Delays change when faults occur, but not which faults occur.
     for start, undelayed_start in zip(starts, undelayed_starts, strict=False):
         assert start.value == undelayed_start.value
 
 
-def test_a_third_of_the_time_two_faults_are_open() -> None:
+def test_faults_overlap_for_at_least_a_third_of_the_time() -> None:
     shares = [
         overlap(fault_bands(history_of(schedule(seed, NAMES[:7]))), 0, 300 * SECOND)
         for seed in range(20)
@@ -112,7 +114,7 @@ def dry_run(*words: str) -> TestSpec:
     return msgspec.json.decode(result.stdout, type=TestSpec)
 
 
-def test_a_run_under_all_faults_names_what_it_drew() -> None:
+def test_nemesis_all_records_its_drawn_options_in_the_spec() -> None:
     words = ("append", "--on", "sim", "--nemesis", "all", "--option", "lock-ttl-ms=77")
     specs = [dry_run(*words, "--seed", str(seed)) for seed in range(1, 9)]
     for spec in specs:
@@ -125,8 +127,8 @@ def test_a_run_under_all_faults_names_what_it_drew() -> None:
     assert not any(spec.options["lease-reads"] for spec in drifting_specs)
 
 
-def test_what_was_written_before_draws_nothing() -> None:
-    """Drills, tests in Python, and commands with ``rotation=turns`` have no random options."""
+def test_turns_and_python_specs_draw_no_random_options() -> None:
+    """Drills, Python tests and commands with ``rotation=turns`` have no random options."""
     settings = {"workload": "append", "on": "sim", "nemesis": "all", "seed": 1}
     plain = make_spec(settings, CATALOG)
     assert plain.options == {"check": "replicas", "required-faults": "none"}
@@ -136,7 +138,7 @@ def test_what_was_written_before_draws_nothing() -> None:
     assert turns.options == {**plain.options, "rotation": "turns"}
 
 
-def test_the_command_of_a_run_repeats_it_byte_for_byte(tmp_path: Path) -> None:
+def test_rerun_command_reproduces_the_run_byte_for_byte(tmp_path: Path) -> None:
     spec = TestSpec(
         workload="txn-set",
         substrate="sim",
@@ -157,10 +159,8 @@ def test_the_command_of_a_run_repeats_it_byte_for_byte(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("hindered", [False, True])
-def test_a_transfer_does_not_hold_up_what_is_scheduled_behind_it(
-    tmp_path: Path, hindered: bool
-) -> None:
-    """A leader that is cut off cannot hand over, so the transfer waits in vain."""
+def test_transfer_does_not_delay_later_scheduled_faults(tmp_path: Path, hindered: bool) -> None:
+    """A partitioned leader cannot hand over, so the transfer waits without success."""
     cut = ScheduledFault(time_ns=2 * SECOND, f="start-partition", id="cut", targets=("leader",))
     plan = [
         ScheduledFault(time_ns=4 * SECOND, f="start-transfer", id="over"),

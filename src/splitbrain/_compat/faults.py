@@ -1,7 +1,7 @@
-"""The first interface for faults: a *family* that draws ``Draft``s and carries out ``Act``s.
+"""The original fault interface, in which a *family* draws ``Draft``s and executes ``Act``s.
 
-``group_of_family`` turns a plugin's family into a ``FaultInjector``.  ``_BuiltinFamily`` does the
-reverse, for programs that use the released classes of the built-in faults.
+``group_of_family`` adapts a plugin's family to a ``FaultInjector``. ``_BuiltinFamily`` adapts in
+the other direction, for programs that use the released classes of the built-in faults.
 """
 
 from __future__ import annotations
@@ -69,11 +69,14 @@ class Act(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Outcome = tuple[tuple[str, ...], Mapping[str, Any], Sequence[Proof]]
-"""Resolved targets, resolved parameters, proofs."""
+"""The resolved targets, the resolved parameters and the proofs of effect."""
 
 
 class Family(Protocol):
-    """Faults on one running system.  The optional frozenset ``one_shot`` names those without a stop."""
+    """A set of related faults, bound to one running system.
+
+    A family may also have the attribute ``one_shot``, a frozenset of the faults that have no stop.
+    """
 
     faults: frozenset[str]
 
@@ -117,14 +120,14 @@ def completion(op: Op, act: Act, outcome: Outcome) -> Op:
 def resolve_targets(
     world: RunContext, act: Act, primaries: Sequence[str], *, exclude: Iterable[str] = ()
 ) -> tuple[str, ...]:
-    """The roles of the placement driver stand for no node here; ``aim`` resolves them."""
+    """Resolve roles to nodes. Placement driver roles match no node; use ``aim`` for them."""
     injection = _injection(act)
     injection.targets = tuple(t for t in act.targets if t not in _PD_ROLES) or act.targets
     return roles.resolve_roles(world, injection, primaries, exclude=exclude)
 
 
 async def aim(world: RunContext, act: Act) -> Act:
-    """The act with the roles that depend on the status of the nodes replaced by nodes."""
+    """Return the act with its status-dependent roles resolved to nodes."""
     injection, system = _injection(act), bundled_faults("minitikv").system
     await (
         system.resolve(world, injection)
@@ -144,10 +147,14 @@ def mask(
     *,
     seen: str = "",
 ) -> Proof:
-    """A proof, which is masked if another fault keeps one of ``nodes`` dead or paused."""
+    """Return a proof, masked if another fault has killed or paused one of ``nodes``."""
     for node in nodes:
         if cause := down(world, node, ledger):
-            return Proof(target=target, masked=cause, observed=f"{node} was held by {cause}")
+            return Proof(
+                target=target,
+                masked=cause,
+                observed=f"{node} was down because of the {cause} fault",
+            )
     return Proof(target=target, effective=effective, observed=observed or seen)
 
 
@@ -155,13 +162,13 @@ def mask(
 
 
 def group_of_family(name: str, make: Any) -> type[FaultInjector]:
-    """The group for a factory of a family, with a member for each of its faults."""
+    """Build a fault group from a family factory, with one member for each of its faults."""
     if isinstance(make, OwnFault):
         return fault(make.name, make.hurt, make.mend, make.seen)
     key, promised_faults = name, make.faults
 
     def make_family(context: FaultContext) -> CheckedFamily:
-        world = context.world
+        world = context.run
         family = check_family(make(world), world.spec.nodes, promised_faults)
         if key in world.spec.nemesis:
             family.kinds(key)
@@ -209,7 +216,7 @@ def make_packages(
     own: Mapping[str, MakeFamily] = MappingProxyType({}),
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
 ) -> Sequence[FaultPackage]:
-    """The package of all built-in faults and of these plugins."""
+    """Return the fault package for all built-in faults and the given plugin faults."""
     system: Any = SimpleNamespace(faults_of="minitikv")
     return fault_packages(world, faults_of(world.spec, system, own), waiting)
 
@@ -218,7 +225,10 @@ def make_packages(
 
 
 class Description(msgspec.Struct, frozen=True):
-    """One fault or group; the ``in_`` fields are positions from 1 in the lists of ``--nemesis all``."""
+    """Describes a fault or a group.
+
+    The ``in_`` fields are 1-based positions in the fault lists that ``--nemesis all`` uses.
+    """
 
     name: str
     words: str
@@ -290,7 +300,7 @@ def options() -> Mapping[str, Option]:
 
 
 class _InjectorFamily:
-    """Presents injectors as a family."""
+    """Adapts injectors to the family interface."""
 
     def __init__(self, context: FaultContext, classes: Iterable[type[FaultInjector]]) -> None:
         self._context = context
@@ -300,13 +310,13 @@ class _InjectorFamily:
         )
 
     def _injector(self, name: str) -> FaultInjector:
-        """A family with a single fault draws it under any name."""
+        """Return the injector for ``name``, or the family's first one if the name is unknown."""
         return self._context.instance(
             self._classes.get(name) or next(iter(self._classes.values()))
         )
 
     def kinds(self, name: str) -> frozenset[Fault]:
-        return self._injector(name).kinds & self._context.world.faults
+        return self._injector(name).kinds & self._context.run.faults
 
     def draft(self, name: str, stream: Stream) -> Draft:
         drawn = self._injector(name).draw(stream)
@@ -335,7 +345,7 @@ class _InjectorFamily:
 
 
 class _Described:
-    """The class attribute ``described``, computed on access so that minitikv is imported only then."""
+    """A descriptor that computes ``described`` on access, to avoid importing minitikv early."""
 
     def __get__(self, instance: object, owner: type[_BuiltinFamily]) -> tuple[Description, ...]:
         return tuple(map(_description, owner._injector_classes()))
@@ -361,7 +371,7 @@ class AdminFamily(_BuiltinFamily):
     def draft(self, name: str, stream: Stream) -> Draft:
         parameters = {
             "action": "transfer-leader",
-            "to": stream.choice(self._context.world.client_nodes),
+            "to": stream.choice(self._context.run.client_nodes),
         }
         return Draft(
             fault="admin", targets=("leader",), parameters=parameters, lasting=False, aimed=True
@@ -424,14 +434,14 @@ class RestartFamily(_BuiltinFamily):
 
 class _OwnFaultType(type):
     def __instancecheck__(cls, value: Any) -> bool:
-        """The classes that ``fault`` returns have the same interface, and count as instances."""
+        """Treat the classes that ``fault`` returns as instances: they have the same interface."""
         is_result = cls is OwnFault and FunctionFault in getattr(value, "__mro__", ())
         return is_result or super().__instancecheck__(value)
 
 
 @dataclass(frozen=True, slots=True)
 class OwnFault(metaclass=_OwnFaultType):
-    """A fault of three functions; call it with a ``RunContext`` to make its family."""
+    """A fault defined by three functions. Call it with a ``RunContext`` to create its family."""
 
     name: str
     hurt: Action
@@ -459,7 +469,7 @@ class OwnFamily(_InjectorFamily):
 
 
 class Plan(schedules.TurnPlan):
-    """Its faults have a ``Draft`` instead of an ``Injection``."""
+    """A ``TurnPlan`` whose faults hold a ``Draft`` instead of an ``Injection``."""
 
     def __init__(
         self,
@@ -479,7 +489,7 @@ class Plan(schedules.TurnPlan):
         return self._with_overrides(fault, self._stand_in(fault.draft), round_number)
 
     def _stand_in(self, draft: Any) -> Any:
-        """What the schedule reads from the injector of a draft."""
+        """Return an object with the injector attributes that the schedule reads."""
         bundled = bundled_faults("minitikv")
         injector = bundled.injectors.get(draft.fault, FaultInjector)
         return SimpleNamespace(
@@ -505,7 +515,7 @@ def rotation(
     return Rotation(plan=plan, due_ns=plan.first_ns(now_ns))
 
 
-# --- checks of what a family returns --------------------------------------------------------------
+# --- validation of a family's results -------------------------------------------------------------
 
 _MEMBERS = ("faults", "kinds", "draft", "start", "stop", "heal")
 
@@ -513,32 +523,36 @@ _MEMBERS = ("faults", "kinds", "draft", "start", "stop", "heal")
 def check_family(
     family: Any, nodes: Sequence[str], promised_faults: frozenset[str] | None = None
 ) -> CheckedFamily:
-    """The family, wrapped so that all its results are checked.
+    """Wrap a family so that all of its results are validated.
 
     Args:
-        promised_faults: the faults that its factory names; None: any.
+        promised_faults: the faults that its factory declares, or None to accept any.
 
     Raises:
-        HarnessError: it is not a family, or has other faults; its methods raise it for wrong results.
+        HarnessError: the object is not a family, or its faults differ from the declared ones. The
+            wrapper's methods raise the same error for an invalid result.
     """
     problems = family_problems(family, promised_faults)
     if problems:
         raise HarnessError(
-            f"{describe_family(family)} is no family of faults: {'; '.join(problems)}"
+            f"{describe_family(family)} is not a valid fault family: {'; '.join(problems)}"
         )
     return CheckedFamily(family, nodes)
 
 
 def describe_family(family: Any) -> str:
-    """The family's class, or its ``hurt`` function, with file and line if it is a plug-in."""
+    """Name the family's class or inject function, with file and line if it is in a plugin."""
     family = family.family if isinstance(family, CheckedFamily) else family
     if isinstance(family, OwnFamily):
-        return f"fault {family.definition.name!r} of {describe_origin(family.definition.hurt)}"
+        return (
+            f"fault {family.definition.name!r} defined by "
+            f"{describe_origin(family.definition.hurt)}"
+        )
     return describe_origin(family)
 
 
 class CheckedFamily:
-    """A family whose results are checked."""
+    """A wrapper that validates the results of a family."""
 
     def __init__(self, family: Family, nodes: Sequence[str]) -> None:
         self.family = family
@@ -551,7 +565,7 @@ class CheckedFamily:
         if not isinstance(kinds, frozenset) or not all(
             isinstance(kind, Fault) for kind in kinds
         ):
-            problem = f"a frozenset of Fault should be returned, was {short_repr(kinds)}"
+            problem = f"it must return a frozenset of Fault, but returned {short_repr(kinds)}"
             raise self._contract_error("kinds", [problem], repr(name), kinds)
         return kinds
 
@@ -585,14 +599,15 @@ class CheckedFamily:
         self, method: str, problems: Iterable[str], request: str, answer: Any
     ) -> HarnessError:
         return HarnessError(
-            f"family {describe_family(self)} broke its contract in {method}: {'; '.join(problems)}; "
-            f"asked {request}, answered {short_repr(answer)}"
+            f"fault family {describe_family(self)} violated its contract in {method}: "
+            f"{'; '.join(problems)}. It was called with {request} and returned "
+            f"{short_repr(answer)}"
         )
 
 
 def _request_text(act: Act | None) -> str:
     if act is None:
-        return "to heal all"
+        return "no arguments"
     value = {"id": act.id, "targets": act.targets, "parameters": dict(act.parameters)}
     return f"{'start' if act.start else 'stop'}-{act.fault} {short_repr(value)}"
 
@@ -603,15 +618,15 @@ def _request_text(act: Act | None) -> str:
 def family_problems(
     family: Any, promised_faults: frozenset[str] | None = None
 ) -> tuple[str, ...]:
-    """Why an object is not a family.
+    """List the reasons why an object is not a valid family.
 
     >>> class Rotten:
     ...     faults = {"rot"}
     ...     def draft(self, name, stream): ...
     >>> for problem in family_problems(Rotten(), frozenset({"rot"})):
     ...     print(problem)
-    it lacks kinds, start, stop, heal
-    faults should be a frozenset of names, was {'rot'}
+    it is missing kinds, start, stop, heal
+    faults must be a frozenset of names, not {'rot'}
     """
     return tuple(_family_problems(family, promised_faults))
 
@@ -619,26 +634,26 @@ def family_problems(
 def _family_problems(family: Any, promised_faults: frozenset[str] | None) -> Iterator[str]:
     missing_members = [name for name in _MEMBERS if not hasattr(family, name)]
     if missing_members:
-        yield f"it lacks {', '.join(missing_members)}"
+        yield f"it is missing {', '.join(missing_members)}"
     not_callable = [
         m for m in _MEMBERS[1:] if m not in missing_members and not callable(getattr(family, m))
     ]
     if not_callable:
-        yield f"{', '.join(not_callable)} should be callable"
+        yield f"{', '.join(not_callable)} must be callable"
     if "faults" in missing_members:
         return
     faults = family.faults
     if not isinstance(faults, frozenset) or not all(isinstance(f, str) and f for f in faults):
-        yield f"faults should be a frozenset of names, was {short_repr(faults)}"
+        yield f"faults must be a frozenset of names, not {short_repr(faults)}"
         return
     if promised_faults is not None and faults != promised_faults:
         yield (
-            f"faults should be those of its factory, {_join_names(promised_faults)}, "
-            f"was {_join_names(faults)}"
+            f"faults must match its factory ({_join_names(promised_faults)}), not "
+            f"{_join_names(faults)}"
         )
     one_shot: Any = getattr(family, "one_shot", frozenset())
     if not isinstance(one_shot, frozenset) or not one_shot <= faults:
-        yield f"one_shot should be a frozenset of some of its faults, was {short_repr(one_shot)}"
+        yield f"one_shot must be a frozenset and a subset of faults, not {short_repr(one_shot)}"
 
 
 def draft_problems(
@@ -647,17 +662,17 @@ def draft_problems(
     nodes: Sequence[str] = (),
     one_shot: frozenset[str] = frozenset(),
 ) -> tuple[str, ...]:
-    """Why a draft cannot become an operation.
+    """List the reasons why a draft cannot be turned into an operation.
 
     >>> draft_problems(Draft(fault="rot", targets=("leader", "n1")), {"rot"}, ["n1"])
     ()
-    >>> for problem in draft_problems(Draft(fault="mould", targets="n1"), {"rot"}, ["n1"]):
+    >>> for problem in draft_problems(Draft(fault="mold", targets="n1"), {"rot"}, ["n1"]):
     ...     print(problem)
-    fault should be one of rot, was 'mould'
-    targets should be a list of names, was 'n1'
+    fault must be one of rot, not 'mold'
+    targets must be a list of names, not 'n1'
     """
     if not isinstance(draft, Draft):
-        return (f"a Draft should be returned, was {short_repr(draft)}",)
+        return (f"it must return a Draft, but returned {short_repr(draft)}",)
     return tuple(_draft_problems(draft, frozenset(faults), nodes, one_shot))
 
 
@@ -665,36 +680,38 @@ def _draft_problems(
     draft: Draft, faults: frozenset[str], nodes: Sequence[str], one_shot: frozenset[str]
 ) -> Iterator[str]:
     if draft.fault not in faults:
-        yield f"fault should be one of {_join_names(faults)}, was {draft.fault!r}"
+        yield f"fault must be one of {_join_names(faults)}, not {draft.fault!r}"
     yield from value_problems(draft.targets, {})
     if _are_names(draft.targets):
         unknown_targets = [target for target in draft.targets if target not in (*nodes, *ROLES)]
         if unknown_targets:
             names = ", ".join((*nodes, *ROLES))
-            yield f"targets should be nodes or roles ({names}), not {', '.join(unknown_targets)}"
+            yield f"targets must be nodes or roles ({names}), not {', '.join(unknown_targets)}"
     yield from value_problems((), draft.parameters)
     for name in ("lasting", "aimed"):
         if not isinstance(getattr(draft, name), bool):
-            yield f"{name} should be True or False, was {short_repr(getattr(draft, name))}"
+            yield f"{name} must be True or False, not {short_repr(getattr(draft, name))}"
     if draft.lasting is (draft.fault in one_shot):
-        yield f"lasting should be {not draft.lasting}: one_shot is {_join_names(one_shot)}"
+        yield f"lasting must be {not draft.lasting}, because one_shot is {_join_names(one_shot)}"
 
 
 def outcome_problems(outcome: Any, nodes: Sequence[str] = ()) -> tuple[str, ...]:
-    """Why an outcome cannot become a completion.
+    """List the reasons why an outcome cannot be turned into a completion.
 
     >>> outcome_problems((("n1",), {}, ()), ["n1"])
     ()
     >>> for problem in outcome_problems((("leader",), {1: 2}, [{"effective": True}]), ["n1"]):
     ...     print(problem)
-    targets should name the nodes that were hit, not the role leader
-    parameters should have names, not 1
+    targets must name the affected nodes, not the role leader
+    parameters must have string keys, not 1
     proof {'effective': True}: Object missing required field `target`
     >>> outcome_problems(None)
-    ('(targets, parameters, proofs) should be returned, was None',)
+    ('it must return (targets, parameters, proofs), but returned None',)
     """
     if not isinstance(outcome, tuple | list) or len(outcome) != 3:
-        return (f"(targets, parameters, proofs) should be returned, was {short_repr(outcome)}",)
+        return (
+            f"it must return (targets, parameters, proofs), but returned {short_repr(outcome)}",
+        )
     return tuple(_outcome_problems(outcome, nodes))
 
 
@@ -705,7 +722,7 @@ def _outcome_problems(outcome: Sequence[Any], nodes: Sequence[str]) -> Iterator[
         roles = [target for target in targets if target in ROLES and target not in nodes]
         if roles:
             named = ", ".join(roles)
-            yield f"targets should name the nodes that were hit, not the role {named}"
+            yield f"targets must name the affected nodes, not the role {named}"
     yield from value_problems((), parameters)
     yield from proofs_problems(proofs)
 

@@ -1,1 +1,1 @@
-"""Many runs with one purpose: drills, experiments, hunts, shrinking and replay."""
+"""Commands that consist of many runs: drills, experiments, hunts, shrinking and replay."""

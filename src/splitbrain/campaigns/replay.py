@@ -1,8 +1,8 @@
-"""``splitbrain replay``: repeats a stored run, and compares the two.
+"""``splitbrain replay``: repeats a stored run and compares the result with the original.
 
-A simulated run must have the same history, byte for byte.  On real nodes no two runs are the same:
-there the faults and operations of the run are repeated at their times, and only the verdicts are
-compared.
+A simulated run must reproduce its history byte for byte. Runs on real nodes are never identical, so
+the replay issues the recorded faults and operations at their original times and compares only the
+verdicts.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from splitbrain.runner.run import run
 
 
 class ReplayResult(ReplayOutput, frozen=True, kw_only=True):
-    """The result of the repetition; ``finished`` is the new run on real nodes."""
+    """The result of a replay. On real nodes, ``finished`` holds the new run."""
 
     finished: RunResult | None = None
 
     @property
     def output(self) -> ReplayOutput:
-        """What is printed for other programs."""
+        """The machine-readable part of the result."""
         return ReplayOutput(
             **{name: getattr(self, name) for name in ReplayOutput.__struct_fields__}
         )
@@ -44,12 +44,12 @@ def replay(directory: Path, catalog: Catalog, store: Path) -> ReplayResult:
     """Repeat a stored run.
 
     Args:
-        catalog: with the plug-ins of that run.
-        store: where the new run on real nodes has its directory.
+        catalog: must include the plugins that the run used.
+        store: the results directory for the new run, if it runs on real nodes.
 
     Raises:
-        RequestError: the directory holds no run, or its history is empty.
-        NewerStore: a newer version wrote it.
+        RequestError: the directory does not contain a run, or its history is empty.
+        NewerStore: the run was written by a newer version of splitbrain.
     """
     original = stored_run(directory)
     if original.spec.substrate == "sim":
@@ -58,14 +58,14 @@ def replay(directory: Path, catalog: Catalog, store: Path) -> ReplayResult:
 
 
 def stored_catalog(directory: Path, load: Sequence[str]) -> Catalog:
-    """The catalog with the plug-ins in ``load``; if there are none, with those of the run."""
+    """Return a catalog with the plugins in ``load``, or by default those that the run used."""
     if not is_run(directory):
         raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
     return catalogs.load(load or read_spec(directory / "spec.json").load, catalogs.builtin())
 
 
 def stored_run(directory: Path) -> StoredRun:
-    """The run in a directory.
+    """Read the run in a directory.
 
     Raises:
         RequestError: its history is empty.
@@ -88,14 +88,14 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
     second_repetition = run(original.spec, catalog, store=None).history
     if _first_difference(repeated, second_repetition, whole=True) is not None:
         why = (
-            "two repetitions differ from each other, too: something in the test is not deterministic, "
-            "such as a plug-in that asks for the time or iterates over a set"
+            "two replays also differ from each other, so the test is not deterministic. A "
+            "plugin may be reading the wall clock or iterating over a set"
         )
     else:
         why = (
-            f"each repetition is the same, so the run was made by another version than this "
-            f"({splitbrain.__version__}, Python {platform.python_version()}), of splitbrain, Python "
-            "or a plug-in"
+            "two replays match each other, so the stored run was probably recorded with a "
+            "different version of splitbrain, Python or a plugin (this is splitbrain "
+            f"{splitbrain.__version__} on Python {platform.python_version()})"
         )
     difference = Difference(
         index=index, stored=_line(stored, index), repeated=_line(repeated, index), why=why
@@ -106,10 +106,10 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
 
 
 def _comparable_part(history: History) -> tuple[History, str]:
-    """The part of a history that a repetition has, too, and why it is not the whole history."""
+    """Return the prefix of a history that a replay must match, and why the rest is excluded."""
     marks = phase_marks(history)
     if "end" not in marks:
-        return history, "the stored run was cut short"
+        return history, "the stored run is incomplete"
     if not any(op.f == "phase" and op.value.get("interrupted") for op in reversed(history)):
         return history, ""
     end_ns = marks.get("heal", marks["end"])
@@ -152,7 +152,7 @@ def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> Repl
 
 
 def _verdict_text(verdict: str, kinds: Sequence[str]) -> str:
-    """A verdict with the kinds of its anomalies.
+    """Format a verdict with its anomaly kinds.
 
     >>> _verdict_text("invalid", ["lost-write", "stale-read", "lost-write"])
     'invalid (lost-write, stale-read)'

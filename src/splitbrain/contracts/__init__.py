@@ -1,9 +1,10 @@
-"""The data types and protocols that the layers above share.
+"""The data types and protocols that the higher layers share.
 
-spec, settings    a test as data, and the arguments that describe one
-option            typed options; shared_options has those that several layers read
+spec, settings    a test as plain data, and the arguments that describe one
+option            typed options
+shared_options    the options that several layers read
 test              a test whose names have been resolved to objects
-system, workload, generator, fault, testbed    what each kind of plugin implements and receives
+system, workload, generator, fault, testbed    the interfaces that plugins implement and use
 discovery         finds the bundled plugins
 documents         line numbers in TOML files, and descriptions in JSON schemas
 """

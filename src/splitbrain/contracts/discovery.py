@@ -1,9 +1,9 @@
-"""Finds the bundled workloads, systems, faults and so on, and imports only what a test needs.
+"""Finds the bundled workloads, systems and faults, importing only what a test needs.
 
-Bundled modules declare their entries as plugins do, in tables such as ``WORKLOADS``.  Entries that
-belong to one system are declared in its package, in its module ``system``, or in the modules of its
-subpackages ``workloads``, ``checkers`` and ``faults``.
-Names are global: every entry can be requested with every system.
+Bundled modules declare their entries in the same way as plugins, in tables such as ``WORKLOADS``.
+Entries that belong to one system are declared in its package, in its ``system`` module, or in its
+``workloads``, ``checkers`` and ``faults`` subpackages. Names are global, so any entry can be
+requested with any system.
 """
 
 from __future__ import annotations
@@ -19,16 +19,17 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 ON_DEMAND: Final = ("systems.minitikv", "systems.tikv")
-"""Systems that are imported only if no other module has a name, because they are large.
+"""Large systems, which are imported only if a name is not found in any other module.
 
-Their packages import nothing: ``SYSTEMS`` and ``OPTIONS`` are in their module ``system``.
+Their ``__init__`` files import nothing. ``SYSTEMS`` and ``OPTIONS`` are in their ``system`` module.
 """
 
 
 class Table(Mapping[str, T]):
-    """The union of the tables with one name, in the given packages and in the bundled systems.
+    """The union of all tables with a given name, in the given packages and the bundled systems.
 
-    A lookup imports modules until one has the entry.  A miss, or iteration, imports all of them.
+    A lookup imports modules until it finds the entry. A failed lookup or an iteration imports them
+    all.
 
     >>> "register" in Table("WORKLOADS", "workloads")
     True
@@ -54,16 +55,16 @@ class Table(Mapping[str, T]):
         return sum(1 for _ in self)
 
     def by_module(self) -> dict[str, Mapping[str, T]]:
-        """The table of each module, by its name relative to ``splitbrain``."""
+        """Return each module's table, keyed by its module name relative to ``splitbrain``."""
         return {module: self._entries(module) for module in self._modules(_systems())}
 
     def for_system(self, system: str) -> dict[str, T]:
-        """All entries except those of other systems, which are not imported."""
+        """Return the shared entries and those of ``system``, without importing other systems."""
         modules = self._modules(each for each in _systems() if _title(each) == system)
         return {name: entry for each in modules for name, entry in self._entries(each).items()}
 
     def imported(self) -> set[str]:
-        """All names except those of the ``ON_DEMAND`` systems that have not been imported."""
+        """Return all names, except those of ``ON_DEMAND`` systems that are not yet imported."""
         systems = [
             each
             for each in _systems()
@@ -72,7 +73,7 @@ class Table(Mapping[str, T]):
         return {name for module in self._modules(systems) for name in self._entries(module)}
 
     def _namesakes(self, name: str) -> Iterable[str]:
-        """Where to look first: most workloads, substrates and systems have a module of their name."""
+        """Return the modules to search first: most entries are in a module of the same name."""
         if not self._packages:
             return self._modules(each for each in _systems() if _title(each) == name)
         modules = _children(self._packages[0]) if len(self._packages) == 1 else ()
@@ -102,7 +103,7 @@ class Table(Mapping[str, T]):
 
 @cache
 def _children(package: str) -> tuple[str, ...]:
-    """The modules and packages directly in a package."""
+    """List the direct submodules and subpackages of a package."""
     path = vars(import_module(f"splitbrain.{package}")).get("__path__", [])
     return tuple(f"{package}.{module.name}" for module in pkgutil.iter_modules(path))
 

@@ -1,12 +1,13 @@
-r"""Support for the documents that users write and read: TOML files and JSON schemas.
+r"""Helpers for TOML files and JSON schemas.
 
-``tomllib`` does not report the line of a key, which error messages need.  It has already parsed the
-text, so a small scanner is enough: it recognises strings, comments, brackets and headers.
+Error messages need the line number of a key, which ``tomllib`` does not report. Because ``tomllib``
+has already validated the text, a small scanner for strings, comments, brackets and headers is
+enough.
 
     >>> lines = line_index('name = "x"\n\n[[scenario]]\nseeds = [\n  1,\n]\non = "sim"\n')
     >>> lines[("scenario", 0)], lines[("scenario", 0, "seeds")], lines[("scenario", 0, "on")]
     (3, 4, 7)
-    >>> line_of(lines, ("scenario", 0, "workload"))  # not in the text: the header of its scenario
+    >>> line_of(lines, ("scenario", 0, "workload"))  # a missing key maps to its table's header
     3
 """
 
@@ -19,7 +20,7 @@ from collections.abc import Mapping
 from typing import Any
 
 TomlPath = tuple[str | int, ...]
-"""Keys and, within arrays of tables, indices from 0."""
+"""A sequence of keys and, for arrays of tables, 0-based indexes."""
 
 _TOKEN = re.compile(
     r"""
@@ -38,7 +39,7 @@ _TOKEN = re.compile(
 
 
 def line_index(text: str) -> dict[TomlPath, int]:
-    """The line, from 1, of each header and of each key."""
+    """Return the 1-based line number of every header and key."""
     scan = _Scan()
     line = 1
     for match in _TOKEN.finditer(text):
@@ -49,7 +50,7 @@ def line_index(text: str) -> dict[TomlPath, int]:
 
 
 def line_of(lines: Mapping[TomlPath, int], path: TomlPath) -> int:
-    """The line of a path, or of the nearest table around it; 1 if there is none."""
+    """Return the line of a path or of its nearest enclosing table, or 1 if there is none."""
     for length in range(len(path), 0, -1):
         if path[:length] in lines:
             return lines[path[:length]]
@@ -57,7 +58,7 @@ def line_of(lines: Mapping[TomlPath, int], path: TomlPath) -> int:
 
 
 class _Scan:
-    """Reads statements: a header, or a key, ``=`` and a value, which is skipped."""
+    """Scans TOML statements: headers, and key/value pairs, whose values it skips."""
 
     def __init__(self) -> None:
         self.lines: dict[TomlPath, int] = {}
@@ -100,7 +101,7 @@ class _Scan:
         self.lines.setdefault(self._table, self._line)
 
     def _resolve(self, keys: list[str]) -> TomlPath:
-        """The path of a header's keys; an array of tables stands for its last table."""
+        """Return the path of a header. An array of tables resolves to its last element."""
         path: TomlPath = ()
         for key in keys:
             path = (*path, key)
@@ -110,7 +111,7 @@ class _Scan:
 
 
 def describe(definition: dict[str, Any], kind: type) -> None:
-    """Add to each property of a JSON schema what the docstring of its class says of it."""
+    """Copy the attribute descriptions from a class's docstring into its JSON schema."""
     descriptions: dict[str, str] = {}
     for base in reversed(kind.__mro__):
         summary, _, attributes = (inspect.getdoc(base) or "").partition("\nAttributes:\n")
@@ -124,5 +125,5 @@ def describe(definition: dict[str, Any], kind: type) -> None:
 
 
 def _one_line(text: str) -> str:
-    """Text of a docstring on one line, in the terms of JSON."""
+    """Join docstring text into one line, and replace Python terms with JSON terms."""
     return " ".join(text.split()).replace("``", "`").replace("None", "null")

@@ -1,4 +1,4 @@
-"""The kinds of faults, and the fault model: how far a system promises to withstand each."""
+"""The kinds of faults, and the fault model that states which of them a system tolerates."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 import msgspec
 
 Cut = tuple[tuple[str, str], ...]
-"""Directed pairs (from, to) of node names: no payload passes from the first to the second."""
+"""Directed (source, destination) pairs of node names, for links that deliver no payload."""
 
 
 class Fault(StrEnum):
-    """One kind of fault; what each means is the same on every substrate."""
+    """A kind of fault. Each kind has the same meaning on every substrate."""
 
     PARTITION = "partition"
     ONE_WAY = "one-way"
@@ -27,25 +27,25 @@ class Fault(StrEnum):
     REORDERING = "reordering"
     CORRUPTION = "corruption"
     STALE = "stale-messages"
-    """Some messages, or copies of them, arrive seconds late, after others that were sent later."""
+    """Some messages, or copies of them, arrive seconds late, after newer messages."""
     CLOCK_JUMP = "clock-jump"
     CLOCK_STROBE = "clock-strobe"
     CLOCK_DRIFT = "clock-drift"
     DISK_SLOW = "disk-slow"
     DISK_ERROR = "disk-error"
-    """Writes and syncs of a node fail (EIO)."""
+    """A node's writes and syncs fail with EIO."""
     DISK_FULL = "disk-full"
-    """Writes and syncs of a node fail because its disk is full (ENOSPC)."""
+    """A node's writes and syncs fail with ENOSPC, because its disk is full."""
     BIT_FLIP = "bit-flip"
-    """A bit differs in a file that holds a node's data."""
+    """One bit is flipped in one of a node's data files."""
     TRUNCATE = "truncate"
-    """The end of a file that holds a node's data is cut off."""
+    """One of a node's data files is truncated."""
     CPU = "cpu"
-    """A node gets little processor time."""
+    """A node's CPU time is throttled."""
     OOM = "oom"
     """The kernel kills a node because it is out of memory."""
     CLIENT_LINKS = "client-links"
-    """Not a fault of its own: links between our clients and the nodes can be cut or shaped, too."""
+    """A capability rather than a fault: links between clients and nodes can be cut or shaped."""
 
 
 BETWEEN_NODES = frozenset(
@@ -61,29 +61,30 @@ BETWEEN_NODES = frozenset(
         Fault.STALE,
     }
 )
-"""Faults of the links between nodes."""
+"""Faults that affect the links between nodes."""
 
 
 DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
-"""Faults of a node's disk.  A loss of power is a fault of the whole node."""
+"""Faults that affect a node's disk. Power loss is excluded: it affects the whole node."""
 
 DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
-"""Faults that damage the files with a node's data."""
+"""Faults that corrupt a node's data files."""
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What is done to the messages or bytes of one directed link.
+    """The delay, loss and other impairments that are applied to one direction of a link.
 
     Attributes:
-        delay_ms: added to each message.
-        jitter_ms: plus a uniform draw from [0, jitter_ms].
-        loss: probability in [0, 1] that a message is lost.
-        duplicate: probability that a message comes twice.
-        reorder: probability that a message is held back behind later ones.
-        corrupt: probability that a message is damaged (the receiver's checksum then rejects it).
-        rate_kbps: kilobits a second; 0 for no limit.
-        stale: probability that a message, or a copy of it, is delayed while later ones overtake it.
-        stale_ms: the longest such delay.
+        delay_ms: the delay that is added to every message.
+        jitter_ms: the upper bound of an additional, uniformly distributed delay.
+        loss: the probability, from 0 to 1, that a message is lost.
+        duplicate: the probability that a message is delivered twice.
+        reorder: the probability that a message is delivered after later ones.
+        corrupt: the probability that a message is corrupted. The receiver's checksum rejects it.
+        rate_kbps: the bandwidth limit in kilobits per second (0: no limit).
+        stale: the probability that a message, or a copy of it, is held back while later messages
+            overtake it.
+        stale_ms: the maximum time for which a stale message is held back.
     """
 
     delay_ms: float = 0.0
@@ -98,9 +99,9 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def combined(shapes: Iterable[Shape]) -> Shape:
-    """The joint effect of several shapes of one link.
+    """Combine several shapes of the same link into one.
 
-    Delays and jitters add up, probabilities combine as those of independent events, and the lowest
+    Delays and jitters are added, probabilities are combined as independent events, and the lowest
     rate applies.
 
     >>> combined([Shape(loss=0.5), Shape(loss=0.5, delay_ms=1)]) == Shape(delay_ms=1, loss=0.75)
@@ -129,11 +130,12 @@ def combined(shapes: Iterable[Shape]) -> Shape:
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True):
-    """Up to what extent of one fault a system keeps its promises: an entry of its fault model.
+    """An entry in a system's fault model: the extent to which the system tolerates one fault.
 
     Attributes:
-        nodes: on how many nodes at once: ``any`` or ``minority``.
-        size: the largest size of the fault (for drift: a rate such as 0.1), or None for any.
+        nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``.
+        size: the largest tolerated magnitude, such as a rate of 0.1 for clock drift. None means no
+            limit.
     """
 
     nodes: str = "any"
@@ -141,17 +143,19 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Injection(msgspec.Struct):
-    """One application of a fault, from its draw to its stop.
+    """One occurrence of a fault, from the time it is drawn until it is stopped.
 
-    ``FaultInjector.start`` updates it with the nodes that were hit and the values that were chosen.
-    The history records the result, so that a replay repeats the fault, and ``stop`` receives it.
+    ``FaultInjector.start`` updates the injection with the nodes it affected and the values it
+    chose. The updated injection is passed to ``stop``, and is recorded in the history so that a
+    replay can repeat the fault.
 
     Attributes:
-        fault: the name of the fault; its operations are start-NAME and stop-NAME.
-        targets: node names, or roles such as ``leader`` until they are resolved.
-        parameters: sizes and other choices, as JSON values.
-        aimed: the targets are part of the fault, so the schedule does not replace them.
-        id: joins a start and its stop; the schedule assigns it.
+        fault: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
+        targets: node names, or roles such as ``leader`` that have not been resolved yet.
+        parameters: magnitudes and other choices, as JSON values.
+        aimed: whether the targets are essential to the fault, so that the schedule must not replace
+            them.
+        id: links a start to its stop. The schedule assigns it.
     """
 
     fault: str
@@ -162,18 +166,18 @@ class Injection(msgspec.Struct):
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An observation of one fault on one target, made by something other than its injector.
+    """A proof of effect: an independent observation of whether a fault affected one target.
 
     Attributes:
-        target: a node, or ``n1->n2`` for a link.
-        effective: True if the observation shows the fault, False if it shows its absence, None
-            if nothing could be observed.
-        masked: why no proof can be expected: the other fault that kept the target dead or paused;
-            ``idleness``, if the target did nothing that the fault could have hindered; or
-            ``no-moment``, if the fault waited for a state of the system that never came.
-        observed: the observation in a few words, such as ``no byte in 0.4 s`` or ``state T``.
-        throughout: for the proof of a stop: True if it covers the whole time since the start, as a
-            counter does; False if it shows only that the fault was healed.
+        target: a node name, or a link in the form ``n1->n2``.
+        effective: True if the fault was observed, False if it was observed to have no effect, and
+            None if no observation was possible.
+        masked: the reason why no proof can be expected. This is the name of another fault that had
+            killed or paused the target, ``idleness`` if the target did nothing that the fault could
+            affect, or ``no-moment`` if the fault waited for a trigger point that was never reached.
+        observed: a short description of the observation, such as ``state T``.
+        throughout: applies to the proof of a stop. True if the observation covers the whole time
+            since the start, as a counter does. False if it only shows that the fault was healed.
     """
 
     target: str

@@ -1,8 +1,9 @@
-"""Generators: immutable values that say which operation comes next.
+"""The generator protocol. A generator is an immutable value that produces operations.
 
-``op`` returns an :class:`Emit` (the operation with its time, and the next generator), PENDING
-(nothing now; ask again after an event or some time), or None (exhausted).  ``update`` receives every
-event and returns the next generator.
+``op`` returns an :class:`Emit` (the next operation and the successor generator), PENDING (no
+operation is ready yet), or None (the generator is exhausted). After PENDING, ``op`` is called again
+following the next event or a short delay. ``update`` receives every event and returns the successor
+generator.
 """
 
 from __future__ import annotations
@@ -29,14 +30,15 @@ class Pending(Enum):
 PENDING: Final = Pending.PENDING
 
 PSEUDO: Final = frozenset({"sleep", "log"})
-"""Operations that the harness carries out itself and does not record."""
+"""Pseudo-operations, which the harness executes itself and does not record."""
 
 
 class Emit(msgspec.Struct, frozen=True):
-    """An operation to invoke, at its ``time_ns`` or later, and the generator that follows.
+    """An operation to invoke at or after its ``time_ns``, and the successor generator.
 
-    The operation is an ``invoke`` whose process is free in the context.  The pseudo-operations
-    ``sleep`` (value: seconds) and ``log`` (value: text) are carried out, but not recorded.
+    The operation must be an ``invoke`` whose process is free in the context. The pseudo-operations
+    ``sleep`` (whose value is in seconds) and ``log`` (whose value is a message) are executed but
+    not recorded.
     """
 
     op: Op
@@ -44,19 +46,19 @@ class Emit(msgspec.Struct, frozen=True):
 
 
 class Context(Protocol):
-    """What a generator can see: the time, which threads are free, and a random stream."""
+    """The state that a generator can read: the time, the free threads and a random stream."""
 
     @property
     def time_ns(self) -> int:
-        """The current time, since the test began."""
+        """The time since the test began."""
 
     @property
     def threads(self) -> Sequence[int]:
-        """All threads of this context: 0 .. concurrency-1 for clients, NEMESIS for the nemesis."""
+        """All threads in this context: 0 to concurrency-1 for clients, and NEMESIS."""
 
     @property
     def free_threads(self) -> Sequence[int]:
-        """The threads without an operation in flight, ascending."""
+        """The threads that have no operation in flight, in ascending order."""
 
     @property
     def free_processes(self) -> Sequence[int]:
@@ -67,27 +69,27 @@ class Context(Protocol):
         """The generator's own random stream."""
 
     def process(self, thread: int) -> int:
-        """The process that the thread runs now."""
+        """Return the process that a thread is currently running."""
 
     def thread(self, process: int) -> int:
-        """The thread that runs this process."""
+        """Return the thread that runs a process."""
 
     def some_free_process(self) -> int | None:
-        """A free process of this context, drawn at random; None if all are busy."""
+        """Return a random free process in this context, or None if all are busy."""
 
     @property
     def mask(self) -> int:
-        """``threads`` as a bit set: thread t is bit t + 1, so that the nemesis is bit 0."""
+        """``threads`` as a bit set. Thread t is bit t + 1, and the nemesis is bit 0."""
 
     @property
     def free_mask(self) -> int:
         """``free_threads`` as a bit set."""
 
     def restrict(self, mask: int) -> Context:
-        """The same context with only the threads of ``mask``."""
+        """Return a copy of this context with only the threads in ``mask``."""
 
     def at(self, time_ns: int) -> Context:
-        """The same context at another time."""
+        """Return a copy of this context with a different time."""
 
 
 Offer = Emit | Literal[Pending.PENDING] | None
@@ -98,7 +100,7 @@ class Generator(Protocol):
     """An immutable source of operations."""
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next operation."""
+        """Return the next operation, PENDING if none is ready yet, or None if exhausted."""
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """The generator to go on with after ``event``, an invocation or a completion."""
+        """Return the generator to use after ``event``, which is an invocation or a completion."""

@@ -1,4 +1,4 @@
-"""Options that several layers read.  Every other option is declared by the component that uses it."""
+"""Options that several layers read. All others are declared by the component that uses them."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ NO_CHECK: Final = "none"
 
 
 class RunOptions(Options, owner="run"):
-    """Options of every run, whatever its workload, system and faults."""
+    """Options that apply to every run, regardless of workload, system and faults."""
 
     scale: float | None = option(
         None,
-        "Factor for all protocol times of a system that supports it. The default for minitikv "
-        "is 1/3, which gives an election timeout of 1 s.",
+        "Multiplier for all protocol timeouts and intervals, if the system supports it. The "
+        "default for minitikv is 1/3, which gives an election timeout of 1 s.",
         between=(0.001, 1000.0),
     )
     op_timeout: float | None = option(
         None,
-        "Seconds that a client waits for one operation. The default depends on the system, and "
-        "is usually twice its election timeout.",
+        "Timeout for each client operation, in seconds. The default depends on the system, "
+        "and is usually twice its election timeout.",
         between=(0.001, MOST),
     )
     ready_seconds: float = option(
@@ -32,17 +32,18 @@ class RunOptions(Options, owner="run"):
     )
     served_clients: Literal["work", "rest"] = option(
         "work",
-        "Whether a client that has succeeded in the final phase keeps working or rests until "
-        "all clients have succeeded.",
+        "What a client does after its first success in the final phase: keep issuing "
+        "operations (work), or wait until all clients have succeeded (rest).",
     )
     answered_share: float = option(
         0.9,
-        "Share of the operations outside faults that must get a response for a valid verdict.",
+        "Minimum fraction of the operations outside fault intervals that must get a "
+        "response for the verdict to be valid.",
         between=(0.0, 1.0),
     )
     unproven_share: float = option(
         0.2,
-        "Share of a fault's injections whose effect may remain unproven.",
+        "Maximum fraction of a fault's injections that may have no proof of effect.",
         between=(0.0, 1.0),
     )
     check: tuple[Literal["replicas", "none"], ...] = option(
@@ -59,22 +60,23 @@ class RunOptions(Options, owner="run"):
     )
     require_recovery: bool = option(
         False,
-        "With check=replicas, require that at the end all data is fully replicated, no "
-        "membership change is in progress, and every client has got a response or given up.",
+        "With check=replicas, require that by the end of the run all data is fully "
+        "replicated, no membership change is in progress, and every client has received a "
+        "response or given up.",
     )
-    check_seconds: float = option(60, "Time budget of the checkers, in seconds.")
+    check_seconds: float = option(60, "Time limit for the checkers, in seconds.")
     trigger_seconds: float = option(
         10,
-        "Seconds of CPU time for finding the faults that triggered an anomaly in a simulation "
-        "(0: do not search).",
+        "CPU time, in seconds, for identifying which faults triggered an anomaly in a "
+        "simulation (0: do not search).",
     )
     endpoints: str | None = option(
-        None, "Addresses of an existing system to test, as with --endpoints."
+        None, "Addresses of an existing cluster to test, as with --endpoints."
     )
 
 
 class ConsistencyOptions(Options, owner="consistency"):
-    """What workloads request from a system, and what checkers then require of it."""
+    """The consistency that workloads request from a system and that checkers verify."""
 
     read_from: Literal["leader", "follower", "closest", "stale", "eventual"] = option(
         "leader", "Which replica serves reads, and how recent its data must be."
@@ -86,18 +88,20 @@ class ConsistencyOptions(Options, owner="consistency"):
         "snapshot", "read-uncommitted", "read-committed", "repeatable-read", "serializable"
     ] = option(
         "snapshot",
-        "The isolation level that transactions request, by the system's own name for it. "
-        "SQL databases have their own default.",
+        "The isolation level that transactions request, using the system's name for it. SQL "
+        "databases have their own default.",
     )
     level: str | None = option(
         None,
-        "The isolation level against which transactions are checked, as with --level. By "
-        "default, it is the level that the system promises.",
+        "The isolation level against which transactions are checked, as with --level. The "
+        "default is the level that the system guarantees.",
     )
     txn_mode: Literal["optimistic", "pessimistic", "both"] = option(
         "optimistic", "Whether transactions are optimistic, pessimistic, or half of each."
     )
-    locking_reads: bool = option(True, "Whether pessimistic transactions lock what they read.")
+    locking_reads: bool = option(
+        True, "Whether pessimistic transactions lock the keys that they read."
+    )
 
 
 class TestbedOptions(Options, owner="substrates"):
@@ -110,12 +114,13 @@ class TestbedOptions(Options, owner="substrates"):
     )
     link_jitter_ms: float = option(
         0,
-        "On sim and local, give each link between nodes its own jitter of up to this many "
-        "milliseconds.",
+        "On the sim and local substrates, give each link between nodes a random jitter of "
+        "up to this many milliseconds.",
         between=(0.0, 10_000.0),
     )
     slow_disks: str = option(
-        "", "Nodes whose disk syncs take longer, with the delay in milliseconds, such as n3=20."
+        "",
+        "Nodes with slow disk syncs, each with its extra delay in milliseconds, such as n3=20.",
     )
 
 

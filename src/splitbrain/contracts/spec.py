@@ -1,4 +1,4 @@
-"""What a test is, as pure data: enough to run it again, and on ``sim`` to run it identically.
+"""A test as plain data, with everything needed to rerun it (on ``sim``, identically).
 
 >>> spec = TestSpec(workload="register", substrate="sim", seed=7)
 >>> spec.nodes
@@ -14,20 +14,21 @@ from typing import Any
 import msgspec
 
 FORMAT = 1
-"""Version of a run directory's layout; a reader refuses a higher one (NewerStore)."""
+"""The version of the run directory layout. Readers reject newer versions with NewerStore."""
 
 Scalar = str | int | float | bool
 
 
 class ScheduledFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One line of ``faults.jsonl``, and of a schedule file: a fault at a time.
+    """The start or stop of a fault at a fixed time: one line of ``faults.jsonl`` or a schedule.
 
     Attributes:
         time_ns: nanoseconds since the test began.
         f: the nemesis function, such as ``start-partition`` or ``stop-kill``.
-        targets: node names, or role words (``leader``, ``follower``) resolved when it happens.
-        parameters: what else the fault needs, such as ``{"cut": [["n1", "n2"]]}``.
-        id: joins a start and its stop.
+        targets: node names, or roles such as ``leader`` and ``follower``, which are resolved when
+            the fault is injected.
+        parameters: the fault's other parameters, such as ``{"cut": [["n1", "n2"]]}``.
+        id: links a start to its stop.
     """
 
     time_ns: int
@@ -38,14 +39,16 @@ class ScheduledFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
 
 class ScriptedOperation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A client's operation at a time, in place of the workload's random ones.
+    """A client operation at a fixed time, used instead of the workload's random operations.
 
     Attributes:
-        time_ns: nanoseconds since the test began; it comes later if its worker is busy.
-        worker: who does it, from 0; worker w is bound to node w, modulo their number.
+        time_ns: nanoseconds since the test began. The operation is delayed if its worker is busy.
+        worker: the worker that performs it, numbered from 0. Worker w is bound to node w modulo the
+            number of nodes.
         f: the function, such as ``read``.
-        index: of the invocation in the history that it comes from, by which clients vary what they do,
-            for instance whether they scan; -1: as in the new history.
+        index: the index of the invocation in the original history. Clients use it to vary their
+            behavior, for example to decide whether to scan. With -1, the index in the new history
+            is used.
     """
 
     time_ns: int
@@ -57,12 +60,12 @@ class ScriptedOperation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
 
 
 class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
-    """A scheduled fault that the test does without, as ``--skip-unsupported`` allows.
+    """A scheduled fault that was skipped because of ``--skip-unsupported``.
 
     Attributes:
-        fault: as it was scheduled; its stop is left out with it.
-        lacks: what it needs, such as ``loss``.
-        why: what would make that possible.
+        fault: the scheduled start. Its stop is also skipped.
+        lacks: the missing capability, such as ``loss``.
+        why: how to make that capability available.
     """
 
     fault: ScheduledFault
@@ -71,33 +74,41 @@ class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _released_attribute(name: str) -> property:
-    """An attribute of ``TestSpec`` that only old programs use; ``_compat`` computes it."""
+    """Define a legacy ``TestSpec`` attribute, which ``_compat`` computes."""
     return property(
         lambda spec: getattr(import_module("splitbrain._compat.contracts"), name)(spec)
     )
 
 
 class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Names and options of everything in one test.
+    """The complete description of a test, as plain data.
 
     Attributes:
-        nodes: names of the nodes of the testbed, in order.
-        concurrency: number of workers (threads, in Jepsen's words).
-        rate_hz: invocations a second over all workers; 0 means as fast as they can.
-        time_limit_s: length of the main phase, in seconds of the substrate's clock.
-        nemesis: fault packages asked for by name; empty for none.
-        nemesis_interval_s: mean seconds between nemesis operations; None: 5 election timeouts.
-        bugs: seeded bugs switched on in the system.
-        options: everything else by name (``scale``, ``op-timeout``, knobs, workload options).
-        schedule: faults at fixed times instead of, or beside, random ones.
-        left_out: faults of the schedule's file that the substrate lacks, and that were left out.
-        operations: what clients do in the main phase, if the workload is not to draw it.
-        load: plug-in files.
-        topology: which sites the nodes stand in, such as ``3dc``; empty: all are in one.
-        vocabulary: what the workload speaks; filled in when its name is resolved.
-        level: the isolation level by which transactions are judged: the one that was asked for, else
-            what the system promises; filled in likewise, and empty where that follows from options.
-        timestamps: whether the system's transactions tell theirs; filled in likewise.
+        nodes: the names of the nodes, in order.
+        concurrency: the number of workers (Jepsen calls them threads).
+        rate_hz: invocations per second across all workers (0: no limit).
+        time_limit_s: the length of the main phase, in seconds on the substrate's clock.
+        nemesis: the names of the faults to inject at random.
+        nemesis_interval_s: the mean time between nemesis operations, in seconds. None means 5
+            election timeouts.
+        bugs: the seeded bugs that are enabled in the system.
+        options: all other settings by name, such as ``scale``, ``op-timeout`` and the options of
+            the system and workload.
+        schedule: faults at fixed times, instead of or in addition to random ones.
+        left_out: the faults in the schedule file that were skipped because the substrate does not
+            support them.
+        operations: a script of client operations that replaces the workload's random operations in
+            the main phase.
+        load: the plugin files to load.
+        topology: how nodes are assigned to sites, such as ``3dc``. If empty, all nodes are in one
+            site.
+        vocabulary: the set of operations that the workload uses, such as ``kv`` or ``txn``. It is
+            filled in when the workload is resolved.
+        level: the isolation level against which transactions are checked. It is filled in with the
+            requested level, or otherwise the level that the system guarantees. It is empty if the
+            level follows from the options.
+        timestamps: whether the system reports the timestamps of transactions. It is filled in when
+            the system is resolved.
     """
 
     workload: str

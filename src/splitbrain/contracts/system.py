@@ -1,4 +1,4 @@
-"""A system under test: how to run it on a testbed and how to speak to it."""
+"""The interface of a system under test: how to start it on a testbed and connect to it."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ T = TypeVar("T")
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
-    """A seeded bug: what is wrong, what reveals it, and how it shows.
+    """A seeded bug, with the test that finds it.
 
     Attributes:
-        name: as in ``--bug NAME``.
-        id: the short id, such as ``R10``.
-        story: what was changed and why that is wrong.
-        anomalies: kinds of which one must be reported when it is found.
-        workload: the workload that finds it.
-        nemesis: the faults that reveal it.
-        harmless: a fault that must not reveal it.
-        options: knobs of the finding command.
-        schedule: name of a directed schedule file, or empty.
-        needs_fault: the changed path runs only under its revealing fault.
-        spec: other fields of the finding TestSpec, such as nodes or time_limit_s.
-        share: how many of the seeds 1 to 20 find it, as last measured.
+        name: the name used in ``--bug NAME``.
+        id: a short identifier, such as ``R10``.
+        story: what the bug changes, and why that is wrong.
+        anomalies: the expected anomaly kinds. A run that finds the bug reports at least one.
+        workload: the workload that finds the bug.
+        nemesis: the faults that expose the bug.
+        harmless: faults that must not expose the bug.
+        options: the options of the test that finds the bug.
+        schedule: the name of a bundled fault schedule, or empty.
+        needs_fault: whether the buggy code runs only under the fault that exposes it.
+        spec: other TestSpec fields of the test, such as ``nodes`` or ``time_limit_s``.
+        share: how many of the seeds 1 to 20 found the bug when last measured.
     """
 
     name: str
@@ -56,71 +56,80 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
 class RunningSystem(Protocol):
     """A system that has been started on a testbed.
 
-    It may have four more attributes:
+    It may have four optional attributes:
 
-    - ``events()`` is called at the end, and returns what the system has counted, such as requests.
-    - ``settings()`` is called once, after ``ready``.  It queries the servers for the settings that can
-      explain an anomaly, and the result is stored with the run.
-    - ``server_versions()`` is called at the same time.  It returns the name and version of each server,
-      such as ``["MariaDB 10.11.6"]``, which the run prints and records.
-    - ``awaited`` names what ``ready`` waits for.
+    - ``events()`` is called at the end of the run, and returns the system's counters, such as the
+      number of requests.
+    - ``settings()`` is called once, after ``ready``. It queries the servers for the settings that
+      could explain an anomaly. The result is stored with the run.
+    - ``server_versions()`` is also called once, after ``ready``. It returns the name and version of
+      each server, such as ``["MariaDB 10.11.6"]``, which the run prints and records.
+    - ``awaited`` describes what ``ready`` is waiting for.
     """
 
     async def ready(self) -> None:
-        """Wait until it serves; NodeFailed with the end of a log if it does not."""
+        """Wait until the system serves requests. Raise NodeFailed, with a log tail, on failure."""
 
     async def primaries(self) -> Sequence[str]:
-        """The nodes that believe they lead, newest term first, without those that do not answer."""
+        """Return the reachable nodes that report being the leader, newest term first."""
 
     async def kv(self, node: str) -> Kv:
-        """Open a session of the vocabulary ``kv``, bound by preference to ``node``."""
+        """Open a ``kv`` session that prefers ``node``."""
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Carry out one of ``System.admin_actions``."""
+        """Perform one of the ``System.admin_actions``."""
 
     async def probes(self) -> Mapping[str, int]:
-        """What the system has counted: how often each seeded bug's changed path ran, messages sent.
+        """Return the system's counters, summed over all nodes and clients.
 
-        Summed over nodes and clients.
+        They include the number of messages sent, and how often each seeded bug's code ran.
         """
 
     async def stop(self) -> None:
-        """Shut the nodes' programs down cleanly, and close what clients share."""
+        """Shut down the nodes' programs cleanly, and close the resources that clients share."""
 
 
 class System:
-    """A kind of system; derive yours from it, and override what differs.
+    """The base class of systems under test. Subclass it and override what your system needs.
 
-    ``ProgramSystem``, ``EndpointSystem`` and ``SqlSystem`` derive from it and do most of the work.  An
-    object of another class is accepted, too; what it lacks is taken from here (``with_defaults``).
+    ``ProgramSystem``, ``EndpointSystem`` and ``SqlSystem`` are subclasses that do most of the work
+    for you. An object that does not inherit from ``System`` is also accepted, and gets the defaults
+    below for any attributes that it is missing.
 
     Attributes:
-        name: as in ``--system``.
-        vocabularies: which of kv, txn, queue and others its sessions offer.
-        fault_model: the faults under which it promises to be correct; ``--nemesis all`` injects no
-            others.
-        election_s: T, the unit in which faults are timed: about as long as the system needs to notice
-            that a node is gone, and to go on without it.
-        isolation: its isolation levels, as ``--option isolation`` takes them.
-        timestamps: its transactions have timestamps; False: they are judged by what clients observed.
-        ports: names of the ports that each node has in addition to that of its address.
-        needs: the programs without which a node cannot run, each with the Debian package that has it.
-        data_files: names of the files, below a node's ``data_dir``, that hold its data, or patterns of
-            them such as ``**/*.log``: the faults ``bit-flip`` and ``truncate`` damage them.
-        bound: each session is served only by the node whose address it was given.  A success while
-            that node is paused then shows that the pause had no effect.
-        asked_who_leads: ``RunningSystem.primaries`` is called a few times a second, for the report;
-            False: the nodes report it in events.
-        needs_mounts: its programs cannot inject disk faults themselves, so their data have to be on a
-            file system that does.
-        takes_endpoints: it can be a system that is already running, given by ``--endpoints``.
-        login: environment variables by which a client program can log in.
-        checks: what it offers for ``--check``.
-        admin_actions: what ``RunningSystem.admin`` understands.
-        faults_of: the bundled system whose own faults, roles and partition shapes apply to it.
-        places: the rare states that its nodes and clients report in simulation, by name.
-        draws: the options that ``--nemesis all`` draws from the seed of a test; None: there are none,
-            and ``all`` adds no waves of faults either.
+        name: the name used in ``--system``.
+        vocabularies: the sets of operations that the system's sessions support, such as ``kv``,
+            ``txn`` and ``queue``.
+        fault_model: the faults under which the system claims to be correct. ``--nemesis all``
+            injects only these.
+        election_s: the election timeout in seconds: roughly how long the system takes to detect a
+            failed node and continue without it. Faults are timed in multiples of this value.
+        isolation: the supported values of the ``isolation`` option.
+        timestamps: whether transactions report their timestamps. If False, transactions are checked
+            only against the values that clients observed.
+        ports: the names of the ports that each node needs in addition to its main port.
+        needs: the programs that a node requires, each mapped to the Debian package that provides
+            it.
+        data_files: the names or glob patterns (such as ``**/*.log``) of a node's data files,
+            relative to its ``data_dir``. The ``bit-flip`` and ``truncate`` faults corrupt these
+            files.
+        bound: whether each session is served only by the node that it connected to. If so, an
+            operation that succeeds while that node is paused proves that the pause had no effect.
+        asked_who_leads: whether to poll ``RunningSystem.primaries`` a few times per second, so that
+            the report can show the leader. Leave it False if the nodes report leader changes as
+            events.
+        needs_mounts: whether disk faults require a fault-injecting file system, because the
+            system's programs cannot simulate them.
+        takes_endpoints: whether ``--endpoints`` can be used to test an existing cluster.
+        login: the environment variables that a client program needs to authenticate.
+        checks: the supported values of ``--check``.
+        admin_actions: the actions that ``RunningSystem.admin`` supports.
+        faults_of: the name of a bundled system whose system-specific faults, roles and partition
+            shapes also apply to this one.
+        places: the system's coverage points by name. These are rare states that its nodes and
+            clients report in simulation.
+        draws: a function that draws the options that ``--nemesis all`` varies with the seed. If
+            None, ``all`` varies no options and does not inject faults in waves.
     """
 
     name: str = ""
@@ -147,83 +156,87 @@ class System:
     def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> Awaitable[RunningSystem]:
-        """Install and start it on every node, without waiting until it serves."""
+        """Install and start the system on every node, without waiting for it to become ready."""
         raise NotImplementedError
 
     def validate(self, spec: TestSpec) -> None:
-        """Raise RequestError for invalid options, and Unsupported for what the system cannot do."""
+        """Raise RequestError for invalid options, and Unsupported for unsupported features."""
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """T under the options of this test."""
+        """Return the election timeout for this test's options."""
         return self.election_s
 
     def op_timeout_s(self, spec: TestSpec) -> float:
-        """A client's timeout for one operation."""
+        """Return the client timeout for one operation."""
         return RunOptions.of(spec).op_timeout or self.default_op_timeout_s(spec)
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
-        """The timeout for one operation if the option ``op-timeout`` is not given."""
+        """Return the operation timeout to use if the ``op-timeout`` option is not set."""
         return 2.0 * self.election_timeout_s(spec)
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
-        """Protocol times in seconds, for the report."""
+        """Return the protocol's timeouts and intervals in seconds, for display in the report."""
         return {"operation_timeout": self.op_timeout_s(spec)}
 
     def client_nodes(self, spec: TestSpec) -> Sequence[str]:
-        """The nodes to which clients are bound."""
+        """Return the nodes that clients connect to."""
         return spec.nodes
 
     def further_nodes(self, spec: TestSpec) -> Sequence[str]:
-        """The nodes that it needs in addition to those of ``--nodes``."""
+        """Return the nodes that the system needs in addition to those counted by ``--nodes``."""
         return ()
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Faults that the substrate supports and this system does not, with what to do instead."""
+        """Return the faults that this system does not support, each with advice for the user."""
         return {}
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """The fault model under the options of this test."""
+        """Return the fault model for this test's options."""
         return self.fault_model
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise under the options of this test, as a name of ``--level``.
+        """Return the isolation level that the system guarantees with this test's options.
 
-        Empty: the strictest level.
+        The result is a value of ``--level``. An empty string means the strictest level.
         """
         return ""
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        """The system's options that a hunt varies from run to run, all within the fault model."""
+        """Draw the system's options for one run configuration of a hunt.
+
+        Use ``choices`` for every random choice, and stay within the fault model.
+        """
         return {}
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Why it may show an anomaly of that kind under the options of this test; empty if it must not.
+        """Explain why this test's options permit an anomaly of this kind, or return "".
 
         Args:
-            settings: those of the servers (``RunningSystem.settings``); None if they are not known.
+            settings: the result of ``RunningSystem.settings``, or None if it is not available.
         """
         return ""
 
     def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
-        """The nodes that held a replica of each shard at the end of a run, by the shard's number.
+        """Return the nodes that held a replica of each shard at the end of a run, by shard number.
 
-        The report of a run in several sites lists them.  Empty if the history does not show them.
+        The report of a multi-site run lists them. The result is empty if the history does not
+        contain this information.
         """
         return {}
 
     def schedule(self, name: str) -> Sequence[ScheduledFault]:
-        """A directed schedule that the system ships; KeyError if there is none of that name."""
+        """Return a fault schedule that is bundled with the system, or raise KeyError."""
         raise KeyError(name)
 
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
-        """The current leaders, the newest first, as far as they are known."""
+        """Return the known current leaders, newest first."""
         return ()
 
 
 def with_defaults(system: Any) -> System:
-    """The system, with the defaults of ``System`` for what it lacks if it does not derive from that.
+    """Wrap an object that does not inherit from ``System`` so that it gets the defaults.
 
     >>> class Shop:
     ...     name = "shop"
@@ -248,15 +261,15 @@ class _WithDefaults(System):
 
 
 def fault_model_of(system: System, spec: TestSpec) -> Mapping[Fault, Limit]:
-    """The faults under which a system promises to be correct, with the options of this test."""
+    """Return a system's fault model for this test's options."""
     return with_defaults(system).withstands(spec)
 
 
 def longest_op_timeout_s(system: System, spec: TestSpec) -> float:
-    """The timeout from which the harness derives its own limit for one operation.
+    """Return the timeout from which the harness derives its own limit for one operation.
 
-    A system can raise the limit, but not lower it: with a short timeout for each request, a client
-    may still need 2 T to find a new leader.
+    A system can raise this timeout but not lower it. Even with a short timeout per request, a
+    client may need two election timeouts to find a new leader.
     """
     system = with_defaults(system)
     least_s = RunOptions.of(spec).op_timeout or System.default_op_timeout_s(system, spec)
@@ -266,26 +279,27 @@ def longest_op_timeout_s(system: System, spec: TestSpec) -> float:
 def explanation_of(
     system: System, spec: TestSpec, kind: str, settings: Mapping[str, str] | None
 ) -> str:
-    """The result of ``System.explain``, which has no argument ``settings`` in older plug-ins."""
+    """Call ``System.explain``, omitting ``settings`` for older plugins that do not accept it."""
     explain: Callable[..., str] = with_defaults(system).explain
     takes_settings = len(inspect.signature(explain).parameters) > 2
     return str(explain(spec, kind, settings) if takes_settings else explain(spec, kind))
 
 
 _REDRAWN = 0.15
-"""The share of inherited settings that are drawn again."""
+"""The fraction of inherited settings that are redrawn."""
 
 
 class Choices:
-    """Draws settings by name; None stands for a setting that is left out.
+    """Draws random settings by name. A value of None means that the setting is omitted.
 
-    Each name has its own stream, so adding a setting does not change what is drawn for the others.
+    Each name has its own random stream, so adding a setting does not change the values of the
+    others.
 
     >>> Choices(Random(7)).choice("nodes", (3, 5)) == Choices(Random(7)).choice("nodes", (3, 5))
     True
 
     Args:
-        inherited: settings of an earlier run.  Most of them are kept where they are still possible.
+        inherited: the settings of an earlier run. Most are kept, if they are still allowed.
     """
 
     def __init__(self, random: Random, inherited: Mapping[str, Any] | None = None) -> None:
@@ -293,7 +307,7 @@ class Choices:
         self._inherited = inherited
 
     def choice(self, name: str, values: Sequence[T]) -> T:
-        """One of the values; a value that is listed several times is drawn more often."""
+        """Draw one of the values. Repeat a value in ``values`` to make it more likely."""
         if self._keeps_inherited(name):
             assert self._inherited is not None
             inherited_value = self._inherited.get(name)
@@ -302,11 +316,11 @@ class Choices:
         return self._random.stream(name).choice(values)
 
     def stream(self, name: str) -> Stream:
-        """A stream for draws that are not a choice among values."""
+        """Return the setting's random stream, for draws other than a choice among values."""
         return self._random.stream(name)
 
     def sample(self, name: str, values: Sequence[T], least: int, most: int) -> tuple[T, ...]:
-        """Between ``least`` and ``most`` of the values, without repetition, in their given order."""
+        """Draw between ``least`` and ``most`` values without replacement, keeping their order."""
         stream = self._random.stream(name)
         most = min(most, len(values))
         chosen = stream.sample(values, stream.randint(min(least, most), most))
@@ -315,7 +329,7 @@ class Choices:
             inherited_values = [
                 value for value in self._inherited.get(name, ()) if value in values
             ]
-            if inherited_values:  # at most one of them is replaced
+            if inherited_values:  # replace at most one of them
                 chosen = (
                     [*inherited_values[: most - 1], chosen[0]] if chosen else inherited_values
                 )

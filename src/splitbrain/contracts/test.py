@@ -1,4 +1,4 @@
-"""A resolved test: a TestSpec whose names have become objects, and the nemesis that it runs."""
+"""A resolved test, in which the names of a TestSpec have been replaced by objects."""
 
 from __future__ import annotations
 
@@ -18,37 +18,37 @@ from splitbrain.history.op import Op
 
 
 class Nemesis(Protocol):
-    """Carries out nemesis operations.
+    """Executes nemesis operations, which inject and heal faults.
 
-    An invocation's and a completion's value are {"id", "fault", "targets", "parameters"}; the
-    completion adds "proof": a list of ``Proof`` as JSON objects.
+    The value of an invocation or a completion has the keys ``id``, ``fault``, ``targets`` and
+    ``parameters``. A completion also has ``proof``, a list of ``Proof``s as JSON objects.
     """
 
     @property
     def functions(self) -> frozenset[str]:
-        """The ``f`` that it understands."""
+        """The values of ``f`` that this nemesis handles."""
 
     async def setup(self) -> None:
-        """Before the first operation."""
+        """Called before the first operation."""
 
     async def invoke(self, op: Op) -> Op:
-        """Inject or heal a fault, and return what was observed of it."""
+        """Inject or heal a fault, and return the completion with its proofs of effect."""
 
     async def teardown(self) -> None:
         """Heal all remaining faults."""
 
 
 class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
-    """One family of faults, ready to be composed with others.
+    """A nemesis and its generators, ready to be composed with other packages.
 
     Attributes:
-        name: as in ``--nemesis NAME``.
-        faults: the kinds that it injects; each must be proven effective at least once.
-        generator: yields nemesis operations at its own pace, for ever.
-        final_generator: heals all faults that may still be in force.
-        legend: the ``f`` of a start -> how the report calls it.
-        waits: says whether an operation mostly waits for its effect; such an operation runs
-            concurrently with others, and does not delay them.
+        name: the name used in ``--nemesis NAME``.
+        faults: the kinds of faults that it injects. Each must be proven effective at least once.
+        generator: produces nemesis operations indefinitely, at its own pace.
+        final_generator: heals all faults that may still be active.
+        legend: maps the ``f`` of each start operation to its label in the report.
+        waits: returns whether an operation spends most of its time waiting for its effect. Such an
+            operation runs concurrently, so that it does not delay others.
     """
 
     name: str
@@ -61,16 +61,16 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunContext(msgspec.Struct, frozen=True, kw_only=True):
-    """What a fault package acts on; it is made once the system runs.
+    """The running test, as faults see it. It is created once the system has started.
 
     Attributes:
-        faults: the kinds that packages may use: those that were requested by name, and those that are
-            supported here and inside the fault model.
-        serving: the nodes to which clients are bound; empty: all.  The system needs the others, too.
-        data_files: names of the files, below a node's ``data_dir``, that hold its data.
+        faults: the kinds of faults that may be injected: those requested by name, and those that
+            are both supported and within the fault model.
+        serving: the nodes that clients connect to. If empty, clients connect to all nodes.
+        data_files: the names of a node's data files, relative to its ``data_dir``.
         limits: the system's fault model.
-        interval_s: mean seconds between operations of a package.
-        election_s: T.
+        interval_s: the mean time between the operations of a fault package, in seconds.
+        election_s: the system's election timeout.
     """
 
     spec: TestSpec
@@ -90,21 +90,21 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MakePackages(Protocol):
-    """Makes the fault packages of a test, once its system runs."""
+    """Creates the fault packages of a test, once its system has started."""
 
-    def __call__(self, world: RunContext) -> Sequence[FaultPackage]:
-        """In the order of their names."""
+    def __call__(self, run: RunContext) -> Sequence[FaultPackage]:
+        """Return the packages, sorted by name."""
 
 
 class Test(msgspec.Struct, frozen=True, kw_only=True):
-    """The objects of one test.
+    """The resolved objects of one test.
 
     Attributes:
-        faults: the requested kinds, each of which must be proven effective.
+        faults: the requested kinds of faults, each of which must be proven effective.
         outside: the requested kinds that are outside the system's fault model.
-        serving: the nodes to which clients are bound; empty: all.
-        served_rest: in the final phase clients rest as soon as they have been served.
-        named: the kinds of all faults that the spec names, also in its schedule.
+        serving: the nodes that clients connect to. If empty, clients connect to all nodes.
+        served_rest: whether clients stop after their first success in the final phase.
+        named: the kinds of all faults that the spec names, including those in its schedule.
     """
 
     spec: TestSpec
@@ -125,7 +125,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     def run_info(
         self, *, directory: str | None, label: str, journal: Journal, events: EventSink
     ) -> RunInfo:
-        """The ``RunInfo`` of one run.  All ways to run a test use this, so that they behave alike."""
+        """Create the ``RunInfo`` for one run. Every entry point uses this, for consistency."""
         spec = self.spec
         faults = {
             *self.named,
@@ -147,16 +147,16 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Recorder(Protocol):
-    """Where a running test writes while it runs; ``commands`` passes one to the driver."""
+    """Receives the output of a running test. The caller of the driver provides it."""
 
     def op(self, op: Op) -> None:
-        """Write one event of the history; it is on disk within 10 ms."""
+        """Write one event of the history. It must reach the disk within 10 ms."""
 
     def fault(self, fault: ScheduledFault) -> None:
-        """Write one line of faults.jsonl: a nemesis operation, as it was carried out."""
+        """Write one line of faults.jsonl: a nemesis operation, as it was executed."""
 
     def event(self, event: Mapping[str, Any]) -> None:
         """Write one line of events.jsonl."""
 
     def flush(self) -> None:
-        """Pass everything to the operating system now."""
+        """Pass all buffered output to the operating system."""

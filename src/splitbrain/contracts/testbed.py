@@ -1,16 +1,19 @@
-"""What a substrate provides: nodes, and the means to inject faults into them and to observe them.
+"""The interface of a substrate: nodes, and the means to inject faults and observe them.
 
     substrate.run(main)        runs the coroutine ``main`` on the substrate's own event loop
       testbed = await substrate.open(run_info)
-        node = testbed.node("n1");  await node.start(program);  await node.kill();  await node.restart()
-        await testbed.net.cut("p1", (("n1", "n2"), ("n2", "n1")));  await testbed.net.heal("p1")
-      await testbed.close()    heals everything, ends every node, removes what was created
+        node = testbed.node("n1")
+        await node.start(program);  await node.kill();  await node.restart()
+        await testbed.net.cut("p1", (("n1", "n2"), ("n2", "n1")))
+        await testbed.net.heal("p1")
+      await testbed.close()    heals all faults, stops all nodes, removes what was created
 
-Methods raise ``Unsupported`` for what the substrate cannot do, and ``NodeFailed`` for a node that does
-not come up.  All faults and heals are idempotent: killing a dead node or healing a healed cut does
-nothing.
+Methods raise ``Unsupported`` if the substrate cannot perform them, and ``NodeFailed`` if a node
+fails to start. Injecting and healing are idempotent: killing a dead node or healing a healed cut
+has no effect.
 
-The functions at the end give the sites of nodes and the permanent delays between them.
+The functions at the end of the module compute the sites of nodes and the permanent delays between
+them.
 """
 
 from __future__ import annotations
@@ -30,15 +33,16 @@ from splitbrain.env.random import Random
 T = TypeVar("T")
 EventSink = Callable[[Mapping[str, Any]], None]
 UNCAUGHT = "uncaught-exception"
-"""The kind of the event that a simulation records if a callback or a background task raises."""
+"""The event kind that a simulation records when a callback or a background task raises."""
 
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a node, as far as the substrate knows it.
+    """The state of a node, as recorded by the substrate.
 
     Attributes:
-        status: ``new``, ``running``, ``paused``, ``killed`` (by us) or ``exited`` (by itself).
-        incarnation: how often it was started.
+        status: ``new``, ``running``, ``paused``, ``killed`` (by splitbrain) or ``exited`` (on its
+            own).
+        incarnation: the number of times that the node has been started.
     """
 
     status: str
@@ -46,13 +50,13 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeCrash(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a node that the nemesis did not cause.
+    """A node exit that the nemesis did not cause.
 
     Attributes:
-        time_ns: when it was noticed, since the test began.
-        reason: exit code or signal, or the failed assertion.
-        log: the last lines of its log.
-        disk_error: the last error that a fault of its disk caused, if the disk records them.
+        time_ns: when the exit was detected, in nanoseconds since the test began.
+        reason: the exit code, the signal or the failed assertion.
+        log: the last lines of the node's log.
+        disk_error: the last error that a disk fault caused, if the disk records errors.
     """
 
     node: str
@@ -64,12 +68,14 @@ class NodeCrash(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LostData(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node's disk lost with the power, because it was not synced.
+    """The unsynced data that a node's disk discarded in a power loss.
 
     Attributes:
-        files: the paths of the files that lost data, below the data directory.
-        size: the lost bytes of all files; 0 if only directory entries were lost, as of a new file.
-        rest: whether any data remain; if not, and nothing was lost, the program does not write there.
+        files: the files that lost data, relative to the data directory.
+        size: the total number of bytes lost. It is 0 if only directory entries were lost, such as
+            that of a new file.
+        rest: whether any data remains. If nothing remains and nothing was lost, the program does
+            not write to this disk.
     """
 
     files: tuple[str, ...] = ()
@@ -78,21 +84,22 @@ class LostData(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One observation of a node from outside: /proc and its clocks, or the simulator's own record.
+    """An external observation of a node, from /proc and its clocks or from the simulator.
 
     Attributes:
-        process: ``running``; ``stopped``, if all processes of the node are stopped; ``absent``, if it
-            has none.
-        started: identifies the incarnation (start time from /proc; in sim the incarnation).
-        base_ns: the observer's monotonic clock at the reading of the clocks.
-        monotonic_ns: the node's own monotonic clock, None if it did not answer.
-        wall_ns: the node's own wall clock, None if it did not answer.
-        base_wall_ns: the observer's wall clock at the reading.
-        throttled_ns: how long this incarnation was throttled because its CPU quota was used up.
-        used_ns: how much processor time this incarnation has had.
-        ended: how an absent node ended, if something outside splitbrain tells: ``out of memory``.
-        processes: how many processes the node has; 0 where they are not counted.
-        lost: after a loss of power, what its disk lost; None where the disk cannot tell.
+        process: ``running``, ``stopped`` (all of the node's processes are stopped) or ``absent``
+            (it has no processes).
+        started: identifies the incarnation: the start time from /proc, or the incarnation number in
+            simulation.
+        base_ns: the observer's monotonic clock when the node's clocks were read.
+        monotonic_ns: the node's monotonic clock, or None if the node did not respond.
+        wall_ns: the node's wall clock, or None if the node did not respond.
+        base_wall_ns: the observer's wall clock when the node's clocks were read.
+        throttled_ns: how long this incarnation has been throttled for exceeding its CPU quota.
+        used_ns: the CPU time that this incarnation has used.
+        ended: why an absent node exited, if an external source reports it: ``out of memory``.
+        processes: the number of processes on the node, or 0 if they are not counted.
+        lost: the data discarded in a power loss, or None if the disk does not track it.
     """
 
     process: str
@@ -109,10 +116,10 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class ExecResult(msgspec.Struct, frozen=True, kw_only=True):
-    """How a command on a node ended.
+    """The result of a command that ran on a node.
 
     Attributes:
-        code: its exit code; negative: ended by that signal.
+        code: the exit code, or the negated number of the signal that terminated the command.
         out: standard output.
         err: standard error.
     """
@@ -123,15 +130,15 @@ class ExecResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LinkCount(msgspec.Struct, frozen=True, kw_only=True):
-    """What both ends of a directed link have counted since the testbed was opened.
+    """Message counters for a directed link, since the testbed was opened.
 
     Attributes:
-        sent: messages handed to the sender's transport.
+        sent: messages passed to the sender's transport.
         received: messages that the receiver's transport delivered.
-        duplicates: received more than once.
-        reordered: received after a message that was sent later.
-        lateness_ns: sum over received messages of arrival minus sending.
-        damaged: arrived, but rejected by the receiver because of their checksum; not in ``received``.
+        duplicates: messages received more than once.
+        reordered: messages received after a message that was sent later.
+        lateness_ns: the total latency of all received messages.
+        damaged: messages that arrived with a bad checksum. They are not counted in ``received``.
     """
 
     sent: int = 0
@@ -143,7 +150,7 @@ class LinkCount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Links(dict[str, str]):
-    """The address to dial for each other node.
+    """Maps each other node to the address at which to connect to it.
 
     >>> Links({"n2": "10.0.0.2:20160"}, {"peer": {"n2": "10.0.0.2:20161"}}).at("peer")["n2"]
     '10.0.0.2:20161'
@@ -157,7 +164,7 @@ class Links(dict[str, str]):
 
     @classmethod
     def direct(cls, nodes: Mapping[str, Node], node: str) -> Links:
-        """Links without proxies: the other nodes' own addresses, of which there may be none.
+        """Return links that use the other nodes' own addresses, without proxies.
 
         >>> from types import SimpleNamespace as Alone
         >>> Links.direct({"n1": Alone(ports={"peer": "10.0.0.1:20161"})}, "n1").at("peer")
@@ -173,22 +180,24 @@ class Links(dict[str, str]):
         )
 
     def at(self, port: str) -> Mapping[str, str]:
-        """The addresses of a further port, by its name in ``System.ports``."""
+        """Return the addresses of an additional port, given its name in ``System.ports``."""
         return self._further[port]
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """What a System asks a Node to run.
+    """A program that a system runs on a node.
 
     Attributes:
         name: a short name for logs.
-        argv: the command line, for real substrates.
-        environment: added to the child's environment.
-        files: relative name -> content, written into ``Node.config_dir`` before the start.
-        control: True if the program opens the control socket ``Node.control_path``.
-        build: makes the node's shell, for ``sim``; None if only real substrates can run the program.
-        image: for ``docker``: the image to run it in, by default the one that contains splitbrain.
-            There an empty ``argv`` stands for the image's own command.
+        argv: the command line, on real substrates.
+        environment: variables to add to the program's environment.
+        files: files to write into ``Node.config_dir`` before the program starts, as a mapping from
+            relative path to content.
+        control: whether the program opens a control socket at ``Node.control_path``.
+        build: creates the node's ``Shell`` on the ``sim`` substrate. If None, the program runs only
+            on real substrates.
+        image: the image to use on the ``docker`` substrate. The default is the image that contains
+            splitbrain. On ``docker``, an empty ``argv`` runs the image's default command.
     """
 
     name: str
@@ -205,69 +214,69 @@ class Node(Protocol):
 
     @property
     def name(self) -> str:
-        """Its name, such as ``n1``."""
+        """The node's name, such as ``n1``."""
 
     @property
     def address(self) -> str:
-        """The advertised host:port, at which nodes, our clients and other clients reach it."""
+        """The advertised host:port, which other nodes and all clients connect to."""
 
     @property
     def ports(self) -> Mapping[str, str]:
-        """The host:port of each further port, by its name in ``System.ports``."""
+        """The host:port of each additional port, by its name in ``System.ports``."""
 
     @property
     def data_dir(self) -> str:
-        """Where the program keeps its data; survives kills and restarts."""
+        """The program's data directory, which survives kills and restarts."""
 
     @property
     def config_dir(self) -> str:
-        """Where ``Program.files`` are written."""
+        """The directory into which ``Program.files`` are written."""
 
     @property
     def control_path(self) -> str:
-        """Path of the control socket, as the program sees it (empty where there is none)."""
+        """The path of the control socket as the program sees it, or empty if there is none."""
 
     @property
     def python(self) -> str:
-        """The node's Python interpreter that has splitbrain installed, for ``Program.argv``."""
+        """A Python interpreter on the node that has splitbrain installed, for ``Program.argv``."""
 
     def state(self) -> NodeState:
-        """The state that the substrate has recorded; no I/O."""
+        """Return the state that the substrate has recorded, without performing I/O."""
 
     async def start(self, program: Program) -> None:
         """Start ``program`` on the existing data, and remember it for ``restart``."""
 
     async def restart(self) -> None:
-        """Start the remembered program again if the node is not running."""
+        """Start the last program again, unless the node is already running."""
 
     async def stop(self) -> None:
         """Shut the node down cleanly, or kill it if that takes too long."""
 
     async def kill(self) -> None:
-        """Kill every process of the node (SIGKILL); all written bytes stay."""
+        """Kill every process of the node with SIGKILL. All written data is preserved."""
 
     async def power(self) -> None:
-        """Cut the power: a kill that loses what was not fsynced, and may tear the last write."""
+        """Simulate a power loss: kill the node, drop unsynced data, and maybe tear a write."""
 
     async def pause(self) -> None:
-        """Stop every process of the node (SIGSTOP)."""
+        """Stop every process of the node with SIGSTOP."""
 
     async def resume(self) -> None:
-        """Let the stopped processes continue."""
+        """Resume the stopped processes."""
 
     async def throttle(self, cores: float | None) -> None:
-        """Limit the node to that many cores, also after a restart; None: its original limit.
+        """Limit the node's CPU cores, even across restarts. None restores the original limit.
 
         Raises:
-            Unsupported: the substrate cannot limit it.
+            Unsupported: the substrate cannot limit CPU.
         """
 
     async def starve(self) -> None:
-        """Take away its memory until the kernel kills it; after a restart it has its memory again.
+        """Lower the node's memory limit until the kernel kills it. A restart restores the limit.
 
         Raises:
-            Unsupported: the substrate cannot limit it.
-            HostError: the kernel did not kill it.
+            Unsupported: the substrate cannot limit memory.
+            HostError: the kernel did not kill the node.
         """
 
     async def control(
@@ -275,88 +284,92 @@ class Node(Protocol):
     ) -> Mapping[str, Any]:
         """Send a request to the node's control socket.
 
-        ``status`` returns ``Shell.status()``, ``disk-seen`` what the node has experienced of its disk.
+        ``status`` returns ``Shell.status()``, and ``disk-seen`` returns the disk faults that the
+        node has observed.
 
         Raises:
             ConnectionError: the node is down.
-            TimeoutError: no answer in time (paused, or overloaded).
+            TimeoutError: the node did not respond in time. It may be paused or overloaded.
             Unsupported: the program has no control socket.
         """
 
     async def observe(self) -> Observation:
-        """Observe the node from outside; never raises for a dead node."""
+        """Observe the node from outside. This does not raise if the node is dead."""
 
     async def log_tail(self, lines: int = 20) -> Sequence[str]:
-        """The last lines of the node's log."""
+        """Return the last lines of the node's log."""
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float = 10.0) -> ExecResult:
-        """Run a command where the node lives, in addition to its program.
+        """Run a command on the node, alongside its program.
 
         Raises:
-            Unsupported: in ``sim``, where there is no operating system.
-            TimeoutError: it took longer than ``timeout_s`` and was terminated.
-            HostError: it could not be started.
+            Unsupported: the substrate is ``sim``, which has no operating system.
+            TimeoutError: the command took longer than ``timeout_s`` and was terminated.
+            HostError: the command could not be started.
         """
 
     async def put(self, path: str, content: bytes) -> None:
-        """Write a file where the node lives; a path as the program sees it."""
+        """Write a file on the node. ``path`` is as the program sees it."""
 
     async def get(self, path: str) -> bytes:
-        """Read a file where the node lives; FileNotFoundError if there is none."""
+        """Read a file on the node. Raise FileNotFoundError if it does not exist."""
 
 
 class Net(Protocol):
-    """Faults on links.  Each has an id; faults with different ids add up, and are healed separately.
+    """Injects faults into links.
 
-    A link may also be ``("client", "n1")`` or ``("n1", "client")``: between our clients and a node.
+    Each fault has an id. Faults with different ids are cumulative, and are healed separately. The
+    links between splitbrain's clients and a node are written ``("client", "n1")`` and ``("n1",
+    "client")``.
     """
 
     @property
     def counts_at_once(self) -> bool:
-        """True if ``counts`` takes no time of the test, so that even a tight schedule can call it."""
+        """Whether ``counts`` takes no test time, so that even a tight schedule can call it."""
 
     async def cut(self, id: str, links: Cut) -> None:  # noqa: A002
         """Block all payload from the first to the second node of each pair."""
 
     async def shape(self, id: str, links: Cut, shape: Shape) -> None:  # noqa: A002
-        """Delay, lose, duplicate ... the messages of these directed links."""
+        """Apply a shape (delay, loss, duplication and so on) to these directed links."""
 
     async def heal(self, id: str | None = None) -> None:  # noqa: A002
-        """End the fault with that id, or all for None.  Afterwards *new* connections pass."""
+        """Heal the fault with this id, or all faults if None. *New* connections then succeed."""
 
     async def reach(
         self, links: Cut, *, timeout_s: float = 0.5
     ) -> Mapping[tuple[str, str], bool | None]:
-        """One-way probes over the ordinary data links: did the payload arrive at the far end?
+        """Send a one-way probe over each data link, and report whether it arrived.
 
-        True: it arrived.  False: it was sent and did not arrive within ``timeout_s``.  None: it
-        could not be tried, because an end is dead, paused or has no control socket.
+        True means that it arrived, and False that it did not arrive within ``timeout_s``. None
+        means that it could not be sent, because one end is dead, is paused or has no control
+        socket.
         """
 
     async def counts(self) -> Mapping[tuple[str, str], LinkCount]:
-        """What both ends of each link have counted."""
+        """Return the message counters of every link."""
 
     async def round_trip_ms(self, a: str, b: str, *, timeout_s: float = 5.0) -> float | None:
-        """The time of an echo from a to b and back over the data link; None if it did not return."""
+        """Measure the round-trip time between two nodes. Return None if the echo is lost."""
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:
-        """How long ``size`` bytes or more, sent at once, take from a to b; None if not all arrived."""
+        """Time a burst of at least ``size`` bytes from a to b. Return None if any are lost."""
 
 
 class ClockFaults(Protocol):
-    """Faults of a node's clocks, set through its control socket."""
+    """Injects faults into a node's clocks through its control socket."""
 
     async def jump(self, node: str, delta_ms: float) -> None:
         """Add ``delta_ms`` to the wall clock, once."""
 
     async def strobe(self, node: str, delta_ms: float, period_ms: float) -> None:
-        """Let the wall clock flip by ``delta_ms`` and back each period, until ``reset``."""
+        """Shift the wall clock by ``delta_ms`` and back in each period, until ``reset``."""
 
     async def drift(self, node: str, rate: float) -> None:
-        """Let both clocks run at (1 + rate) times the true speed, until ``reset``."""
+        """Run both clocks at (1 + rate) times the true speed, until ``reset``."""
 
     async def reset(self, node: str) -> None:
-        """Restore the right time and the right speed."""
+        """Restore the correct time and speed."""
 
 
 class Testbed(Protocol):
@@ -364,76 +377,76 @@ class Testbed(Protocol):
 
     @property
     def nodes(self) -> Mapping[str, Node]:
-        """By name, in the spec's order."""
+        """The nodes by name, in the order of the spec."""
 
     @property
     def net(self) -> Net:
-        """The links."""
+        """The interface for link faults."""
 
     @property
     def clock(self) -> ClockFaults:
-        """The nodes' clocks."""
+        """The interface for clock faults."""
 
     def node(self, name: str) -> Node:
-        """One node."""
+        """Return the node with this name."""
 
     def links(self, node: str) -> Links:
-        """The addresses that ``node`` must dial to reach the other nodes."""
+        """Return the addresses that ``node`` must use to reach the other nodes."""
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
-        """The address that our clients dial to reach ``node``.
+        """Return the address that splitbrain's clients use to reach ``node``.
 
-        ``near``: a node in the clients' site.  ``port``: the name of a further port.
+        ``near`` names a node in the client's site. ``port`` names an additional port.
         """
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
-        """Calls nodes with plain structs (``sim``), from ``near``'s site; None: use the network."""
+        """Return a simulated transport in ``near``'s site, or None to use the real network."""
 
     def time_ns(self) -> int:
         """Monotonic nanoseconds since the test began, on the substrate's clock."""
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
-        """Make each fsync of ``node`` take ``extra_ms`` longer; 0 heals."""
+        """Delay each fsync on ``node`` by ``extra_ms``. A value of 0 heals the fault."""
 
     async def fail_disk(self, node: str, error: str | None) -> None:
-        """Make writes and fsyncs of ``node`` fail with ``error`` (``EIO``, ``ENOSPC``); None heals."""
+        """Fail writes and fsyncs on ``node`` with ``EIO`` or ``ENOSPC``. None heals the fault."""
 
     def crashes(self) -> Sequence[NodeCrash]:
-        """New crashes: nodes that ended without the nemesis since the last call."""
+        """Return the node exits since the last call that the nemesis did not cause."""
 
     async def close(self) -> None:
-        """Heal everything, end every node, and remove all that was created."""
+        """Heal all faults, stop all nodes, and remove everything that was created."""
 
 
 @runtime_checkable
 class Inhabited(Protocol):
-    """A testbed whose nodes have data from before the test."""
+    """A testbed whose nodes already contain data from before the test."""
 
     @property
     def key_prefix(self) -> str:
-        """The prefix of all keys of this run's clients, so that they are absent at the start."""
+        """A prefix for all keys of this run, which ensures that they are initially absent."""
 
 
 class Journal(Protocol):
-    """A write-ahead log of everything that a run changes outside itself, so that it can be undone.
+    """A write-ahead log of a run's changes to its environment, so that they can be undone.
 
-    An *intent* says what is about to be done, to what, and how to undo it; it is durable before the
-    act.  A *done* record follows the act and identifies its result (pid, start time, process group).
-    An *undone* record says that the act has been undone completely.
+    An *intent* record describes an action, its target and how to undo it. It is durable before the
+    action starts. A *done* record follows the action and identifies its result (pid, start time,
+    process group). An *undone* record states that the action has been completely undone.
     """
 
     def intent(self, act: str, /, **fields: Any) -> int:
         """Write an intent durably and return its number."""
 
     def done(self, number: int, /, **fields: Any) -> None:
-        """Record that the act was carried out, and what identifies its result."""
+        """Record that the action was performed, with the fields that identify its result."""
 
     def undone(self, number: int, /, **fields: Any) -> None:
-        """Record that the act has been undone."""
+        """Record that the action has been undone."""
 
 
 class NullJournal:
-    """For substrates that touch nothing outside this process."""
+    """An in-memory journal, for substrates that change nothing outside this process."""
 
     def __init__(self) -> None:
         self.acts: list[Mapping[str, Any]] = []
@@ -443,26 +456,26 @@ class NullJournal:
         return len(self.acts) - 1
 
     def done(self, number: int, /, **fields: Any) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
     def undone(self, number: int, /, **fields: Any) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
 
 class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """The run for which a testbed is opened.
+    """Describes the run for which a testbed is opened.
 
     Attributes:
-        directory: the run directory, which holds logs and data.  None: keep nothing.
-        label: unique label of this run, on everything that is created for it.
-        random: the run's seed; substrates draw from ``random.child("substrate")``.
-        journal: where changes outside the run are recorded before they are made.
-        events: called with each event that a node reports of itself ({time_ns, node, kind, ...}).
-        power: True if the run may use the fault ``power`` (disks then keep un-fsynced bytes apart).
-        disk_faults: True if it may use other disk faults.
-        ports: names of the ports that each node has in addition to that of its address.
-        needs: programs that the system's nodes run, each with the Debian package that has it.
-        visits: the places that the run reaches; only simulation counts them.
+        directory: the run directory, which holds logs and data. If None, nothing is kept.
+        label: a unique label that is attached to everything created for this run.
+        random: the run's source of randomness. Substrates use ``random.child("substrate")``.
+        journal: records changes to the environment before they are made.
+        events: called with each event that a node reports ({time_ns, node, kind, ...}).
+        power: whether the run may use the ``power`` fault. If so, disks track unsynced data.
+        disk_faults: whether the run may use other disk faults.
+        ports: the names of the ports that each node needs in addition to its main port.
+        needs: the programs that the nodes run, each mapped to the Debian package that provides it.
+        visits: the coverage points that the run reaches. Only simulations count them.
     """
 
     spec: TestSpec
@@ -478,16 +491,16 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     visits: Visits = msgspec.field(default_factory=Visits)
 
     def intend(self, act: str, target: Any, /, **fields: Any) -> int:
-        """Record an act of this run in the journal before it is done; returns the record's number."""
+        """Record an action in the journal before performing it, and return the record's number."""
         return self.journal.intent(act, target=target, label=self.label, **fields)
 
 
 class Substrate(Protocol):
-    """Where the nodes of a test live: ``sim``, ``local``, ``docker``, ``ssh``."""
+    """Where the nodes of a test run, such as ``sim``, ``local``, ``docker`` or ``ssh``."""
 
     @property
     def name(self) -> str:
-        """The name in ``--on``."""
+        """The name used in ``--on``."""
 
     @property
     def supports(self) -> frozenset[Fault]:
@@ -495,20 +508,20 @@ class Substrate(Protocol):
 
     @property
     def missing(self) -> Mapping[Fault, str]:
-        """What would make each of the other faults possible."""
+        """For each unsupported fault, what is needed to enable it."""
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Faults of ``supports`` that this spec's options rule out, each with what would enable it.
+        """Return the supported faults that this spec's options rule out, with how to enable each.
 
         Raises:
-            RequestError: an option of the substrate that is malformed.
+            RequestError: an option of the substrate is malformed.
         """
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run ``main`` to its end on this substrate's own event loop."""
+        """Run ``main`` to completion on this substrate's event loop."""
 
     async def open(self, run: RunInfo) -> Testbed:
-        """Make the testbed; inside ``run`` only."""
+        """Create the testbed. This must be called inside ``run``."""
 
 
 TOPOLOGIES: Mapping[str, tuple[str, ...]] = {"3dc": ("dc1", "dc2", "dc3")}
@@ -516,7 +529,7 @@ TOPOLOGIES: Mapping[str, tuple[str, ...]] = {"3dc": ("dc1", "dc2", "dc3")}
 
 
 def site_of(spec: TestSpec, node: str) -> str:
-    """The site of a node; empty if the topology has none.
+    """Return the site of a node, or an empty string if the topology has no sites.
 
     >>> spec = TestSpec(workload="append", nodes=("n1", "n2", "n3", "n4"), topology="3dc")
     >>> [site_of(spec, node) for node in spec.nodes], site_of(TestSpec(workload="append"), "n1")
@@ -529,14 +542,14 @@ def site_of(spec: TestSpec, node: str) -> str:
 
 
 def distance_ms(spec: TestSpec, node: str, other: str) -> float:
-    """How much longer a message takes between two nodes than within one site."""
+    """Return the extra one-way delay between two nodes if they are in different sites."""
     if site_of(spec, node) == site_of(spec, other):
         return 0.0
     return TestbedOptions.of(spec).site_delay_ms
 
 
 def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
-    """The permanent jitter of a directed link: a fixed fraction of ``link-jitter-ms``.
+    """Return the permanent jitter of a directed link: a fixed fraction of ``link-jitter-ms``.
 
     >>> spec = TestSpec(workload="append", options={"link-jitter-ms": 30}, seed=1)
     >>> round(jitter_ms(spec, "n1", "n2"), 1), round(jitter_ms(spec, "n2", "n1"), 1)

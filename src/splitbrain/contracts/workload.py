@@ -1,4 +1,4 @@
-"""Workloads, their clients, and the vocabularies by which they speak to systems."""
+"""Workloads, their clients, and the vocabularies (sets of operations) that they use."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ METHODS: Final[Mapping[str, tuple[str, ...]]] = {
     "lock": ("acquire", "release"),
     "queue": ("enqueue", "dequeue", "drain"),
 }
-"""The methods that a session of each vocabulary must have; for ``kv`` that depends on the workload.
+"""The methods that a session of each vocabulary must have. For ``kv``, the workload decides.
 
-The Protocols below define the methods.  A session may have a ``close``, too.
+The protocols below define the methods. A session may also have a ``close`` method.
 """
 
 
 class Kv(Protocol):
-    """The vocabulary ``kv``: one session of one client with a key-value system.
+    """The ``kv`` vocabulary: one client's session with a key-value system.
 
-    Keys are strings, values JSON-able; None means that the key is absent.  Each method raises
-    ``Definite`` if the operation certainly did not happen; any other exception means that it may
-    have.
+    Keys are strings, and values must be JSON-serializable. None means that the key is absent. Each
+    method raises ``Definite`` if the operation certainly did not take effect. Any other exception
+    means that the outcome is unknown.
     """
 
     async def get(self, key: str) -> Any:
-        """The value, or None."""
+        """Return the value, or None if the key is absent."""
 
     async def put(self, key: str, value: Any) -> None:
         """Set the value."""
@@ -46,37 +46,42 @@ class Kv(Protocol):
         """Remove the key."""
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
-        """Set ``new`` if the value is ``old``; else ``Definite("cas-mismatch", observed=...)``.
+        """Set the value to ``new`` if it is ``old``.
 
-        ``observed`` is the actual value, None if the key was absent.  Omit it if the system does not
-        tell; the failure then says only that the value was not ``old``.
+        Otherwise raise ``Definite("cas-mismatch", observed=...)``, where ``observed`` is the actual
+        value, or None if the key was absent. Omit ``observed`` if the system does not report it.
+        The failure then shows only that the value was not ``old``.
         """
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 OpenKv = Callable[[str], Awaitable[Kv]]
-"""Opens a session bound (by preference) to the named node."""
+"""Opens a session that prefers the named node."""
 
 
 class TxnOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How to run a transaction.
+    """Options for running a transaction.
 
     Attributes:
-        mode: optimistic: conflicts are detected at the commit.  pessimistic: keys are locked when they
-            are written, or read for update, and stay locked until the end.
-        isolation: what plain reads see.  snapshot: the state at the start.  read-committed: the state
-            at the time of each read.  serializable: the state at the start, which must be unchanged at
-            the commit.  A system that has other levels follows its own setting.
-        path: how to commit: ``2pc`` (one key after the other), ``by-region``, ``parallel``,
-            ``async``, ``1pc``, ``group``; "" is the system's choice.
-        version: not 0: read as of this older timestamp; such a transaction writes nothing.
-        read_from: which replica serves plain reads.  leader.  follower: another replica, which first
-            asks the leader.  closest: the replica closest to the client, which does the same.  stale:
-            the closest, without asking, if it has everything up to ``version``; for transactions with
-            a version.  eventual: the replica on the client's node, whatever its state.
-        reads_only: the transaction writes nothing.
+        mode: with ``optimistic``, conflicts are detected at commit. With ``pessimistic``, keys are
+            locked when they are written or read for update, and stay locked until the transaction
+            ends.
+        isolation: what plain reads see. With ``snapshot``, they see the state at the start of the
+            transaction. With ``read-committed``, they see the state at the time of each read. With
+            ``serializable``, they see the state at the start, which must be unchanged at commit. A
+            system with other levels uses its own setting.
+        path: the commit protocol: ``2pc`` (one key at a time), ``by-region``, ``parallel``,
+            ``async``, ``1pc`` or ``group``. If empty, the system chooses.
+        version: if not 0, a past timestamp at which to read. The transaction must be read-only.
+        read_from: which replica serves plain reads. ``leader`` reads from the leader. ``follower``
+            reads from another replica, which first checks with the leader. ``closest`` does the
+            same with the replica closest to the client. ``stale`` requires ``version``, and reads
+            from the closest replica without contacting the leader if that replica has all data up
+            to ``version``. ``eventual`` reads from the replica on the client's node, however stale
+            it is.
+        reads_only: whether the transaction is read-only.
     """
 
     mode: Literal["optimistic", "pessimistic"] = "optimistic"
@@ -91,120 +96,128 @@ class Txn(Protocol):
     """A transaction in progress.  Its reads see its own writes."""
 
     async def get(self, key: str) -> Any:
-        """The value, or None; locks nothing."""
+        """Return the value, or None, without locking the key."""
 
     async def get_for_update(self, key: str) -> Any:
-        """The newest value, or None; locks the key until the end.  Only in pessimistic transactions."""
+        """Lock the key and return its latest value, or None. Pessimistic transactions only."""
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
-        """Keys of [start, end) with their values, ascending; end "" and limit 0: unbounded."""
+        """Return the entries in [start, end) in key order. End "" and limit 0 mean unbounded."""
 
     async def put(self, key: str, value: Any) -> None:
-        """Set the value (not None) when it commits."""
+        """Set the value on commit. The value must not be None."""
 
     async def insert(self, key: str, value: Any) -> None:
-        """Set the value if the key is absent; else ``already-exists``, now or at the commit."""
+        """Set the value if the key is absent, or fail with ``already-exists`` now or at commit."""
 
     async def delete(self, key: str) -> None:
-        """Remove the key when it commits."""
+        """Remove the key on commit."""
 
-    # An optional ``async def append(key, element)`` adds to a list in one step.  Without it the list is
-    # read and written back, so updates can be lost if the isolation level permits that.
+    # An optional ``async def append(key, element)`` appends to a list in one step. Without it, the
+    # list is read and written back, so updates can be lost if the isolation level permits that.
 
 
 Body = Callable[[Txn], Awaitable[T]]
-"""What a transaction does; it runs once.  If it raises an exception, the transaction is rolled back."""
+"""The body of a transaction. It runs once, and an exception rolls the transaction back."""
 
 
 class Transactions(Protocol):
-    """The vocabulary ``txn``: one session of one client with a transactional system.
+    """The ``txn`` vocabulary: one client's session with a transactional system.
 
-    Each method raises ``Definite`` if the transaction certainly did not happen, and never will; any
-    other exception means that it may have.  Codes that all systems share: ``write-conflict``,
-    ``deadlock``, ``lock-timeout`` (it waited too long for another's lock), ``already-exists``,
-    ``collected`` (the requested version may be garbage-collected), ``txn-timeout`` (it exceeded its own
-    time limit), ``aborted`` (another transaction rolled it back).
+    Each method raises ``Definite`` if the transaction certainly did not commit and never will. Any
+    other exception means that the outcome is unknown. All systems share these error codes:
+    ``write-conflict``, ``deadlock``, ``lock-timeout`` (it waited too long for a lock),
+    ``already-exists``, ``collected`` (the requested version may have been garbage-collected),
+    ``txn-timeout`` (it exceeded its time limit) and ``aborted`` (another transaction rolled it
+    back).
     """
 
-    # Workloads whose transactions do not depend on what they read (append, wr, mini) need only
-    # ``async def whole(micros)`` instead, and prefer it.  It runs ``[["r", key, None], ["append", key,
-    # element], ["w", key, value]]`` in one transaction, and returns that list with the values read.
+    # In the append, wr and mini workloads, transactions do not depend on what they read. For those,
+    # a session can implement ``async def whole(micros)`` instead of ``transact``, and the workloads
+    # prefer it. It runs a list such as ``[["r", key, None], ["append", key, element], ["w", key,
+    # value]]`` in one transaction, and returns the list with the read values filled in.
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
-        """Run ``body`` in one transaction, commit, and return what it returned.
+        """Run ``body`` in one transaction, commit, and return the result of ``body``.
 
-        ``footprint`` is filled in step by step, so that the caller has it even if this raises: mode,
-        isolation and version at once, start_ts with the first reply, each read when its reply arrives,
-        each write when it is requested, for_update_ts when a lock is granted, primary, path and
-        commit_ts when they are decided.  There is no retry with another start_ts.  What ``body``
-        raises is raised here once the transaction has been rolled back.
+        ``footprint`` is filled in as the transaction proceeds, so that the caller has it even if
+        this method raises:
+
+        - mode, isolation and version immediately, and start_ts with the first response;
+        - each read when its response arrives, and each write when it is requested;
+        - for_update_ts when a lock is granted;
+        - primary, path and commit_ts when they are decided.
+
+        The transaction is never retried with a new start_ts. An exception from ``body`` is
+        re-raised after the rollback.
         """
 
     async def timestamp(self) -> int:
-        """A fresh timestamp of the system's oracle."""
+        """Return a fresh timestamp from the system's timestamp oracle."""
 
     async def safe_timestamp(self, keys: Sequence[str]) -> int:
-        """The newest version up to which the closest replicas of these keys are complete."""
+        """Return the latest version up to which the closest replicas of these keys are complete."""
 
     async def dump(self) -> Mapping[str, Any]:
-        """What the session's node holds, as ``evidence.Dump.plain``; ``Definite("no-dump")``."""
+        """Return the node's data as ``evidence.Dump.plain``, or raise ``Definite("no-dump")``."""
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 OpenTransactions = Callable[[str], Awaitable[Transactions]]
-"""Opens a session bound (by preference) to the named node."""
+"""Opens a session that prefers the named node."""
 
 
 class Locks(Protocol):
-    """The vocabulary ``lock``: one session of one client with a system's own lock service.
+    """The ``lock`` vocabulary: one client's session with a system's native lock service.
 
-    Each method raises ``Definite`` if it certainly did not happen; any other exception means that it
-    may have.
+    Each method raises ``Definite`` if the operation certainly did not take effect. Any other
+    exception means that the outcome is unknown.
     """
 
     async def acquire(self, name: str) -> None:
-        """Take the lock; ``Definite("lock-held")`` if another session has it."""
+        """Acquire the lock, or raise ``Definite("lock-held")`` if another session holds it."""
 
     async def release(self, name: str) -> None:
-        """Release the lock; ``Definite("not-held")`` if the session has lost it, or never had it."""
+        """Release the lock, or raise ``Definite("not-held")`` if this session does not hold it."""
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 class Queues(Protocol):
-    """The vocabulary ``queue``: one session of one client with a system of message queues.
+    """The ``queue`` vocabulary: one client's session with a message queue system.
 
-    A queue exists, and is empty, when it is first named.  Elements are JSON-able and unique.  Each
-    method raises ``Definite`` if it certainly enqueued or dequeued nothing; any other exception means
-    that it may have.  ``System.level`` says what the queues promise, by a name of
-    ``checkers.queue.PROMISES``; the default is ``fifo``.
+    A queue is created empty when it is first used. Elements are unique and JSON-serializable. Each
+    method raises ``Definite`` if it certainly enqueued or dequeued nothing. Any other exception
+    means that the outcome is unknown. ``System.level`` names the guarantee of the queues, which
+    must be in ``checkers.queue.PROMISES``. The default is ``fifo``.
     """
 
     async def enqueue(self, queue: str, element: Any) -> None:
-        """Add the element, and return when the system has confirmed it."""
+        """Add the element, and return once the system has acknowledged it."""
 
     async def dequeue(self, queue: str) -> Any:
-        """Take one element and acknowledge it; ``Definite("empty")`` if there is none."""
+        """Dequeue and acknowledge one element, or raise ``Definite("empty")``."""
 
     async def drain(self, queue: str) -> list[Any]:
-        """Take all remaining elements.
+        """Dequeue all remaining elements.
 
-        It returns when nothing can arrive any more, including redeliveries of elements that a lost
-        client had not acknowledged.
+        Return only when no more can arrive, including redeliveries of elements that a disconnected
+        client never acknowledged.
         """
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 class Taken(Undetermined):
-    """Raised if elements were dequeued, but the outcome is otherwise indeterminate.
+    """Raised by a queue session that received ``elements`` but could not finish the operation.
 
-    ``unacknowledged``: the system may not have the acknowledgement, and deliver them again.
-    ``unfinished``: there may be more of them.
+    Use the code ``unacknowledged`` if the acknowledgment may not have reached the system, so that
+    the elements may be redelivered. Use ``unfinished`` if a drain stopped early, so that more
+    elements may remain.
     """
 
     def __init__(self, code: str, elements: Sequence[Any], detail: str = "") -> None:
@@ -213,20 +226,20 @@ class Taken(Undetermined):
 
 
 class Client(Protocol):
-    """One worker's client.  ``open`` returns a client bound to a node, which has the other methods."""
+    """The client of one worker. Call ``open`` first, and the other methods on its result."""
 
     async def open(self, node: str) -> Client:
-        """A fresh client for ``node``; an exception makes the operation fail with ``no-client``."""
+        """Return a new client for ``node``. If this raises, the operation fails as ``no-client``."""
 
     async def setup(self) -> None:
         """Called once before the test, on the first client of each node."""
 
     async def invoke(self, op: Op) -> Op:
-        """Carry out the operation and return its completion (same process, f and key).
+        """Execute the operation and return its completion, with the same process, f and key.
 
         Raises:
-            Definite: -> a ``fail`` completion.
-            Exception: anything else -> ``info``.
+            Definite: recorded as a ``fail`` completion.
+            Exception: any other exception is recorded as ``info``.
         """
 
     async def teardown(self) -> None:
@@ -237,24 +250,29 @@ class Client(Protocol):
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
-    """What the clients do, and the checkers that judge it.
+    """The operations that clients perform, and the checkers that verify their history.
 
     Attributes:
-        name: as in ``splitbrain run NAME``.
-        vocabulary: what a system must support: one of ``METHODS``, or one of your own.
-        generator: the main phase, without rate and time limit, which the harness adds.
-        final_generator: operations at the end of the final phase, for instance final reads.  The main
-            generator continues until each worker has had a success, and then this one runs to its end;
-            its ``update`` receives all client events from the start.
-        client: makes the client from a session opener of the vocabulary.
-        functions: the ``f`` of client operations; each must succeed at least once.
-        answers: codes of ``Definite`` that are regular answers, not refusals.
-        stale: it has reads of older versions, which any replica may serve under ``read-from=stale``.
-        methods: the methods of a session that its client calls, if they differ from ``METHODS``; of a
-            tuple of names one is enough.
-        durability: if set, the harness repeats final reads that are missing acknowledged writes.
-        wait_s: how long an operation may wait on purpose, besides its calls to the system.  The harness
-            adds this to the time after which it ends an operation.
+        name: the name used in ``splitbrain run NAME``.
+        vocabulary: the set of operations that a system must support: ``kv``, ``txn``, ``lock``,
+            ``queue`` or a custom name.
+        generator: produces the operations of the main phase. The harness adds the rate limit and
+            the time limit.
+        final_generator: produces the operations that end the test, such as final reads. In the
+            final phase, the main generator continues until every worker has had a success, and then
+            this generator runs to completion. Its ``update`` method receives all client events from
+            the start of the test.
+        client: creates the client, given a function that opens a session of the vocabulary.
+        functions: the ``f`` values of the client operations. Each must succeed at least once.
+        answers: the ``Definite`` codes that are normal results rather than errors, such as
+            ``cas-mismatch``.
+        stale: whether the workload reads older versions, which any replica may serve with
+            ``read-from=stale``.
+        methods: the session methods that the client calls, if they differ from the vocabulary's
+            defaults. An entry that is a tuple lists alternatives, of which one is required.
+        durability: if set, the harness retries final reads that are missing acknowledged writes.
+        wait_s: how long an operation may deliberately wait, apart from its calls to the system. The
+            harness adds this to its timeout for an operation.
     """
 
     name: str

@@ -1,8 +1,11 @@
-"""Runs a test: generators choose operations, the interpreter times them, the driver executes them.
+"""Runs a test: generators choose operations, the interpreter times them, and workers run them.
 
-``generator/`` yields an operation from an immutable value, which sees a ``context``.  ``interpreter``
-applies Jepsen's process semantics: given the time and the events, it says what to do and when.
-``driver`` passes the operation to one of the ``workers``, whose client or nemesis carries it out, and
-records its completion.  ``setup`` opens what a test needs, ``phases`` has the driver's own generators,
-and ``validate`` checks what plugins return.
+generator/   immutable values that produce operations
+context      the state that a generator can read
+interpreter  applies Jepsen's process semantics to decide what happens next, and when
+driver       passes each operation to a worker, and records its completion
+workers      execute operations through a client or the nemesis
+setup        opens and closes everything that a test needs
+phases       the driver's own generators
+validate     checks the values that plugins return
 """

@@ -1,8 +1,8 @@
-"""What a generator can see: the time, which threads are free, which process each thread runs.
+"""The state that a generator can read: the time, the free threads and their processes.
 
-A context is immutable, except for ``random``, the generator's random stream.  Sets of threads are bit
-masks: thread t is the bit ``1 << (t + 1)``, the nemesis (-1) is bit 0.  So marking a thread busy, or
-finding the free threads of a group, is one integer operation, however many threads there are.
+A context is immutable, except for its ``random`` stream. Sets of threads are bit masks, in which
+thread t is the bit ``1 << (t + 1)`` and the nemesis (thread -1) is bit 0. Marking a thread busy or
+finding the free threads of a group is therefore a single integer operation.
 
     >>> from splitbrain.env.random import Random
     >>> ctx = Context.start(3, Random(1).stream("doc"))
@@ -30,7 +30,7 @@ NEMESIS_ONLY = 1
 """The mask of the nemesis."""
 
 CLIENTS = ~NEMESIS_ONLY
-"""The mask of all clients, however many there are."""
+"""The mask of all client threads, for any concurrency."""
 
 
 def thread_bit(thread: int) -> int:
@@ -38,7 +38,7 @@ def thread_bit(thread: int) -> int:
 
 
 def bits(mask: int) -> tuple[int, ...]:
-    """Positions of the set bits, ascending.
+    """Return the positions of the set bits, in ascending order.
 
     >>> bits(0b1011)
     (0, 1, 3)
@@ -56,7 +56,7 @@ def threads_of(mask: int) -> tuple[int, ...]:
 
 
 def _nth_bit(mask: int, n: int) -> int:
-    """Position of the n-th set bit, by binary search."""
+    """Find the position of the n-th set bit by binary search."""
     base = 0
     width = mask.bit_length()
     while width > 1:
@@ -75,14 +75,14 @@ def _nth_bit(mask: int, n: int) -> int:
 
 
 class Context(msgspec.Struct, frozen=True, eq=False):
-    """The state of a run as a generator sees it; implements ``contracts.generator.Context``.
+    """The state of a run as a generator sees it. Implements ``contracts.generator.Context``.
 
     Attributes:
-        time_ns: the current time, since the test began.
-        concurrency: number of client threads in the whole test.
+        time_ns: the time since the test began.
+        concurrency: the number of client threads in the whole test.
         processes: the process of each thread, at index thread + 1.
-        mask: the threads of this context.
-        free_mask: the threads of this context that have no operation in flight.
+        mask: the threads in this context.
+        free_mask: the threads in this context that have no operation in flight.
     """
 
     time_ns: int
@@ -94,7 +94,7 @@ class Context(msgspec.Struct, frozen=True, eq=False):
 
     @classmethod
     def start(cls, concurrency: int, random: Stream, *, nemesis: bool = True) -> Context:
-        """The context at the start of a test: all threads are free, and thread t runs process t."""
+        """Create the initial context, in which all threads are free and thread t runs process t."""
         all_threads = (1 << (concurrency + 1)) - 1
         mask = all_threads if nemesis else all_threads & CLIENTS
         return cls(0, concurrency, (NEMESIS, *range(concurrency)), mask, mask, random)
@@ -105,7 +105,7 @@ class Context(msgspec.Struct, frozen=True, eq=False):
 
     @property
     def free_threads(self) -> tuple[int, ...]:
-        """The threads without an operation in flight, ascending."""
+        """The threads that have no operation in flight, in ascending order."""
         return threads_of(self.free_mask)
 
     @property
@@ -117,11 +117,11 @@ class Context(msgspec.Struct, frozen=True, eq=False):
         return self.processes[thread + 1]
 
     def thread(self, process: int) -> int:
-        """The thread that runs, or ran, this process."""
+        """Return the thread that runs or ran a process."""
         return process if process < 0 else process % self.concurrency
 
     def some_free_process(self) -> int | None:
-        """A free process, drawn uniformly; None if all threads of this context are busy."""
+        """Return a uniformly random free process, or None if all threads are busy."""
         free = self.free_mask
         if not free:
             return None
@@ -131,7 +131,7 @@ class Context(msgspec.Struct, frozen=True, eq=False):
         return self.processes[_nth_bit(free, int(self.random.random() * count))]
 
     def restrict(self, mask: int) -> Context:
-        """The same context with only those of its threads that are in ``mask``."""
+        """Return a copy of this context with only the threads that are also in ``mask``."""
         return Context(
             self.time_ns, self.concurrency, self.processes,
             self.mask & mask, self.free_mask & mask, self.random,
@@ -143,24 +143,24 @@ class Context(msgspec.Struct, frozen=True, eq=False):
         )
 
     def with_busy(self, thread: int) -> Context:
-        """The same context with an operation in flight on ``thread``."""
+        """Return a copy of this context in which ``thread`` is busy."""
         return Context(
             self.time_ns, self.concurrency, self.processes,
             self.mask, self.free_mask & ~thread_bit(thread), self.random,
         )  # fmt: skip
 
     def with_free(self, thread: int) -> Context:
-        """The same context with nothing in flight on ``thread``."""
+        """Return a copy of this context in which ``thread`` is free."""
         return Context(
             self.time_ns, self.concurrency, self.processes,
             self.mask, self.free_mask | (thread_bit(thread) & self.mask), self.random,
         )  # fmt: skip
 
     def with_new_process(self, thread: int) -> Context:
-        """The same context after ``thread`` went on as a new process: its number plus the concurrency.
+        """Return a copy of this context in which ``thread`` runs a new process.
 
-        The old process ended with ``info``, so its operation may still take effect, and nobody may
-        ever use its number again.
+        The new process number is the old one plus the concurrency. The old process ended with
+        ``info``, so its operation may still take effect and its number must never be reused.
         """
         position = thread + 1
         old_processes = self.processes

@@ -1,15 +1,15 @@
-"""Runs one test on one testbed, from start to end.
+"""Runs one test on one testbed, from start to finish.
 
-    open testbed, start system, wait until it serves, open clients, make fault packages
-    main    clients run at their rate, and the nemesis injects faults, until the time limit
-    heal    stops of all open faults, the packages' final generators, restarts
-    final   clients go on until each worker has had an ok; then the workload's final generator;
-            then final reads that are missing acknowledged writes are repeated
-    end     clients closed, crashes and probes recorded, system stopped, testbed closed
+    setup   open the testbed, start the system, wait until it is ready, open the clients
+    main    clients run at their rate and the nemesis injects faults, until the time limit
+    heal    stop all active faults, run the packages' final generators, restart dead nodes
+    final   clients continue until every worker has had an ok; then the workload's final
+            generator runs, and final reads that are missing acknowledged writes are retried
+    end     close the clients, record crashes and probes, stop the system, close the testbed
 
-Each phase begins with a nemesis event ``phase`` in the history.  The driver runs on the event loop in
-which it is called, and takes the time only from the testbed.  Whatever happens, faults are healed,
-nodes are ended, and the history so far is passed to the operating system.
+Each phase after setup begins with a ``phase`` event in the history. The driver runs on the caller's
+event loop and reads the time only from the testbed. Even after an error, it heals all faults, stops
+all nodes and flushes the history.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ from splitbrain.history.op import NEMESIS, Op
 _WATCH_INTERVAL_S = 0.2
 _FLUSH_DELAY_S = 0.01
 _STALLED_STEPS_MAX = 1_000_000
-"""More steps than this at the same time are an endless loop in virtual time."""
+"""This many steps without the clock advancing indicate an infinite loop in virtual time."""
 _DRAIN_TIMEOUT_S = 3.0
 _INTERRUPTED_RECOVERY_S = 2.0
 
@@ -66,13 +66,13 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a running test, for the progress line.
 
     Attributes:
-        time_s: since the test began, on the substrate's clock.
-        phase: start, main, heal, final.
-        ops: how many client operations were invoked.
-        ok, fail, info: how many of them completed with that type.
-        faults: kinds of the faults in force.
-        crashes: how many nodes ended by themselves.
-        interrupted: whether the main phase was ended early.
+        time_s: the time since the test began, on the substrate's clock.
+        phase: start, main, heal or final.
+        ops: the number of client operations invoked.
+        ok, fail, info: the number of completions of each type.
+        faults: the kinds of the active faults.
+        crashes: the number of nodes that exited on their own.
+        interrupted: whether the main phase was stopped early.
     """
 
     time_s: float
@@ -95,16 +95,20 @@ async def drive(
     progress: Callable[[Progress], None] | None = None,
     read_marks: Callable[[], Mapping[str, str]] | None = None,
 ) -> Progress:
-    """Run a test and return its final state.  Call it only inside ``test.substrate.run``.
+    """Run a test and return its final state. This must be called inside ``test.substrate.run``.
 
-    Setting ``stop`` ends the main phase early: faults are healed, everything is closed, and the
-    final state is ``interrupted``.  Cancelling the task does the same without any further phase.
-    ``progress`` is called about five times a second.  So is ``read_marks``, which returns the kinds of
-    those faults that the user causes and has marked as active, each by the name of its mark.
+    Setting ``stop`` ends the main phase early. Faults are healed, everything is closed, and the
+    final state is ``interrupted``. Canceling the task also cleans up, but skips the remaining
+    phases.
+
+    ``progress`` and ``read_marks`` are called about five times per second. ``read_marks`` returns
+    the external faults that the user has marked as active, as a mapping from mark name to fault
+    kind.
 
     Raises:
-        CannotError: the substrate or the system cannot do it, for instance a node does not come up.
-        HarnessError: the harness or a plug-in broke; the history so far has been recorded.
+        CannotError: the substrate or the system cannot run the test, for example because a node
+            fails to start.
+        HarnessError: the harness or a plugin failed. The history so far has been recorded.
     """
     setup = Setup(test, run, recorder)
     driver: _Driver | None = None
@@ -115,17 +119,17 @@ async def drive(
         await driver.phases(stop)
     except Interrupted:
         pass
-    except BaseException as exc:  # noqa: BLE001 - raised below, when everything has been ended
+    except BaseException as exc:  # noqa: BLE001  # re-raised after cleanup
         failure = exc
     try:
         if driver is not None:
             await driver.end(failure)
-    except BaseException as exc:  # noqa: BLE001 - the testbed must be closed all the same
+    except BaseException as exc:  # noqa: BLE001  # the testbed must still be closed
         failure = failure or exc
     try:
         await setup.close(failed=failure is not None)
         recorder.flush()
-    except BaseException as exc:  # noqa: BLE001 - the first failure is the one that is raised
+    except BaseException as exc:  # noqa: BLE001  # only the first failure is raised
         failure = failure or exc
     if failure is not None:
         raise _error_to_raise(failure) from failure
@@ -145,7 +149,7 @@ async def drive(
 
 
 def _error_to_raise(failure: BaseException) -> BaseException:
-    """Splitbrain's own errors and cancellation unchanged, any other exception as a HarnessError."""
+    """Wrap an exception in a HarnessError, unless it is a splitbrain error or a cancellation."""
     if isinstance(failure, SplitbrainError) or not isinstance(failure, Exception):
         return failure
     trace = failure.__traceback__
@@ -158,7 +162,7 @@ def _error_to_raise(failure: BaseException) -> BaseException:
 
 
 class _Driver:
-    """Carries out the phases of one test, once its system serves."""
+    """Runs the phases of one test, once its system is ready."""
 
     def __init__(
         self,
@@ -178,7 +182,7 @@ class _Driver:
         self._waker: asyncio.Future[None] | None = None
         self._failure: BaseException | None = None
         self._timer_lead_ns = 0.4 if self._spec.operations else 0.0
-        """How much earlier timers are set: event loops round up, but scripts must be exact to 1 ns."""
+        """How much earlier timers are set. Event loops round up, but scripts need 1 ns precision."""
         self._flushing = False
         self._flush_timer: asyncio.TimerHandle | None = None
         self._packages: tuple[FaultPackage, ...] = ()
@@ -198,26 +202,26 @@ class _Driver:
         self._ledger = None if workload.durability is None else Ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
         self._concurrent_ops: dict[int, Op] = {}
-        """Nemesis operations that run concurrently with others, by the number of their extra worker."""
+        """The concurrent nemesis operations, by the number of the extra worker that runs each."""
         self._idle_workers: list[int] = []
         self._phase = "start"
         self._progress = progress
         self._read_marks = read_marks
         self._active_marks: dict[str, Mapping[str, Any]] = {}
-        """Active faults that the user has marked: the name of the mark -> the value in the history."""
+        """The history value of each active fault that the user has marked, by mark name."""
         self._mark_count = 0
         self._crashes: set[tuple[str, int]] = set()
         """Recorded crashes, by node and incarnation."""
         self._silent_node_logs: Mapping[str, Any] = {}
         self._recorded_violations = 0
-        """How many broken invariants have been recorded."""
+        """The number of invariant violations that have been recorded."""
         self._watcher: asyncio.Task[None] | None = None
         self._stopper: asyncio.Task[None] | None = None
 
     # --- the phases ---------------------------------------------------------------------------
 
     async def phases(self, stop: asyncio.Event | None) -> None:
-        """Run all phases, from the first client to the last operation."""
+        """Create the workers, and run the main, heal and final phases."""
         setup = self.setup
         self._workers.update(await setup.make_workers(self._finished, self._fail))
         self._packages = setup.packages
@@ -240,7 +244,8 @@ class _Driver:
         if shift_ns:
             scheduled_steps = "faults and operations" if spec.operations else "faults"
             self.setup.record_message(
-                f"ready late: all scheduled {scheduled_steps} come {shift_ns / 1e9:.3f} s later"
+                f"ready late: all scheduled {scheduled_steps} are delayed by "
+                f"{shift_ns / 1e9:.3f} s"
             )
         if spec.operations:
             work: Generator = make_script(spec.operations, shift_ns)
@@ -254,21 +259,22 @@ class _Driver:
             end_ns=now_ns + round(spec.time_limit_s * 1e9),
             min_end_ns=min_end_ns,
         )
-        # Operations that still wait for their effect must not delay the healing of open faults.
-        await self._carry_out(campaign, await_concurrent=False)
+        # Operations that are still waiting for their effect must not delay the heal phase.
+        await self._execute(campaign, await_concurrent=False)
         ended_campaign = self._interpreter.generator
         assert isinstance(ended_campaign, Campaign)
         return ended_campaign
 
     async def _heal(self) -> None:
         self._begin_phase("heal")
-        # Each open fault is stopped individually first, because its stop may contain its proof.
+        # Stop each active fault individually first, because the stop may supply its proof of
+        # effect.
         stops = self._open_faults.stops(self._nemesis_functions)
-        await self._carry_out(nemesis(lift(stops)), interruptible=False)
+        await self._execute(nemesis(lift(stops)), interruptible=False)
         final_generators = [
             p.final_generator for p in self._packages if p.final_generator is not None
         ]
-        await self._carry_out(nemesis(concat(*final_generators)), interruptible=False)
+        await self._execute(nemesis(concat(*final_generators)), interruptible=False)
         self._record_crashes(self.setup.testbed.crashes())
         crashes, errors = await heal_and_restart(self.setup.testbed, self._now())
         self._record_crashes(crashes)
@@ -281,9 +287,11 @@ class _Driver:
         workload = self.setup.test.workload
         limit_s = _INTERRUPTED_RECOVERY_S if self.interrupted else self.setup.recovery_s
         concurrency = self._spec.concurrency
-        # At least ten operations a second for each worker: a slow rate must not delay the successes.
+        # Use at least ten operations per second per worker, so that a low rate does not delay
+        # recovery.
         rate = max(self._spec.rate_hz, 10.0 * concurrency) if self._spec.rate_hz > 0 else 0.0
-        # If a finite workload is exhausted, its final generator follows, or else the workload again.
+        # Once a finite workload is exhausted, use its final generator, or restart the workload if
+        # it has none.
         repeated_work = cycle(
             workload.generator
             if workload.final_generator is None
@@ -294,7 +302,7 @@ class _Driver:
         if self._spec.operations:
             workers = {operation.worker for operation in self._spec.operations}
             until_served = on_threads(workers, each_thread(until_ok(repeated_work)))
-            await self._carry_out(Until(limit_rate(rate, until_served), end_ns))
+            await self._execute(Until(limit_rate(rate, until_served), end_ns))
         else:
             recovery = Campaign(
                 work=limit_rate(rate, concat(without_rate(main_campaign.work), repeated_work)),
@@ -304,7 +312,7 @@ class _Driver:
                 ends_when_served=True,
                 served_rest=self.setup.test.served_rest,
             )
-            await self._carry_out(recovery, interruptible=not self.interrupted)
+            await self._execute(recovery, interruptible=not self.interrupted)
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
             final_generator = ended_recovery.final_generator
@@ -317,12 +325,10 @@ class _Driver:
         await self._catch_up(rate, unserved_mask)
 
     async def _final_operations(self, generator: Generator) -> None:
-        """Run a generator for ``recovery_s``, and again while it makes progress on unread keys."""
+        """Run a generator for ``recovery_s``, and extend that while it progresses on unread keys."""
         while True:
             began_ns = self._now()
-            await self._carry_out(
-                Until(generator, began_ns + round(self.setup.recovery_s * 1e9))
-            )
+            await self._execute(Until(generator, began_ns + round(self.setup.recovery_s * 1e9)))
             ledger, remaining = self._ledger, self._interpreter.generator
             if self.interrupted or ledger is None or ledger.progress_ns <= began_ns:
                 return
@@ -348,7 +354,7 @@ class _Driver:
             await self._final_operations(clients(limit_rate(rate, reads)))
 
     async def _logs_of_silent_nodes(self, unserved_mask: int) -> Mapping[str, Any]:
-        """The last log lines of the nodes that have not served any of their clients."""
+        """Return the last log lines of the nodes that have not served any of their clients."""
         nodes = self.setup.test.client_nodes
         served_nodes = {
             nodes[thread % len(nodes)]
@@ -403,14 +409,14 @@ class _Driver:
             if failure is None:
                 raise
 
-    # --- carrying out one generator -----------------------------------------------------------
+    # --- running one generator ----------------------------------------------------------------
 
-    async def _carry_out(
+    async def _execute(
         self, generator: Generator, *, interruptible: bool = True, await_concurrent: bool = True
     ) -> None:
-        """Carry out a generator until it is exhausted and nothing is in flight.
+        """Run a generator until it is exhausted and no operation is in flight.
 
-        ``await_concurrent``: wait also for the concurrent operations of the nemesis.
+        If ``await_concurrent`` is true, also wait for concurrent nemesis operations.
         """
         interpreter = self._interpreter
         interpreter.begin(generator)
@@ -429,8 +435,9 @@ class _Driver:
             last_ns = now
             if stalled_steps > _STALLED_STEPS_MAX:
                 raise HarnessError(
-                    f"time stands still at {now} ns: {_STALLED_STEPS_MAX} steps without the clock "
-                    f"moving; give the workload a rate, or let its client take time"
+                    f"time is stuck at {now} ns: the clock did not advance in "
+                    f"{_STALLED_STEPS_MAX} steps. Set a rate limit, or make the client's "
+                    "operations take time"
                 )
             action = interpreter.poll(now)
             kind = type(action)
@@ -454,14 +461,14 @@ class _Driver:
         if thread == NEMESIS and op.index >= 0:
             self._open_faults.observe(op)
             if any(package.waits and package.waits(op) for package in self._packages):
-                self._carry_out_concurrently(op, now)
+                self._execute_concurrently(op, now)
                 return
             self._nemesis_op = op
         limit_ns = self.setup.nemesis_limit_ns if thread == NEMESIS else self.setup.op_limit_ns
         self._workers[thread].give(op, now + limit_ns if op.index >= 0 else 1 << 62)
 
-    def _carry_out_concurrently(self, op: Op, now: int) -> None:
-        """Let an extra worker carry out the operation, so that the nemesis is free for the next one."""
+    def _execute_concurrently(self, op: Op, now: int) -> None:
+        """Run the operation on an extra worker, so that the nemesis is free for the next one."""
         if self._idle_workers:
             number = self._idle_workers.pop()
         else:
@@ -488,7 +495,7 @@ class _Driver:
             self._finish_nemesis_op(invocation, event)
 
     def _finish_nemesis_op(self, invocation: Op | None, event: Op) -> None:
-        """Update the open faults, and record the fault, when an operation of the nemesis has ended."""
+        """Update the active faults and record the fault after a nemesis operation completes."""
         self._open_faults.observe(event)
         self._record_fault(invocation, event)
         self._open_faults.forget_one_shots(self._nemesis_functions)
@@ -503,7 +510,8 @@ class _Driver:
         waker = self._waker = self._loop.create_future()
         timer = None
         if until_ns is not None:
-            # At least a microsecond: a loop that rounds down would wake too early again and again.
+            # Wait at least a microsecond, or an event loop that rounds down would keep waking too
+            # early.
             delay_s = max((until_ns - self._now() - self._timer_lead_ns) / 1e9, 1e-6)
             timer = self._loop.call_later(delay_s, self._wake)
         try:
@@ -519,14 +527,14 @@ class _Driver:
             waker.set_result(None)
 
     async def _drain(self) -> None:
-        """Wait a little for the operations in flight, then end them as info; start no new ones."""
+        """Wait briefly for the operations in flight, and then complete them as info."""
         interpreter = self._interpreter
         deadline = self._now() + round(_DRAIN_TIMEOUT_S * 1e9)
         while interpreter.outstanding_count:
             if self._now() >= deadline:
                 for thread, worker in self._workers.items():
                     if thread != NEMESIS:
-                        worker.expire("interrupted: the test was ended")
+                        worker.expire("interrupted: the test was stopped")
                 deadline = self._now() + round(_DRAIN_TIMEOUT_S * 1e9)
             await self._wait(deadline)
             while self._completions:
@@ -540,14 +548,14 @@ class _Driver:
         self._wake()
 
     def _fail(self, exc: BaseException) -> None:
-        """End the test because of an error; called by workers and by ``_watch``."""
+        """Abort the test with an error. Workers and ``_watch`` call this."""
         self._failure = self._failure or exc
         self._wake()
 
-    # --- watching -----------------------------------------------------------------------------
+    # --- monitoring ---------------------------------------------------------------------------
 
     async def _watch(self) -> None:
-        """Check for crashes and overdue operations, and report progress, a few times a second."""
+        """Periodically check for crashes and overdue operations, and report progress."""
         try:
             while True:
                 await asyncio.sleep(_WATCH_INTERVAL_S)
@@ -562,7 +570,7 @@ class _Driver:
                 self._recorder.flush()
                 if self._progress is not None:
                     self._progress(self.progress())
-        except Exception as exc:  # noqa: BLE001 - ends the test
+        except Exception as exc:  # noqa: BLE001  # aborts the test
             self._fail(exc)
 
     def progress(self) -> Progress:
@@ -598,14 +606,14 @@ class _Driver:
             self._interpreter.record_event(op, self._now())
 
     def _record_violations(self) -> None:
-        """Record each invariant that simulated nodes have broken, once."""
+        """Record the new invariant violations of simulated nodes."""
         violations = tuple(self.setup.run.visits.violations.values())
         for violation in violations[self._recorded_violations :]:
             self._recorded_violations += 1
             self._record_event(BROKEN, violation._asdict())
 
     def _record_marks(self, marks: Mapping[str, str]) -> None:
-        """Record the starts and stops of the user's own faults as operations of the nemesis."""
+        """Record the starts and stops of user-marked faults as nemesis operations."""
         for name in [name for name in self._active_marks if name not in marks]:
             self._record_mark("stop", self._active_marks.pop(name))
         for name, fault in marks.items():
@@ -628,8 +636,8 @@ class _Driver:
             self._recorder.op(op)
         except (TypeError, ValueError, OverflowError) as exc:
             raise HarnessError(
-                f"operation {op.f!r} of process {op.process} cannot be written as JSON ({exc}); "
-                f"its value was {op.value!r}"
+                f"operation {op.f!r} of process {op.process} cannot be serialized as JSON "
+                f"({exc}). Its value is {op.value!r}"
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
@@ -637,9 +645,9 @@ class _Driver:
             try:
                 self._ledger.observe(op)
             except (TypeError, LookupError, ValueError, AttributeError) as exc:
-                # The checker meets the same malformed value, and reports it.
+                # The checker will encounter the same malformed value and report it.
                 self._ledger = None
-                self.setup.record_message(f"final reads are not repeated: {one_line(exc)}")
+                self.setup.record_message(f"final reads will not be retried: {one_line(exc)}")
         if not self._flushing:
             self._flushing = True
             self._flush_timer = self._loop.call_later(_FLUSH_DELAY_S, self._flush)
@@ -648,11 +656,11 @@ class _Driver:
         self._flushing = False
         try:
             self._recorder.flush()
-        except Exception as exc:  # noqa: BLE001 - such as a full disk: ends the test
+        except Exception as exc:  # noqa: BLE001  # for example, a full disk; aborts the test
             self._fail(exc)
 
     def _record_fault(self, invocation: Op | None, completion: Op | None) -> None:
-        """Record the result of a nemesis operation as a fault, or its invocation if it never ended."""
+        """Record a nemesis operation as a fault, using its invocation if it never completed."""
         if invocation is not None and invocation.f.startswith(("start-", "stop-")):
             self._recorder.fault(_scheduled_fault(invocation, completion or invocation))
 
@@ -666,9 +674,10 @@ class _Driver:
 
 
 def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
-    """The fault as an entry of a schedule that repeats it: invocation time, resolved targets.
+    """Return a schedule entry that repeats a fault, with its start time and resolved targets.
 
-    The completion has nodes where the invocation had roles, and links where it had a shape of a cut.
+    The completion has nodes where the invocation had roles, and links where it had a partition
+    shape.
     """
     value = completion.value if isinstance(completion.value, dict) else {}
     return ScheduledFault(
@@ -681,9 +690,10 @@ def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
 
 
 class InMemoryRecorder:
-    """A ``Recorder`` that keeps in memory what a run directory would contain.
+    """A ``Recorder`` that keeps the contents of a run directory in memory.
 
-    Operations are kept as JSON, so that checkers see the same values as in a stored run.
+    Operations are stored as JSON, so that checkers see the same values as they would in a stored
+    run.
 
     >>> recorder = InMemoryRecorder()
     >>> recorder.op(Op(index=0, time_ns=5, process=0, type="invoke", f="cas", value=(1, 2)))
@@ -706,10 +716,10 @@ class InMemoryRecorder:
         self.events.append(event)
 
     def flush(self) -> None:
-        """Do nothing: there is no file."""
+        """Do nothing, since there is no file."""
 
     def jsonl(self) -> bytes:
-        """The content that history.jsonl would have."""
+        """Return the contents of history.jsonl."""
         return b"\n".join([*self._lines, b""])
 
     def history(self) -> History:

@@ -1,4 +1,4 @@
-"""Healing at the end of a test: stops faults that are still open, and restarts nodes."""
+"""The heal phase of a test, which stops the active faults and restarts nodes."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from splitbrain.errors import NodeFailed
 from splitbrain.history.op import Op
 
 HEAL_ALL = "heal-all"
-"""The nemesis operation that ends all faults."""
+"""The nemesis operation that heals all faults."""
 
 _STEP_TIMEOUT_S = 30.0
 
 
 class OpenFaults:
-    """Faults that have started and not stopped, according to the nemesis's operations.
+    """Tracks the faults that have been started and not yet stopped.
 
-    A schedule may start a fault and never stop it.  The heal phase then invokes the stop, so that the
-    history shows when the fault ended.
+    A schedule may start a fault and never stop it. The heal phase then invokes the stop, so that
+    the history shows when the fault ended.
 
     >>> faults = OpenFaults()
     >>> value = {"id": "k1", "fault": "kill", "targets": ["n1"]}
@@ -37,11 +37,11 @@ class OpenFaults:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Kinds of the open faults, in the order in which they started."""
+        """The kinds of the active faults, in the order in which they started."""
         return tuple(fault for fault, _ in self._faults.values())
 
     def observe(self, op: Op) -> None:
-        """Update the open faults by an invocation or completion of the nemesis."""
+        """Update the active faults from a nemesis invocation or completion."""
         verb, _, fault = op.f.partition("-")
         value = op.value if isinstance(op.value, Mapping) else {}
         if op.f == HEAL_ALL:
@@ -53,7 +53,7 @@ class OpenFaults:
             self._faults.pop(str(value.get("id", fault)), None)
 
     def forget_one_shots(self, functions: frozenset[str]) -> None:
-        """Remove faults that no nemesis can stop, because they are momentary."""
+        """Forget the one-shot faults, which have no stop operation."""
         self._faults = {
             name: (fault, value)
             for name, (fault, value) in self._faults.items()
@@ -61,7 +61,7 @@ class OpenFaults:
         }
 
     def stops(self, functions: frozenset[str]) -> list[dict[str, Any]]:
-        """The operations that stop the open faults, the newest fault first."""
+        """Return the operations that stop the active faults, newest first."""
         self.forget_one_shots(functions)
         return [
             {"f": f"stop-{fault}", "value": dict(value)}
@@ -72,11 +72,11 @@ class OpenFaults:
 async def heal_and_restart(
     testbed: Testbed, now_ns: int
 ) -> tuple[Sequence[NodeCrash], Sequence[str]]:
-    """Heal all links, resume and restart all nodes.
+    """Heal all links, and resume or restart all nodes.
 
     Returns:
-        The crashes, of nodes whose program ended by itself after the restart; and messages about other
-        errors, because a node that is only slow to come up has not crashed.
+        A crash for each node that exited on its own after the restart, and a message for each other
+            error. A node that is merely slow to start does not count as crashed.
     """
     crashes, errors = [], []
     async with asyncio.timeout(_STEP_TIMEOUT_S):
@@ -92,7 +92,7 @@ async def heal_and_restart(
             else:
                 errors.append(reason)
         except TimeoutError:
-            errors.append(f"node {node.name}: did not come up within {_STEP_TIMEOUT_S:g} s")
+            errors.append(f"node {node.name} did not start within {_STEP_TIMEOUT_S:g} s")
     return crashes, errors
 
 

@@ -1,21 +1,22 @@
-"""Decides which operation comes next, and when: Jepsen's process semantics, without I/O.
+"""Decides which operation runs next, and when: Jepsen's process semantics, without I/O.
 
-The interpreter receives the time and the completions, and returns what to do.  Its caller (the real
-driver, or ``simulate``) repeats these steps:
+The interpreter receives the time and the completions, and returns the next action. Its caller (the
+driver or ``simulate``) repeats these steps:
 
     1. report every completion that has arrived      complete(thread, op, now)
-    2. ask what to do                                poll(now) -> Invoke | Pseudo | WaitUntil | ...
-    3. do that
+    2. get the next action                           poll(now) -> Invoke | WaitUntil | ...
+    3. perform the action
 
-So completions are handled before new invocations: an operation that has ended must not appear to be
-concurrent with one that begins after it.  The interpreter follows these rules:
+Completions are handled before new invocations, so that a finished operation never appears to be
+concurrent with one that starts later. The interpreter follows these rules:
 
-- A thread runs one operation at a time, as its process.  After ``info`` the thread gets a new process
-  number, the old one plus the concurrency, and the old number is never used again.
-- Invocations and completions of the nemesis both have the type ``info``.
-- ``sleep`` and ``log`` are carried out by a thread, but not recorded.
-- Events have dense indexes, and times that never decrease.  Each event is recorded before the generator
-  receives it, so the history is complete even if the generator fails.
+- A thread runs one operation at a time, under its current process number. After an ``info``, the
+  thread gets a new process number (the old one plus the concurrency), and the old number is never
+  reused.
+- The invocations and completions of the nemesis both have the type ``info``.
+- ``sleep`` and ``log`` occupy a thread, but are not recorded.
+- Events have consecutive indexes and non-decreasing times. Each event is recorded before the
+  generator receives it, so the history is complete even if the generator fails.
 """
 
 from __future__ import annotations
@@ -37,27 +38,27 @@ _POLL_DELAY_MAX_NS = 16 * _MILLISECOND
 
 
 class Invoke(msgspec.Struct, frozen=True):
-    """Let ``thread`` carry out ``op``, which is already recorded; then call ``complete``."""
+    """Run ``op``, which is already recorded, on ``thread``, and then call ``complete``."""
 
     thread: int
     op: Op
 
 
 class Pseudo(msgspec.Struct, frozen=True):
-    """Let ``thread`` sleep (``op.value`` seconds) or log (a text); then ``complete`` with ``op``."""
+    """Run the ``sleep`` or ``log`` in ``op`` on ``thread``, and then pass it to ``complete``."""
 
     thread: int
     op: Op
 
 
 class WaitUntil(msgspec.Struct, frozen=True):
-    """There is nothing to do before this time, unless a completion arrives first."""
+    """Wait until this time or the next completion, whichever comes first."""
 
     time_ns: int
 
 
 class WaitForEvent(msgspec.Struct, frozen=True):
-    """There is nothing to do before the next completion."""
+    """Wait for the next completion."""
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -87,7 +88,7 @@ class Interpreter:
         self.generator = generator
         self.test = test
         self.count = 0
-        """How many events have been recorded: the next index."""
+        """The number of events recorded so far, which is also the next index."""
         self._record = record
         self._concurrency = concurrency
         self._random = random
@@ -104,20 +105,20 @@ class Interpreter:
 
     @property
     def outstanding_count(self) -> int:
-        """How many operations have not completed, including released ones."""
+        """The number of operations that have not completed, including released ones."""
         return len(self._in_flight) + self._released_count
 
     def op_in_flight(self, thread: int) -> Op | None:
         return self._in_flight.get(thread)
 
     def begin(self, generator: Generator) -> None:
-        """Continue with another generator; threads, processes and indexes stay as they are."""
+        """Switch to another generator, keeping the threads, processes and indexes."""
         self.generator = generator
         self._offer = None
         self._poll_delay_ns = _MILLISECOND
 
     def poll(self, now_ns: int) -> Action:
-        """The next action.  Call it again after the action, or after the wait that it asked for."""
+        """Return the next action. Call this again after performing it."""
         now = self._advance_clock(now_ns)
         offer = self._offer
         if offer is None:
@@ -135,8 +136,9 @@ class Interpreter:
             if new_offer is None:
                 return _WAIT if self._in_flight else _DONE
             if new_offer is PENDING:
-                # A generator that knows when its next operation is due offers it with that time.  Any
-                # other is polled after 1 ms, and then at doubled intervals until the next event.
+                # A generator that can predict its next operation offers it with a future time.
+                # Otherwise it is polled after 1 ms, and then with exponential backoff until the
+                # next event.
                 delay_ns = self._poll_delay_ns
                 self._poll_delay_ns = min(2 * delay_ns, _POLL_DELAY_MAX_NS)
                 return WaitUntil(now + delay_ns)
@@ -151,7 +153,9 @@ class Interpreter:
         now = self._advance_clock(now_ns)
         invocation = self._in_flight.pop(thread, None)
         if invocation is None:
-            raise HarnessError(f"thread {thread} completed {op.f!r} but had nothing in flight")
+            raise HarnessError(
+                f"thread {thread} completed {op.f!r}, but had no operation in flight"
+            )
         if invocation.f in PSEUDO:
             event = op
         else:
@@ -169,7 +173,7 @@ class Interpreter:
         return event
 
     def release(self, thread: int) -> None:
-        """Free the thread before its operation has completed; ``report`` completes that later."""
+        """Free a thread before its operation completes. Use ``report`` to complete it later."""
         del self._in_flight[thread]
         self._released_count += 1
         self._free_mask |= 1 << (thread + 1)
@@ -230,13 +234,14 @@ class Interpreter:
         self._update_generator(op)
         if is_pseudo:
             return Pseudo(thread, op)
-        # Clients vary what they do by the index; a scripted operation keeps that of its old history.
+        # Clients vary their behavior by the index, so a scripted operation keeps its original
+        # index.
         if offer.op.index >= 0:
             op = msgspec.structs.replace(op, index=offer.op.index)
         return Invoke(thread, op)
 
     def _update_generator(self, event: Op) -> None:
-        """Pass the event to the generator, and drop the offer that it made before."""
+        """Pass the event to the generator, and discard the generator's previous offer."""
         self._offer = None
         self._poll_delay_ns = _MILLISECOND
         ctx = self._context()

@@ -1,4 +1,4 @@
-"""The driver's own generators: the main phase, scripts, scheduled faults and the recovery."""
+"""The driver's own generators, for the main phase, scripts, scheduled faults and recovery."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ from splitbrain.history.op import NEMESIS, Op
 
 
 def limit_rate(rate_hz: float, generator: Generator) -> Generator:
-    """At most ``rate_hz`` operations a second over all workers; 0 means no limit."""
+    """Limit a generator to ``rate_hz`` operations per second across all workers (0: no limit)."""
     return Stagger(generator, 1e9 / rate_hz) if rate_hz > 0 else generator
 
 
 def without_rate(generator: Generator) -> Generator:
-    """The generator that was passed to ``limit_rate``."""
+    """Return the generator that was passed to ``limit_rate``."""
     return generator.generator if isinstance(generator, Stagger) else generator
 
 
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):
-    """Runs clients and nemesis concurrently, until a fixed time or until every client had a success.
+    """Runs the clients and the nemesis until a deadline, or until every client has succeeded.
 
-    It exposes the state of the workload's generator, so that the final phase can continue from there: a
-    workload that writes distinct values must not start again.  It also passes all client events to the
-    workload's final generator, before that is used.
+    It exposes the state of the workload's generator, so that the final phase can continue from that
+    state. This matters because a workload that writes distinct values must not restart. It also
+    forwards all client events to the workload's final generator before that generator runs.
 
     Attributes:
-        work: the generator of the clients; when it is exhausted, the campaign ends.
-        faults: the generator of the nemesis.
-        final_generator: the workload's final generator, which only receives events here.
-        end_ns: no operation begins at or after this time.
-        min_end_ns: the campaign goes on until this time even if ``work`` is exhausted.
+        work: the clients' generator. The campaign ends when it is exhausted.
+        faults: the nemesis's generator.
+        final_generator: the workload's final generator, which only receives events.
+        end_ns: no operation starts at or after this time.
+        min_end_ns: the campaign continues until this time even if ``work`` is exhausted.
         unserved_mask: the threads that have not had an ok yet.
-        ends_when_served: True if the campaign ends when ``unserved_mask`` is empty.
-        served_rest: only threads of ``unserved_mask`` get operations.
+        ends_when_served: whether the campaign ends when ``unserved_mask`` is empty.
+        served_rest: whether only the threads in ``unserved_mask`` get operations.
     """
 
     work: Generator
@@ -56,7 +56,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     served_rest: bool = False
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earlier of the clients' and the nemesis's operation."""
+        """Return the next client or nemesis operation, whichever is earlier."""
         if ctx.time_ns >= self.end_ns or (self.ends_when_served and not self.unserved_mask):
             return None
         work: Offer = PENDING
@@ -71,7 +71,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         nemesis = ctx.restrict(NEMESIS_ONLY)
         if nemesis.free_mask:
             faults = self.faults.op(test, nemesis)
-        # On a tie the nemesis goes first: clients without a rate are always due, and would starve it.
+        # The nemesis wins ties. Clients without a rate limit are always due, and would starve it.
         if (
             isinstance(faults, Emit)
             and faults.op.time_ns < self.end_ns
@@ -105,7 +105,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass clients' events to ``work`` and ``final_generator``, others to ``faults``."""
+        """Pass client events to ``work`` and ``final_generator``, and others to ``faults``."""
         if event.process == NEMESIS:
             faults = self.faults.update(test, ctx.restrict(NEMESIS_ONLY), event)
             return self._copy_with(self.work, faults, self.final_generator, self.unserved_mask)
@@ -133,15 +133,15 @@ class Until(Wrapper, frozen=True):
 
 
 def scheduled_id(fault: ScheduledFault) -> str:
-    """The fault's id in the history; its stop has the same one only if the schedule gives an id."""
+    """Return the fault's id in the history. A stop shares it only if the schedule sets ids."""
     return fault.id or f"{fault.f.partition('-')[2]}-at-{fault.time_ns}"
 
 
 def lateness_ns(schedule: Sequence[ScheduledFault | ScriptedOperation], now_ns: int) -> int:
-    """How late the first fault or operation would be if it began now; 0 if it is still to come.
+    """Return how far the first scheduled step is overdue, or 0 if it is still in the future.
 
-    If the system becomes ready only after the first scheduled time, the whole schedule is shifted by
-    this, because the intervals between its steps matter.
+    If the system becomes ready after the first scheduled time, the whole schedule is shifted by
+    this amount, which preserves the intervals between its steps.
 
     >>> lateness_ns([ScheduledFault(time_ns=5, f="start-kill")], now_ns=7)
     2
@@ -150,7 +150,7 @@ def lateness_ns(schedule: Sequence[ScheduledFault | ScriptedOperation], now_ns: 
 
 
 def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> Generator:
-    """Generator of the scheduled faults: each at its time, or as soon as the nemesis is free.
+    """Return a generator that yields each fault at its time, or once the nemesis is free.
 
     >>> from splitbrain.harness.generator import invocations
     >>> kill = ScheduledFault(time_ns=5, f="start-kill", targets=("n1",), id="k1")
@@ -185,24 +185,22 @@ def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> G
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _PROGRESS_LIMIT_S: Final = 600.0
-"""The longest time for which values that keep changing can extend the wait."""
+"""The maximum time by which changing read results can extend the wait."""
 
 
 def catch_up_rounds(
     ledger: Ledger, workers: Mapping[int, str], now_ns: Callable[[], int]
 ) -> Iterator[tuple[float, Generator]]:
-    """Rounds of reads, each with the seconds to wait before it.
+    """Yield rounds of repeated final reads, each with the seconds to wait before it.
 
-    The caller carries out each round and passes its events to the ledger before it takes the next one.
-    The rounds end when no read is missing a write, or when no read has returned anything new for the
-    workload's ``catch_up_s``.
-
-    Final reads are repeated until replicas have caught up, so that a late write is not reported as
-    lost.
+    Final reads are repeated until the replicas have caught up, so that a late write is not reported
+    as lost. The caller must run each round and pass its events to the ledger before requesting the
+    next one. The rounds end when no read is missing a write, or when no read has returned anything
+    new for the workload's ``catch_up_s``.
 
     Args:
-        ledger: has followed the history so far.
-        workers: the node of each worker that may be used.
+        ledger: must have observed the history so far.
+        workers: the node of each available worker.
     """
     catch_up_ns = ledger.durability.catch_up_s * 1e9
     end_ns = now_ns() + catch_up_ns + _PROGRESS_LIMIT_S * 1e9
@@ -226,16 +224,16 @@ def catch_up_rounds(
         pause_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S)
 
 
-# --- scripted operations in place of the workload's random ones -------------------------------
+# --- scripted operations ----------------------------------------------------------------------
 
 
 class Script(msgspec.Struct, frozen=True):
-    """Yields each operation to its worker, at its time or as soon as that worker is free.
+    """Yields each operation at its scheduled time, or as soon as its worker is free.
 
     Attributes:
-        queues: the operations of each worker, in the order of their times.
-        positions: how many of them each worker has begun.
-        shift_ns: how much later than their own times all operations are due.
+        queues: the operations of each worker, in time order.
+        positions: the number of operations that each worker has started.
+        shift_ns: a delay that is added to the time of every operation.
     """
 
     queues: tuple[tuple[ScriptedOperation, ...], ...]
@@ -243,7 +241,7 @@ class Script(msgspec.Struct, frozen=True):
     shift_ns: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earliest operation whose worker is free."""
+        """Return the earliest operation whose worker is free."""
         heads = [
             (queue[position].time_ns, worker)
             for worker, (queue, position) in enumerate(
@@ -277,7 +275,7 @@ class Script(msgspec.Struct, frozen=True):
 
 
 def make_script(operations: Sequence[ScriptedOperation], shift_ns: int = 0) -> Script:
-    """The generator that yields these operations.
+    """Return a generator that yields the given operations.
 
     >>> from splitbrain.harness.generator import invocations
     >>> write = ScriptedOperation(time_ns=7, worker=1, f="write", key=3, value=1)

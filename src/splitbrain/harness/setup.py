@@ -1,4 +1,4 @@
-"""Sets up and tears down what a test needs: testbed, system, clients and nemeses."""
+"""Sets up and tears down the testbed, system, clients and nemeses of a test."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ class LoopPacer:
     """The clients' clock, on the event loop of the test."""
 
     def __init__(self, testbed: Testbed) -> None:
-        self.monotonic_ns = testbed.time_ns  # without a wrapper, because clients call it often
+        self.monotonic_ns = testbed.time_ns  # bound directly, because clients call it often
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
 
 class ComposedNemesis:
-    """Combines several nemeses: each operation goes to the one that understands its ``f``.
+    """Combines several nemeses, routing each operation to the one that handles its ``f``.
 
     Raises:
-        HarnessError: two nemeses understand the same function.
+        HarnessError: two nemeses handle the same function.
     """
 
     def __init__(self, nemeses: Sequence[Nemesis]) -> None:
@@ -55,8 +55,8 @@ class ComposedNemesis:
                 self._by_function[f] = nemesis
         if duplicates:
             raise HarnessError(
-                f"several nemeses understand {', '.join(sorted(set(duplicates)))}; "
-                f"rename the functions of one of them"
+                f"more than one nemesis handles {', '.join(sorted(set(duplicates)))}. Rename "
+                "the functions of one of them"
             )
 
     @property
@@ -68,11 +68,11 @@ class ComposedNemesis:
             await nemesis.setup()
 
     async def invoke(self, op: Op) -> Op:
-        """Pass the operation to the nemesis that understands it."""
+        """Pass the operation to the nemesis that handles it."""
         nemesis = self._by_function.get(op.f)
         if nemesis is None:
             functions = ", ".join(sorted(self._by_function)) or "none"
-            raise HarnessError(f"no nemesis understands {op.f!r}; known functions: {functions}")
+            raise HarnessError(f"no nemesis handles {op.f!r}. Known functions: {functions}")
         return await nemesis.invoke(op)
 
     async def teardown(self) -> None:
@@ -81,7 +81,7 @@ class ComposedNemesis:
         for nemesis in reversed(self._nemeses):
             try:
                 await nemesis.teardown()
-            except Exception as exc:  # noqa: BLE001 - the others must still heal
+            except Exception as exc:  # noqa: BLE001  # the others must still be torn down
                 failures.append(exc)
         if failures:
             raise failures[0]
@@ -91,9 +91,9 @@ class Setup:
     """The testbed, system, clients and nemeses of one test.
 
     Attributes:
-        op_limit_ns: the time after which the harness itself ends a client's operation as info.
-        nemesis_limit_ns: the same for operations of the nemesis.
-        recovery_s: the longest wait for a success of each worker after the last heal.
+        op_limit_ns: the time after which the harness cancels a client operation and records info.
+        nemesis_limit_ns: the corresponding limit for nemesis operations.
+        recovery_s: how long to wait for every worker to succeed after the last fault is healed.
     """
 
     testbed: Testbed
@@ -116,11 +116,11 @@ class Setup:
         self._leader_watcher: asyncio.Task[None] | None = None
 
     def seconds(self) -> float:
-        """The duration of the test so far."""
+        """Return the time since the test began."""
         return self.testbed.time_ns() / 1e9 if self._testbed_open else 0.0
 
     async def open(self, stop: asyncio.Event | None) -> None:
-        """Open the testbed, start the system and wait until it serves."""
+        """Open the testbed, start the system and wait until it is ready."""
         test, spec = self.test, self.test.spec
         self.testbed = await test.substrate.open(self.run)
         self._testbed_open = True
@@ -143,41 +143,50 @@ class Setup:
             )
 
     async def _record_server(self) -> None:
-        """Record the name and version of the servers, each distinct one once."""
+        """Record the distinct names and versions of the servers."""
         query = getattr(self.running, "server_versions", None)
-        versions = None if query is None else await self._try_step("server versions", query)
+        versions = (
+            None
+            if query is None
+            else await self._try_step("querying the server versions", query)
+        )
         names = dict.fromkeys(" ".join(str(text).split()) for text in versions or () if text)
         text = ", ".join(names) or f"{self.test.spec.system} (version unknown)"
         self._record("server", text=text)
 
     async def _record_settings(self) -> None:
-        """Record the servers' own settings, for the explanation of a verdict."""
+        """Record the servers' settings, which can help to explain a verdict."""
         query = getattr(self.running, "settings", None)
-        values = None if query is None else await self._try_step("asking for settings", query)
+        values = (
+            None
+            if query is None
+            else await self._try_step("querying the server settings", query)
+        )
         if values is not None:
             self._record("settings", values=values)
 
     def _not_ready_error(self, ready_s: float) -> CannotError:
         for crash in self.testbed.crashes():
             return NodeFailed(
-                crash.node, f"ended before it was ready: {crash.reason}", crash.log
+                crash.node, f"exited before it was ready: {crash.reason}", crash.log
             )
         awaited_event = getattr(self.running, "awaited", "")
         return CannotError(
-            f"the system does not serve after {ready_s:g} s{awaited_event and f' ({awaited_event})'}; "
-            "look at the nodes' logs, or allow more by --option ready-seconds=N"
+            f"the system was not ready after {ready_s:g} "
+            f"s{awaited_event and f' ({awaited_event})'}. Check the node logs, or allow more "
+            "time with --option ready-seconds=N"
         )
 
     async def make_workers(
         self, on_finished: OnFinished, on_failure: Callable[[BaseException], None]
     ) -> dict[int, Worker]:
-        """Open a client for each worker, set up, and make the fault packages."""
+        """Open and set up a client for each worker, and create the fault packages."""
         test, nodes = self.test, self.test.client_nodes
         opener = getattr(self.running, test.workload.vocabulary, None)
         if opener is None:
             raise HarnessError(
-                f"workload {test.workload.name!r} needs the vocabulary "
-                f"{test.workload.vocabulary!r}, which system {test.system.name!r} does not open"
+                f"workload {test.workload.name!r} needs {test.workload.vocabulary!r} "
+                f"sessions, which system {test.system.name!r} does not provide"
             )
         factory = test.workload.client(opener)
         workers: dict[int, Worker] = {}
@@ -189,15 +198,13 @@ class Setup:
             await self._open_client(worker)
         for worker in self._clients[: len(nodes)]:
             if worker.client is not None:
-                await self._run_step(
-                    f"setup of the client on {worker.node}", worker.client.setup()
-                )
+                await self._run_step(f"client setup on {worker.node}", worker.client.setup())
         settle = getattr(self.testbed, "settle", None)
         if settle is not None:
             await settle()
         self._make_nemesis()
         self._nemesis_ready = True
-        await self._run_step("setup of the nemesis", self.nemesis.setup())
+        await self._run_step("nemesis setup", self.nemesis.setup())
         workers[NEMESIS] = NemesisWorker(NEMESIS, on_finished, on_failure, self.nemesis)
         return workers
 
@@ -207,15 +214,16 @@ class Setup:
                 await worker.open()
         except HarnessError:
             raise
-        except Exception as exc:  # noqa: BLE001 - its worker tries again at each operation
+        except Exception as exc:  # noqa: BLE001  # the worker retries at each operation
             self.record_message(
-                f"client of worker {worker.thread} on {worker.node}: {one_line(exc)}"
+                f"cannot open the client of worker {worker.thread} on {worker.node}: "
+                f"{one_line(exc)}"
             )
 
     def _make_nemesis(self) -> None:
         test, spec = self.test, self.test.spec
         interval_s = spec.nemesis_interval_s
-        world = RunContext(
+        run_context = RunContext(
             spec=spec,
             testbed=self.testbed,
             running=self.running,
@@ -227,7 +235,7 @@ class Setup:
             serving=test.serving,
             data_files=tuple(getattr(test.system, "data_files", ())),
         )
-        self.packages = tuple(test.packages(world))
+        self.packages = tuple(test.packages(run_context))
         self.nemesis = ComposedNemesis([package.nemesis for package in self.packages])
         unknown_functions = sorted(
             {fault.f for fault in spec.schedule} - self.nemesis.functions
@@ -235,8 +243,8 @@ class Setup:
         if unknown_functions:
             functions = ", ".join(sorted(self.nemesis.functions)) or "none"
             raise HarnessError(
-                f"the schedule asks for {', '.join(unknown_functions)}, which no nemesis understands; "
-                f"known: {functions}"
+                f"the schedule contains {', '.join(unknown_functions)}, which no nemesis "
+                f"handles. Known functions: {functions}"
             )
 
     async def _run_step(self, description: str, step: Awaitable[None]) -> None:
@@ -247,7 +255,7 @@ class Setup:
             raise
         except TimeoutError as exc:
             raise HarnessError(
-                f"{description} did not end within {_STEP_TIMEOUT_S:g} s"
+                f"{description} did not finish within {_STEP_TIMEOUT_S:g} s"
             ) from exc
         except Exception as exc:
             raise HarnessError(
@@ -255,7 +263,7 @@ class Setup:
             ) from exc
 
     def record_message(self, text: str) -> None:
-        """Record a message of the harness itself among the nodes' events."""
+        """Record a harness message in the event log."""
         self._record("harness", text=text)
 
     def _record(self, kind: str, **fields: Any) -> None:
@@ -263,7 +271,7 @@ class Setup:
         self._recorder.event({"time_ns": time_ns, "node": None, "kind": kind, **fields})
 
     async def read_log_tail(self, node: str) -> list[str]:
-        """The last lines of a node's log; empty if it cannot be read."""
+        """Return the last lines of a node's log, or an empty list if it cannot be read."""
         log = await self._try_step(
             f"reading the log of {node}", lambda: self.testbed.node(node).log_tail()
         )
@@ -275,58 +283,56 @@ class Setup:
         step: Callable[[], Awaitable[Any]],
         limit_s: float = _STEP_TIMEOUT_S,
     ) -> Any:
-        """Run a step that must not prevent the next ones: if it fails, record that and return None."""
+        """Run a best-effort step. If it fails, record the error and return None."""
         try:
             async with asyncio.timeout(limit_s):
                 return await step()
-        except Exception as exc:  # noqa: BLE001 - what remains must still be ended
+        except Exception as exc:  # noqa: BLE001  # the remaining steps must still run
             self.record_message(f"{description}: {one_line(exc)}")
             return None
 
     async def force_heal(self) -> None:
         """Heal everything after a failure, without recording it in the history."""
         if self._nemesis_ready:
-            await self._try_step(
-                "teardown of the nemesis", self.nemesis.teardown, _NEMESIS_TIMEOUT_S
-            )
+            await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         await self._try_step(
             "healing", lambda: heal_and_restart(self.testbed, self.testbed.time_ns())
         )
 
     async def close_clients(self) -> None:
-        """Call ``teardown`` on the first open client, and close all."""
+        """Call ``teardown`` on the first open client, and then close all clients."""
         clients = [worker.client for worker in self._clients if worker.client is not None]
         if clients:
-            await self._try_step("teardown of the client", clients[0].teardown)
+            await self._try_step("client teardown", clients[0].teardown)
         for worker in self._clients:
             await worker.close()
 
     async def probes(self) -> dict[str, int]:
-        """How often the changed path of each seeded bug ran."""
+        """Return the system's counters, such as how often each seeded bug's code ran."""
         return dict(await self._try_step("probes", self.running.probes) or {})
 
     def system_events(self) -> Sequence[Mapping[str, Any]]:
-        """Events with the system's own counters, if it has any."""
+        """Return the events that report the system's own counters, if it has any."""
         events = getattr(self.running, "events", None)
         return events() if events is not None else ()
 
     async def close(self, *, failed: bool) -> None:
-        """Stop the system and close the testbed, which undoes all changes outside the run."""
+        """Stop the system and close the testbed, undoing all changes to the environment."""
         if not self._testbed_open:
             return
         if self._nemesis_ready and not failed:
-            await self._try_step(
-                "teardown of the nemesis", self.nemesis.teardown, _NEMESIS_TIMEOUT_S
-            )
+            await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         if self._leader_watcher is not None:
-            await self._try_step("asking who leads", partial(_end_task, self._leader_watcher))
+            await self._try_step(
+                "polling for the leader", partial(_end_task, self._leader_watcher)
+            )
         if self._system_started:
-            await self._try_step("stop of the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
+            await self._try_step("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
         await self.testbed.close()
 
 
 async def _end_task(task: asyncio.Task[None]) -> None:
-    """End a task, and raise the exception with which it had failed, if any."""
+    """Cancel a task, and re-raise its exception if it had already failed."""
     await end_tasks([task])
     with contextlib.suppress(asyncio.CancelledError):
         task.result()
@@ -353,13 +359,13 @@ async def watch_leaders(
     time_ns: Callable[[], int],
     report: Callable[[Mapping[str, Any]], None],
 ) -> None:
-    """Report each change of a leader as an event of its node, until cancelled.
+    """Poll for the leader and report each change as a node event, until canceled.
 
-    A new term begins when another node becomes the newest leader.  An old leader that still believes it
-    leads keeps its term.
+    A new term begins when a different node becomes the newest leader. An old leader that still
+    reports being the leader keeps its term.
 
-    This is for systems whose nodes do not report their leader themselves.  Only the report needs
-    that.  Simulated systems are not polled, because a request takes virtual time.
+    This is for systems whose nodes do not report leader changes themselves, and only the report
+    uses the events. Simulated systems are not polled, because each request would take virtual time.
     """
     terms: dict[str, int] = {}
     previous_terms: dict[str, int] = {}

@@ -1,7 +1,8 @@
-"""Checks what plug-ins return, and reports all problems at once, with the plug-in that caused them.
+"""Validates the values that plugins return, and reports all problems with their origin.
 
-A client that answers for another process, or a generator that uses a busy one, would produce a history
-that no checker can trust.  A successful check is only a few comparisons; messages are made on failure.
+A client that completes another process's operation, or a generator that uses a busy process, would
+produce a history that no checker can trust. A passing check costs only a few comparisons, because
+messages are built only on failure.
 """
 
 from __future__ import annotations
@@ -30,10 +31,11 @@ _OUTER_LENGTH_MAX = 100
 
 
 def check_offer(offer: Any, generator: Any, ctx: Context) -> None:
-    """What ``Generator.op`` gave must be an Emit of a sound operation, PENDING or None.
+    """Check that ``Generator.op`` returned an ``Emit`` of a valid operation, PENDING or None.
 
-    Sound: a free process of this test, type invoke, a name, a time (one that has passed means at
-    once), a key and value that can be written as JSON; and what follows must be a generator.
+    A valid operation has a free process of this test, the type ``invoke``, a function name, a time,
+    and a JSON-serializable key and value. A time in the past means "immediately". The successor in
+    the ``Emit`` must be a generator.
 
     >>> from splitbrain.harness.generator import invocations, map
     >>> from msgspec.structs import replace
@@ -42,24 +44,26 @@ def check_offer(offer: Any, generator: Any, ctx: Context) -> None:
     ...     invocations(gen, concurrency=2)
     ... except HarnessError as error:
     ...     print(str(error).split(": ", 1)[1])
-    process should be 1, was 7; type should be invoke, was 'ok'
+    process must be 1, not 7; type must be invoke, not 'ok'
     """
     if offer is None or offer is PENDING:
         return
     if not isinstance(offer, Emit) or not isinstance(offer.op, Op):
         text = (
-            f"Emit of {short_repr(offer.op)}" if isinstance(offer, Emit) else short_repr(offer)
+            f"an Emit of {short_repr(offer.op)}"
+            if isinstance(offer, Emit)
+            else short_repr(offer)
         )
         raise HarnessError(
-            f"{_generator_text(generator)} gave {text}; it must give Emit(op, next), "
-            "PENDING or None, and op must be an Op"
+            f"{_generator_text(generator)} returned {text}. It must return PENDING, None, or "
+            "Emit(op, next) where op is an Op"
         )
     if hasattr(offer.next, "op") and hasattr(offer.next, "update"):
         check_emitted(offer.op, generator, ctx)
         return
     problems = [
         *_emit_problems(offer.op, ctx),
-        f"what follows is {short_repr(offer.next)}, no generator",
+        f"the successor must be a generator, not {short_repr(offer.next)}",
     ]
     raise _offer_error(offer.op, generator, problems)
 
@@ -69,13 +73,13 @@ def check_update(next_generator: Any, generator: Any, event: Op) -> Generator:
         checked_generator: Generator = next_generator
         return checked_generator
     raise HarnessError(
-        f"{_generator_text(generator)} gave {short_repr(next_generator)} for what follows event "
-        f"{short_repr(event)}; update must return a generator, such as self"
+        f"{_generator_text(generator)} returned {short_repr(next_generator)} from update for "
+        f"the event {short_repr(event)}. update must return a generator, such as self"
     )
 
 
 def check_emitted(op: Op, generator: Any, ctx: Context) -> None:
-    """An operation from a generator: a free process, a time, a type, a name, a value."""
+    """Check the process, time, type, function name and value of a generated operation."""
     process = op.process
     if (
         type(process) is int
@@ -94,7 +98,8 @@ def check_emitted(op: Op, generator: Any, ctx: Context) -> None:
 
 def _offer_error(op: Op, generator: Any, problems: list[str]) -> HarnessError:
     return HarnessError(
-        f"{_generator_text(generator)} gave {short_repr(op)}: {'; '.join(problems)}"
+        f"{_generator_text(generator)} produced the invalid operation {short_repr(op)}: "
+        f"{'; '.join(problems)}"
     )
 
 
@@ -102,23 +107,27 @@ def _emit_problems(op: Op, ctx: Context) -> list[str]:
     problems = []
     process = op.process
     if type(process) is not int or process < NEMESIS:
-        problems.append(f"process should be an integer >= -1, was {process!r}")
+        problems.append(f"process must be an integer >= -1, not {process!r}")
     else:
         thread = ctx.thread(process)
         if not (ctx.mask >> (thread + 1)) & 1:
-            problems.append(f"process {process} belongs to no thread of this test")
+            problems.append(f"process {process} does not belong to any thread of this test")
         elif ctx.process(thread) != process:
-            problems.append(f"process should be {ctx.process(thread)}, was {process}")
+            problems.append(f"process must be {ctx.process(thread)}, not {process}")
         elif not (ctx.free_mask >> (thread + 1)) & 1:
-            problems.append(f"process {process} is busy, free are {list(ctx.free_threads)}")
+            problems.append(
+                f"process {process} is busy (free threads: {list(ctx.free_threads)})"
+            )
     if op.type != "invoke" and not (op.type == "info" and process == NEMESIS):
-        problems.append(f"type should be invoke, was {op.type!r}")
+        problems.append(f"type must be invoke, not {op.type!r}")
     if type(op.f) is not str:
-        problems.append(f"f should be a string, was {op.f!r}")
+        problems.append(f"f must be a string, not {op.f!r}")
     if type(op.time_ns) is not int:
-        problems.append(f"time_ns should be an integer, was {op.time_ns!r}")
+        problems.append(f"time_ns must be an integer, not {op.time_ns!r}")
     elif op.time_ns < 0:
-        problems.append(f"time_ns should be 0 or more (now is {ctx.time_ns}), was {op.time_ns}")
+        problems.append(
+            f"time_ns must be at least 0, not {op.time_ns} (the current time is {ctx.time_ns})"
+        )
     return [*problems, *_unwritable_parts(op, ("key", "value", "ext"))]
 
 
@@ -128,7 +137,7 @@ def _unwritable_parts(op: Op, names: tuple[str, ...]) -> list[str]:
 
 
 def _generator_text(generator: Any) -> str:
-    """The generators of plug-ins within this generator, and the combinator that contains them."""
+    """Describe the plugin generators nested in this one, and the combinator around them."""
     plugin_names = dict.fromkeys(
         text for text in _nested_names(generator, _DEPTH_MAX) if "(" in text
     )
@@ -141,7 +150,7 @@ def _generator_text(generator: Any) -> str:
 
 
 def _nested_names(value: Any, depth: int) -> Iterator[str]:
-    """Names of an object and of all objects nested in it, from the outside inwards."""
+    """Yield the names of an object and of all objects nested in it, outermost first."""
     if depth == 0 or value is None or isinstance(value, str | bytes | int | float | Op):
         return
     if isinstance(value, tuple | list):
@@ -156,22 +165,22 @@ def _nested_names(value: Any, depth: int) -> Iterator[str]:
 def generator_error(
     generator: Generator, ctx: Context, method: str, event: Op | None, exc: Exception
 ) -> HarnessError:
-    r"""The error for an exception in a generator, with the generator, its context and the event.
+    r"""Report an exception in a generator, along with the generator, its context and the event.
 
     >>> from splitbrain.harness.generator import invocations, map
     >>> try:
     ...     invocations(map(lambda op: op.valeu, {"f": "read"}))
     ... except HarnessError as error:
     ...     print(str(error).split("; ")[0].replace(": ", ":\n", 1))
-    generator failed in op, time 0 ns, free threads [-1, 0, 1]:
+    generator failed in op() at 0 ns with free threads [-1, 0, 1]:
     AttributeError: 'Op' object has no attribute 'valeu'
     """
-    event_text = "" if event is None else f" at event {short_repr(event)}"
+    event_text = "" if event is None else f" for the event {short_repr(event)}"
     frame = traceback.extract_tb(exc.__traceback__)[-1]
     return HarnessError(
-        f"generator failed in {method}{event_text}, time {ctx.time_ns} ns, free threads "
-        f"{list(ctx.free_threads)}: {type(exc).__name__}: {exc}; at {frame.filename}:{frame.lineno}; "
-        f"{_generator_text(generator)}"
+        f"generator failed in {method}(){event_text} at {ctx.time_ns} ns with free threads "
+        f"{list(ctx.free_threads)}: {type(exc).__name__}: {exc}; raised at "
+        f"{frame.filename}:{frame.lineno} in {_generator_text(generator)}"
     )
 
 
@@ -182,108 +191,115 @@ def check_client(opened: Any, client: Any, node: str) -> Client:
     missing = [name for name in _CLIENT_METHODS if not hasattr(opened, name)]
     if missing:
         raise HarnessError(
-            f"{describe_origin(client)}.open({node!r}) gave {short_repr(opened)}, which lacks "
-            f"{', '.join(missing)}; it must return a client"
+            f"{describe_origin(client)}.open({node!r}) must return a client, but returned "
+            f"{short_repr(opened)}, which is missing {', '.join(missing)}"
         )
     checked_client: Client = opened
     return checked_client
 
 
-def check_awaitable(answer: Any, plugin: Any, method: str) -> Any:
-    """Check that a method is a coroutine; a plain ``def`` would otherwise appear to fail each time."""
-    if hasattr(answer, "__await__"):
-        return answer
+def check_awaitable(completion: Any, plugin: Any, method: str) -> Any:
+    """Check that a method returned an awaitable. A plain ``def`` would seem to fail every call."""
+    if hasattr(completion, "__await__"):
+        return completion
     raise HarnessError(
-        f"{describe_origin(plugin)}.{method} gave {short_repr(answer)} where a coroutine is needed; "
-        f"write it as async def {method}"
+        f"{describe_origin(plugin)}.{method} returned {short_repr(completion)} instead of a "
+        f"coroutine. Define it with async def {method}"
     )
 
 
-def check_client_answer(invocation: Op, answer: Any, client: Any = None) -> Op:
-    """Check a client's completion: same process, f and key; ok, fail or info; a writable value."""
+def check_client_answer(invocation: Op, completion: Any, client: Any = None) -> Op:
+    """Check a client's completion for the same process, f and key, and a valid type and value."""
     if (
-        type(answer) is Op
-        and answer.process == invocation.process
-        and answer.f == invocation.f
-        and answer.key == invocation.key
-        and answer.type in _CLIENT_TYPES
-        and answer.index in (-1, invocation.index)
-        and answer.time_ns in (-1, invocation.time_ns)
-        and (answer.error is None or type(answer.error) is str)
-        and unwritable("", (answer.value, answer.ext)) is None
+        type(completion) is Op
+        and completion.process == invocation.process
+        and completion.f == invocation.f
+        and completion.key == invocation.key
+        and completion.type in _CLIENT_TYPES
+        and completion.index in (-1, invocation.index)
+        and completion.time_ns in (-1, invocation.time_ns)
+        and (completion.error is None or type(completion.error) is str)
+        and unwritable("", (completion.value, completion.ext)) is None
     ):
-        return answer
+        return completion
     raise _contract_error(
-        "client", client, invocation, _answer_problems(invocation, answer), answer
+        "client", client, invocation, _completion_problems(invocation, completion), completion
     )
 
 
-def _answer_problems(
-    invocation: Op, answer: Any, types: tuple[str, ...] = _CLIENT_TYPES
+def _completion_problems(
+    invocation: Op, completion: Any, types: tuple[str, ...] = _CLIENT_TYPES
 ) -> list[str]:
-    if not isinstance(answer, Op):
-        return [f"an Op should be returned, was {type(answer).__name__}"]
+    if not isinstance(completion, Op):
+        return [f"it must return an Op, not {type(completion).__name__}"]
     problems = [
-        f"{name} should stay {getattr(invocation, name)!r}, was {getattr(answer, name)!r}"
+        f"{name} must remain {getattr(invocation, name)!r}, but is {getattr(completion, name)!r}"
         for name in ("process", "f", "key")
-        if getattr(answer, name) != getattr(invocation, name)
+        if getattr(completion, name) != getattr(invocation, name)
     ]
-    if answer.type not in types:
-        problems.append(f"type should be {' or '.join(types)}, was {answer.type!r}")
+    if completion.type not in types:
+        problems.append(f"type must be {' or '.join(types)}, not {completion.type!r}")
     for name in ("index", "time_ns"):
-        answer_value, invocation_value = getattr(answer, name), getattr(invocation, name)
-        if answer_value not in (-1, invocation_value):
+        completion_value, invocation_value = (
+            getattr(completion, name),
+            getattr(invocation, name),
+        )
+        if completion_value not in (-1, invocation_value):
             problems.append(
-                f"{name} is the harness's to set (leave it {invocation_value}), was {answer_value!r}"
+                f"{name} is set by the harness and must remain {invocation_value}, but is "
+                f"{completion_value!r}"
             )
-    if answer.error is not None and not isinstance(answer.error, str):
-        problems.append(f"error should be a string or None, was {answer.error!r}")
-    if answer.ext is not None and not isinstance(answer.ext, Mapping):
-        problems.append(f"ext should be a mapping or None, was {answer.ext!r}")
-    return [*problems, *_unwritable_parts(answer, ("value", "ext"))]
+    if completion.error is not None and not isinstance(completion.error, str):
+        problems.append(f"error must be a string or None, not {completion.error!r}")
+    if completion.ext is not None and not isinstance(completion.ext, Mapping):
+        problems.append(f"ext must be a mapping or None, not {completion.ext!r}")
+    return [*problems, *_unwritable_parts(completion, ("value", "ext"))]
 
 
 # --- the nemesis ----------------------------------------------------------------------------------
 
 
-def check_nemesis_answer(invocation: Op, answer: Any, nemesis: Any = None) -> Op:
-    """Check a nemesis's completion: process -1, the same f, type info, the same id, valid proofs."""
-    problems = _answer_problems(invocation, answer, ("info",))
-    if isinstance(answer, Op) and not problems:
-        problems = _value_problems(invocation.value, answer.value)
+def check_nemesis_answer(invocation: Op, completion: Any, nemesis: Any = None) -> Op:
+    """Check a nemesis completion for the same process, f and id, type info, and valid proofs."""
+    problems = _completion_problems(invocation, completion, ("info",))
+    if isinstance(completion, Op) and not problems:
+        problems = _value_problems(invocation.value, completion.value)
     if problems:
-        raise _contract_error("nemesis", nemesis, invocation, problems, answer)
-    checked_answer: Op = answer
-    return checked_answer
+        raise _contract_error("nemesis", nemesis, invocation, problems, completion)
+    checked_completion: Op = completion
+    return checked_completion
 
 
 def _value_problems(invocation_value: Any, value: Any) -> list[str]:
-    """What is wrong with a completion's {"id", "fault", "targets", "parameters", "proof"}."""
+    """List the problems with a completion's id, fault, targets, parameters and proof."""
     if not isinstance(invocation_value, Mapping) or "id" not in invocation_value:
         return []
     if not isinstance(value, Mapping):
         return [
-            f"value should be a mapping with the id {invocation_value['id']!r}, was {short_repr(value)}"
+            (
+                f"value must be a mapping with the id {invocation_value['id']!r}, not "
+                f"{short_repr(value)}"
+            )
         ]
     problems = [
-        f"value's {name} should stay {invocation_value[name]!r}, was {value.get(name)!r}"
+        f"value[{name!r}] must remain {invocation_value[name]!r}, but is {value.get(name)!r}"
         for name in ("id", "fault")
         if name in invocation_value and value.get(name) != invocation_value[name]
     ]
     targets = value.get("targets", [])
     if not isinstance(targets, list | tuple) or not all(isinstance(t, str) for t in targets):
-        problems.append(f"value's targets should be a list of names, was {short_repr(targets)}")
+        problems.append(f"value['targets'] must be a list of names, not {short_repr(targets)}")
     parameters = value.get("parameters", {})
     if not isinstance(parameters, Mapping):
-        problems.append(f"value's parameters should be a mapping, was {short_repr(parameters)}")
+        problems.append(f"value['parameters'] must be a mapping, not {short_repr(parameters)}")
     proofs = value.get("proof", [])
     if not isinstance(proofs, list | tuple):
-        return [*problems, f"value's proof should be a list, was {short_repr(proofs)}"]
+        return [*problems, f"value['proof'] must be a list, not {short_repr(proofs)}"]
     return [*problems, *(p for proof in proofs for p in proof_problems(proof))]
 
 
 def proof_problems(proof: Any) -> list[str]:
-    """The problems of one proof, which is a ``Proof`` or the same as a JSON object.
+    """List the problems with a proof, given as a ``Proof`` or as a JSON object.
 
     >>> proof_problems({"target": "n1", "effective": "yes"})
     ["proof {'target': 'n1', 'effective': 'yes'}: Expected `bool | null`, got `str` - at `$.effective`"]
@@ -302,17 +318,17 @@ def proof_problems(proof: Any) -> list[str]:
 
 
 def _contract_error(
-    role: str, plugin: Any, invocation: Op, problems: list[str], answer: Any
+    role: str, plugin: Any, invocation: Op, problems: list[str], completion: Any
 ) -> HarnessError:
     name = role if plugin is None else f"{role} {describe_origin(plugin)}"
     return HarnessError(
-        f"{name} broke its contract: {'; '.join(problems)}; "
-        f"invocation {short_repr(invocation)}, completion {short_repr(answer)}"
+        f"{name} violated its contract: {'; '.join(problems)}. The invocation was "
+        f"{short_repr(invocation)}, and the completion was {short_repr(completion)}"
     )
 
 
 def short_repr(value: Any, limit: int = 300) -> str:
-    """The repr on one line, cut to ``limit`` characters."""
+    """Return the repr on one line, truncated to ``limit`` characters."""
     if isinstance(value, Op):
         fields = {
             name: getattr(value, name)
@@ -325,7 +341,7 @@ def short_repr(value: Any, limit: int = 300) -> str:
     return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
-# --- plugins that cannot work -----------------------------------------------------------------
+# --- plugins that always fail -----------------------------------------------------------------
 
 
 _PERMANENT_MISTAKE = re.compile(
@@ -337,13 +353,13 @@ _PERMANENT_CALLS = 10
 _PERMANENT_FAULTS = 2
 _USED_KEY_CALLS = 20
 _CALLS_WITHOUT_SUCCESS = 100
-"""How many calls in a row must fail if no function has ever succeeded."""
+"""The number of consecutive failures that aborts the run if no function has ever succeeded."""
 _STARTUP_GRACE_NS = 5_000_000_000
-"""Errors that only mean ``no leader yet`` last less than this.  Drivers' own errors need not last."""
+"""How long failures must persist, to rule out "no leader yet". Driver errors are exempt."""
 
 
 def mistake_ext(exc: BaseException) -> dict[str, str]:
-    """The entry of an operation's ``ext`` for a programming error; empty if it is none."""
+    """Return the ``ext`` entry for a programming error, or {} for any other exception."""
     mistake = mistake_in(exc)
     return {} if mistake is None else {MISTAKE: mistake}
 
@@ -354,7 +370,7 @@ def is_permanent(exc: BaseException) -> bool:
 
 
 class _FailureStreak(msgspec.Struct):
-    """Consecutive calls of one function that all failed with the same mistake."""
+    """Consecutive calls of one function that all failed with the same programming error."""
 
     location: str = ""
     since_ns: int = 0
@@ -363,39 +379,40 @@ class _FailureStreak(msgspec.Struct):
 
 
 class MistakeDetector:
-    """Finds functions that always fail because of a programming error, from the completions of a run.
+    """Detects functions that always fail because of a programming error.
 
-    A misspelt method or a wrong SQL statement fails at every call, and looks to the checkers like a
-    system that never answers.  So exceptions that indicate a programming error are recorded with the
-    line of the plugin that caused them.  Once it is certain that a function always fails there, the
-    run ends with a message like this:
+    A misspelled method or an invalid SQL statement fails on every call, which to the checkers looks
+    like a system that never responds. Exceptions that indicate a programming error are therefore
+    recorded with the plugin line that raised them. Once it is certain that a function always fails
+    on that line, the run is aborted with a message like this:
 
-        client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; each of 10 calls ...
+        client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; all 10 calls ...
 
-    A client that fails only sometimes is accepted: one success is enough, or an answer that the
-    workload expects, or a different error.  Some mistakes depend on the data (``int(None)`` for a key
-    that nobody has written yet); they count only if another function has succeeded on the same key.
+    A client that fails only sometimes is accepted. One success, one result that the workload
+    expects, or a different error is enough. Some errors depend on the data, such as ``int(None)``
+    for a key that has not been written yet. They count only if another function has succeeded on
+    the same key.
 
     Args:
         functions: the functions that must succeed at least once.
-        answers: codes of ``fail`` that the workload expects.
+        answers: the ``fail`` codes that the workload expects.
     """
 
     def __init__(self, functions: Collection[str], answers: Collection[str]) -> None:
         self._unserved_functions = set(functions)
-        """Functions that have neither succeeded nor had an expected answer."""
+        """Functions that have neither succeeded nor returned an expected result."""
         self._answers = answers
         self._streaks: dict[str, _FailureStreak] = {}
         self._used_keys: set[str] = set()
         """Keys on which a function has succeeded."""
         self._working_faults: set[str] = set()
-        """Functions that start a fault and have worked."""
+        """The fault-starting functions that have succeeded at least once."""
 
     def observe(self, completion: Op) -> str | None:
-        """The reason to end the run after this completion, or None."""
+        """Return the reason to abort the run after this completion, or None to continue."""
         op = completion
-        is_answer = (op.error or "").partition(":")[0] in self._answers
-        mistake = None if is_answer or not op.error else (op.ext or {}).get(MISTAKE)
+        is_expected = (op.error or "").partition(":")[0] in self._answers
+        mistake = None if is_expected or not op.error else (op.ext or {}).get(MISTAKE)
         if op.process == NEMESIS:
             if not mistake:
                 self._working_faults.add(op.f)
@@ -404,7 +421,7 @@ class MistakeDetector:
         elif not self._unserved_functions:
             return None
         elif not mistake:
-            self._end_streak(op, is_answer=is_answer or op.type == "ok")
+            self._end_streak(op, is_expected=is_expected or op.type == "ok")
             return None
         elif op.f not in self._unserved_functions:
             return None
@@ -418,24 +435,24 @@ class MistakeDetector:
         streak.used_key_calls += str(op.key) in self._used_keys
         return self._reason_to_end(op, streak, str(mistake))
 
-    def _end_streak(self, op: Op, *, is_answer: bool) -> None:
-        """Record a client's operation that ended without a programming error."""
+    def _end_streak(self, op: Op, *, is_expected: bool) -> None:
+        """Record a client operation that completed without a programming error."""
         self._streaks.pop(op.f, None)
         if op.type == "ok":
             self._used_keys.add(str(op.key))
-        if is_answer:
+        if is_expected:
             self._unserved_functions.discard(op.f)
 
     def _reason_to_end(self, op: Op, streak: _FailureStreak, mistake: str) -> str | None:
         calls_needed = _PERMANENT_FAULTS if op.process == NEMESIS else _PERMANENT_CALLS
-        is_hopeless = streak.calls >= calls_needed and bool(_PERMANENT_MISTAKE.match(mistake))
-        if not is_hopeless and op.process != NEMESIS:
+        always_fails = streak.calls >= calls_needed and bool(_PERMANENT_MISTAKE.match(mistake))
+        if not always_fails and op.process != NEMESIS:
             is_driver_error = "." in streak.location.rpartition(":")[2]
             is_lasting = is_driver_error or op.time_ns - streak.since_ns >= _STARTUP_GRACE_NS
             is_frequent = streak.used_key_calls >= _USED_KEY_CALLS or (
                 not self._used_keys and streak.calls >= _CALLS_WITHOUT_SUCCESS
             )
-            is_hopeless = is_frequent and is_lasting
-        if not is_hopeless:
+            always_fails = is_frequent and is_lasting
+        if not always_fails:
             return None
-        return f"{mistake}; each of {streak.calls} calls of {op.f} ended so, and none succeeded"
+        return f"{mistake}; all {streak.calls} calls of {op.f} failed with this error"

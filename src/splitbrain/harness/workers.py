@@ -1,12 +1,13 @@
-"""Workers: long-lived coroutines that carry out one operation after the other.
+"""Workers: long-lived coroutines that execute one operation at a time.
 
-A worker receives an operation through a future and passes its completion to a callback, so there is no
-task for each operation.  Only here is a client's exception mapped to the type of the completion:
+A worker receives each operation through a future and passes the completion to a callback, which
+avoids creating a task per operation. This is the only module that maps a client's exception to a
+completion type:
 
-    Definite            fail    it certainly did not happen
-    anything else       info    the outcome is indeterminate; the next operation gets a new client
-    cannot be opened    fail    ``no-client``
-    HarnessError        ends the test
+    Definite            fail    the operation certainly did not take effect
+    other exceptions    info    the outcome is unknown; the next operation gets a new client
+    open() failed       fail    with the error ``no-client``
+    HarnessError        aborts the test
 """
 
 from __future__ import annotations
@@ -40,10 +41,10 @@ _MISMATCH = "cas-mismatch"
 
 
 def one_line(exc: BaseException) -> str:
-    r"""``ClassName: message`` on one line; an Undetermined already begins with its code.
+    r"""Format an exception as ``ClassName: message`` on one line. Undetermined uses its code.
 
-    >>> one_line(ValueError("two\nlines")), one_line(Undetermined("timeout", "no answer"))
-    ('ValueError: two lines', 'timeout: no answer')
+    >>> one_line(ValueError("two\nlines")), one_line(Undetermined("timeout", "no response"))
+    ('ValueError: two lines', 'timeout: no response')
     """
     text = " ".join(str(exc).split())
     if isinstance(exc, Undetermined):
@@ -53,24 +54,25 @@ def one_line(exc: BaseException) -> str:
 
 
 def _observation_ext(code: str, observed: object) -> dict[str, Any]:
-    """The ``ext`` of a refusal: the observed value, or only that it was not the expected one.
+    """Return the ``ext`` of a failed operation: the observed value, or a mismatch flag.
 
-    None counts as an observed value only for ``cas-mismatch``; many clients pass it with other codes.
+    None counts as an observed value only for ``cas-mismatch``, because many clients pass it with
+    other codes.
     """
     if observed is UNTOLD:
         return {"mismatch": True} if code == _MISMATCH else {}
     return {"observed": observed} if code == _MISMATCH or observed is not None else {}
 
 
-def _with_writable_ext(answer: Any) -> Any:
-    """The answer with an ``ext`` that can be written, if the client put ``UNTOLD`` there itself."""
-    ext = getattr(answer, "ext", None)
+def _with_writable_ext(completion: Any) -> Any:
+    """Make a completion's ``ext`` serializable if the client put ``UNTOLD`` in it."""
+    ext = getattr(completion, "ext", None)
     if not isinstance(ext, Mapping) or ext.get("observed") is not UNTOLD:
-        return answer
+        return completion
     other_fields = {name: value for name, value in ext.items() if name != "observed"}
-    code = str(answer.error).partition(":")[0]
+    code = str(completion.error).partition(":")[0]
     return msgspec.structs.replace(
-        answer, ext={**other_fields, **_observation_ext(code, UNTOLD)} or None
+        completion, ext={**other_fields, **_observation_ext(code, UNTOLD)} or None
     )
 
 
@@ -82,10 +84,11 @@ def _completion(op: Op, kind: Any, error: str, ext: Any = None) -> Op:
 
 
 class Worker:
-    """Base class of the clients' and the nemesis's workers.
+    """The base class of client and nemesis workers.
 
     Attributes:
-        deadline_ns: when its operation is overdue; the driver checks that regularly.
+        deadline_ns: the time at which the current operation is overdue. The driver checks it
+            periodically.
     """
 
     def __init__(self, thread: int, on_finished: OnFinished, on_failure: OnFailure) -> None:
@@ -99,24 +102,24 @@ class Worker:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Start to wait for operations."""
+        """Start waiting for operations."""
         self._task = asyncio.get_running_loop().create_task(
             self._run(), name=f"worker {self.thread}"
         )
 
     def give(self, op: Op, deadline_ns: int) -> None:
-        """Assign an operation; only when the previous one has finished."""
+        """Assign an operation. The previous one must have finished."""
         self.deadline_ns = deadline_ns
         self._inbox.set_result(op)
 
     def expire(self, reason: str) -> None:
-        """End the current operation as info, because it is overdue or the test is over."""
+        """Cancel the current operation and complete it as info."""
         if self._task is not None and self._op is not None:
             self._expiry_reason = reason
             self._task.cancel()
 
     async def stop(self) -> None:
-        """End the worker and abandon its operation."""
+        """Stop the worker and abandon its operation."""
         task = self._task
         if task is not None:
             task.cancel()
@@ -128,19 +131,19 @@ class Worker:
             while True:
                 op = self._op = await self._inbox
                 self._inbox = loop.create_future()
-                answer = self._after_expiry(op, await self._carry_out(op))
+                completion = self._after_expiry(op, await self._execute(op))
                 self._op = None
                 self.deadline_ns = NEVER_NS
-                self._on_finished(self.thread, answer)
-                if answer.type == "info":
+                self._on_finished(self.thread, completion)
+                if completion.type == "info":
                     await self._after_info()
-        except Exception as exc:  # noqa: BLE001 - told to the driver, which ends the test
+        except Exception as exc:  # noqa: BLE001  # passed to the driver, which aborts the test
             self._on_failure(exc)
 
-    async def _carry_out(self, op: Op) -> Op:
+    async def _execute(self, op: Op) -> Op:
         try:
             if op.index < 0:
-                await asyncio.sleep(float(op.value))  # the pseudo-operation sleep
+                await asyncio.sleep(float(op.value))  # the sleep pseudo-operation
                 return op
             return await self._invoke(op)
         except HarnessError:
@@ -148,27 +151,27 @@ class Worker:
         except asyncio.CancelledError as exc:
             task = asyncio.current_task()
             if task is None or not task.cancelling():
-                # Something inside the client was cancelled, not this worker.
+                # Something inside the client was canceled, not this worker.
                 return _completion(op, "info", one_line(exc))
             if self._expiry_reason is None:
                 raise
             task.uncancel()
             reason, self._expiry_reason = self._expiry_reason, None
             return _completion(op, "info", reason)
-        except Exception as exc:  # noqa: BLE001 - any other exception: indeterminate outcome
+        except Exception as exc:  # noqa: BLE001  # any other exception: outcome unknown
             return _completion(op, "info", one_line(exc), mistake_ext(exc))
 
-    def _after_expiry(self, op: Op, answer: Op) -> Op:
-        """The completion, corrected if the client handled the cancellation by ``expire`` itself.
+    def _after_expiry(self, op: Op, completion: Op) -> Op:
+        """Correct the completion if the client caught the cancellation from ``expire``.
 
-        A client may then report a failure, but an interrupted operation may still take effect.
+        Such a client may report a failure, although an interrupted operation can still take effect.
         """
         reason, self._expiry_reason = self._expiry_reason, None
         task = asyncio.current_task()
         if reason is None or task is None:
-            return answer
+            return completion
         task.uncancel()
-        return answer if answer.type == "ok" else _completion(op, "info", reason)
+        return completion if completion.type == "ok" else _completion(op, "info", reason)
 
     async def _invoke(self, op: Op) -> Op:
         raise NotImplementedError
@@ -178,7 +181,7 @@ class Worker:
 
 
 class NemesisWorker(Worker):
-    """Carries out the operations of the nemesis, one at a time."""
+    """Executes nemesis operations, one at a time."""
 
     def __init__(
         self, thread: int, on_finished: OnFinished, on_failure: OnFailure, nemesis: Nemesis
@@ -192,7 +195,7 @@ class NemesisWorker(Worker):
 
 
 class ClientWorker(Worker):
-    """Carries out operations with a client, which it replaces by a new one after each ``info``."""
+    """Executes operations through a client, and replaces the client after each ``info``."""
 
     def __init__(
         self,
@@ -216,11 +219,11 @@ class ClientWorker(Worker):
         return self.client
 
     async def close(self) -> None:
-        """Close the client if there is one, and abandon it if that hangs or fails."""
+        """Close the client, if any. Abandon it if closing hangs or fails."""
         client, self.client = self.client, None
         if client is None:
             return
-        with suppress(Exception):  # it is of no further use, open or closed
+        with suppress(Exception):  # the client is discarded either way
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 await client.close()
 
@@ -231,7 +234,7 @@ class ClientWorker(Worker):
                 client = await self.open()
             except HarnessError:
                 raise
-            except Exception as exc:  # noqa: BLE001 - any reason: the operation was never sent
+            except Exception as exc:  # noqa: BLE001  # the operation was never sent
                 # Without a pause, a node that refuses connections would be retried in a busy loop.
                 await asyncio.sleep(_REOPEN_PAUSE_S)
                 return _completion(op, "fail", f"no-client: {one_line(exc)}", mistake_ext(exc))

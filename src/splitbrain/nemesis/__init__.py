@@ -1,6 +1,6 @@
-"""The nemesis: which faults there are, how they are injected, and when.
+"""The nemesis, which decides when to inject faults, injects them and heals them.
 
-``base`` has ``FaultInjector``, from which every fault derives, and ``faults`` has the faults that work
-on any system.  ``rotation`` plans the random faults, and ``packages`` passes each operation to its
-injector.  ``ledger`` records the active faults and how to undo them.
+``base`` defines ``FaultInjector``, the base class of all faults, and ``faults`` contains the faults
+that work on any system. ``rotation`` schedules random faults, and ``packages`` routes each
+operation to its injector. ``ledger`` records the active faults and how to undo them.
 """

@@ -1,10 +1,10 @@
-"""``FaultInjector``: the base class of every fault, built in or from a plugin.
+"""``FaultInjector``, the base class of all built-in and plugin faults.
 
-A module registers its faults by the names that ``--nemesis`` uses:
+A module registers its faults under the names that ``--nemesis`` accepts:
 
     NEMESES = {"my-fault": MyFault}
 
-The modules of ``faults`` are written in this way, so each of them is an example for a plugin.
+The modules in ``faults`` are written the same way, so each one can serve as an example of a plugin.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from functools import cached_property
 from typing import Any, ClassVar, TypeVar
 
 import msgspec
@@ -42,27 +43,37 @@ _CAUSE_OF_STATUS = {"killed": "kill", "paused": "pause", "exited": "node-crash",
 
 
 class FaultInjector:
-    """Draws, injects, proves and undoes one fault.  A run has one instance of each subclass.
+    """The base class of faults. It chooses targets, injects a fault, proves it and heals it.
 
-    A subclass needs a ``name`` and a ``start`` method.  All other members have defaults.
+    A subclass must define ``name`` and ``start``. Everything else has a default. Each run creates
+    one instance of each subclass.
 
     Attributes:
-        name: the operations of the fault are start-NAME and stop-NAME.
-        description: its line in ``splitbrain list nemeses``.
-        legend: its name in the legend of a report.
-        one_shot: it is over when ``start`` returns, and has no stop.
-        members: makes the class a group, which injects nothing itself and draws one of these faults.
-        scheduled_only: a schedule can name it, but ``--nemesis`` cannot.
+        name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
+        description: one sentence for ``splitbrain list faults``.
+        legend: a short label for the legend of a report.
+        one_shot: whether the fault is over when ``start`` returns, so that it has no stop.
+        members: if set, the class is a group. A group injects nothing itself, and draws one of
+            these faults each time.
+        scheduled_only: whether the fault can be used only in a schedule, and not in ``--nemesis``.
         kind: the kind of fault that the substrate must support.
-        admin_action: the admin action that the system must have.  ``missing`` can require more.
-        required_parameters: the numbers that a schedule must give.
-        options_type: its options, which its module lists in ``OPTIONS``; ``options`` has their values.
-        harm: how it hides the effects of other faults.
-        first_alone: other faults hide its effect, so in waves it starts alone the first time.
-        slowness: from 1 to 5 if ``start`` mostly waits for the effect, while other faults may start.
-        is_instant: it needs no time to be injected, so a random fault may wait for a trigger point.
-        preferred_moments: the trigger points for which it waits most often.
-        caused_moments: the trigger points that it causes, at which other faults may strike.
+        admin_action: the admin action that the system must support. Override ``missing`` to add
+            other requirements.
+        required_parameters: the numeric parameters that a schedule must specify.
+        options_type: the class that declares the fault's options. The fault's module must also list
+            them in ``OPTIONS``.
+        options: the values of those options in this run.
+        run: the running test, with its ``spec``, its ``testbed`` and the ``running`` system. It is
+            also available under the older name ``world``.
+        harm: how this fault can mask the effects of other faults.
+        first_alone: whether other faults tend to mask this one. If so, its first injection in a
+            wave waits until no other fault is active.
+        slowness: a value from 1 to 5 if ``start`` spends most of its time waiting for the effect.
+            Other faults may start during that wait.
+        is_instant: whether injection takes no time, which allows the fault to wait for a trigger
+            point.
+        preferred_moments: the trigger points that the fault waits for most often.
+        caused_moments: the trigger points that the fault causes, which other faults can wait for.
     """
 
     name: ClassVar[str] = ""
@@ -87,9 +98,9 @@ class FaultInjector:
     caused_moments: ClassVar[tuple[str, ...]] = ()
 
     faults: ClassVar[frozenset[str]]
-    """Derived: the names of its members, or else its own name."""
+    """Computed automatically: the names of the members, or the fault's own name."""
     kinds: ClassVar[frozenset[Fault]]
-    """Derived: its kind and those of its members.  The substrate must support one of them, if any."""
+    """Computed automatically: the fault's and its members' kinds. At least one must be supported."""
 
     def __init_subclass__(cls) -> None:
         cls.faults = frozenset(fault.name for fault in cls.members or (cls,))
@@ -97,60 +108,76 @@ class FaultInjector:
 
     def __init__(self, context: FaultContext) -> None:
         self.context = context
-        self.world = context.world
+        self.world = context.run
         self.ledger = context.ledger
-        self.options = self.options_type.of(context.world.spec)
+        self.options = self.options_type.of(context.run.spec)
+
+    # Plugins may define or assign their own ``run``, so this class never relies on it.
+    @cached_property
+    def run(self) -> RunContext:
+        """The running test, with its ``spec``, its ``testbed`` and the ``running`` system."""
+        return self.context.run
 
     # -- methods to override ---------------------------------------------------------------------
 
     @classmethod
     def missing(cls, spec: TestSpec, system: System) -> str | None:
-        """Why a test cannot have this fault, as text that follows the fault's name, or None."""
+        """Return why the test cannot use this fault, or None if it can.
+
+        The reason follows the fault's name in the error message, as in "needs three nodes".
+        """
         if cls.admin_action and cls.admin_action not in system.admin_actions:
-            return f"needs the admin action {cls.admin_action!r}, which {spec.system} does not have"
+            return (
+                f"needs the admin action {cls.admin_action!r}, which {spec.system} does not "
+                "support"
+            )
         return None
 
     def draw(self, stream: Stream) -> Injection:
-        """Choose the targets and parameters of a random fault, with ``stream`` as the only randomness.
+        """Choose the targets and parameters of a random injection, using only ``stream``.
 
-        By default the target is a random role, most often the leader.  A group draws a possible member.
+        By default the target is a random role, most often the leader. A group delegates to one of
+        its supported members.
         """
         if not self.members:
             return Injection(self.name, (stream.choice(_DEFAULT_ROLES),))
-        members = [each for each in self.members if each.kind in (None, *self.world.faults)]
+        members = [
+            each for each in self.members if each.kind in (None, *self.context.run.faults)
+        ]
         return self.context.instance(stream.choice(members)).draw(stream)
 
     def aim(self, injection: Injection, node: str) -> None:
-        """Prepare a fault to strike at once, because ``node`` has reached its trigger point."""
+        """Prepare an injection to start immediately, because ``node`` reached its trigger point."""
         injection.targets = injection.targets or (node,)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Inject the fault, and return independent observations of its effect.
+        """Inject the fault, and return proofs of its effect from independent observations.
 
-        Call ``record`` before the first change.  Put the nodes that were hit, and all choices that are
-        needed to repeat the fault, into ``injection``.
+        Call ``record`` before changing anything. Store the affected nodes in ``injection``, along
+        with every choice that is needed to repeat the fault.
         """
-        raise NotImplementedError(f"the fault {self.name} has no start method")
+        raise NotImplementedError(f"fault {self.name} does not define a start method")
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Undo the fault, and return observations that it is gone, or of its effect while it lasted."""
+        """Heal the fault, and return proofs that it is healed or that it had an effect."""
         await self.undo(injection)
         return ()
 
     async def heal(self) -> None:
-        """Undo what remains at the end of a run, after all recorded ``undo`` functions have run."""
+        """Heal anything that remains at the end of the run, after all ``undo`` functions."""
 
     # -- helpers ---------------------------------------------------------------------------------
 
     async def resolve_targets(
         self, injection: Injection, *, record_leader: bool = False
     ) -> tuple[str, ...]:
-        """Replace the roles in ``injection.targets`` by nodes, and return them.
+        """Resolve the roles in ``injection.targets`` to nodes, and return those nodes.
 
-        With ``record_leader`` the parameters get the current leader, for the option ``follow-leader``.
+        If ``record_leader`` is true, also store the current leader in the parameters, for the
+        ``follow-leader`` option.
         """
-        primaries = await self.world.running.primaries()
-        injection.targets = resolve_roles(self.world, injection, primaries)
+        primaries = await self.context.run.running.primaries()
+        injection.targets = resolve_roles(self.context.run, injection, primaries)
         if record_leader and primaries:
             injection.parameters["leader"] = primaries[0]
         return injection.targets
@@ -164,7 +191,10 @@ class FaultInjector:
         undo: Undo | None = None,
         start_data: Any = None,
     ) -> Entry:
-        """Record what the fault is about to affect.  ``undo`` runs at its stop, or at the end."""
+        """Record the nodes or links that the fault is about to affect.
+
+        ``undo`` is called when the fault is stopped, or otherwise at the end of the run.
+        """
         return self.ledger.record_start(
             injection.id,
             self.name,
@@ -176,47 +206,52 @@ class FaultInjector:
         )
 
     def entry(self, injection: Injection) -> Entry | None:
-        """The record of an active fault, if it has ``start_data``."""
+        """Return the ledger entry of an active injection, if it was given ``start_data``."""
         entries = reversed(self.ledger.active_entries(self.name, id=injection.id))
         return next((entry for entry in entries if entry.start_data is not None), None)
 
     async def undo(self, injection: Injection) -> None:
-        """End the fault, and call its recorded ``undo`` function."""
+        """Mark the injection as ended, and call the ``undo`` function that was recorded."""
         await self.ledger.end(self.name, injection.id)
 
     def down(self, node: str) -> str | None:
-        """The fault that keeps a node dead or paused; None if it runs."""
-        return down(self.world, node, self.ledger)
+        """Return the name of the fault that has killed or paused a node, or None if it is up."""
+        return down(self.context.run, node, self.ledger)
 
     def proof(
         self, target: str, effective: bool | None, observed: str, *, nodes: Collection[str] = ()
     ) -> Proof:
-        """A proof; masked if another fault keeps the target or one of ``nodes`` dead or paused."""
+        """Return a proof, masked if another fault has killed or paused the observed nodes.
+
+        The observed nodes are ``nodes``, or by default the target.
+        """
         for node in nodes or (target,):
             if cause := self.down(node):
                 return Proof(
-                    target=target, masked=cause, observed=f"{node} was held by {cause}"
+                    target=target,
+                    masked=cause,
+                    observed=f"{node} was down because of the {cause} fault",
                 )
         return Proof(target=target, effective=effective, observed=observed)
 
     async def ask_all(self, verb: str) -> Mapping[str, Mapping[str, Any]]:
-        """The responses of the running nodes to a control request such as ``status``, by node."""
-        return await ask_all(self.world, verb)
+        """Send a control request, such as ``status``, and return each running node's response."""
+        return await ask_all(self.context.run, verb)
 
     async def restart_if_free(self, name: str) -> None:
-        """Restart a node that has exited, unless another fault keeps it dead."""
-        node = self.world.testbed.node(name)
+        """Restart a node that has exited, unless another active fault is keeping it down."""
+        node = self.context.run.testbed.node(name)
         other_fault = self.ledger.disturbance((name,), HOLDS & ~Harm.PAUSED)
         if other_fault is None and node.state().status in ("exited", "killed"):
             await node.restart()
 
 
 class FaultSet(msgspec.Struct, frozen=True):
-    """The faults of one test.
+    """The faults that are available to one test.
 
     Attributes:
-        nemeses: faults and groups by the names that ``--nemesis`` uses.
-        injectors: faults by the names that their operations use, including the members of groups.
+        nemeses: faults and groups, by the names that ``--nemesis`` accepts.
+        injectors: faults, including the members of groups, by the names in their operations.
     """
 
     nemeses: Mapping[str, type[FaultInjector]]
@@ -225,18 +260,18 @@ class FaultSet(msgspec.Struct, frozen=True):
 
 
 class FaultContext:
-    """What the injectors of one run share."""
+    """The state that all injectors of one run share."""
 
     def __init__(
-        self, world: RunContext, system: SystemFaults, ledger: Ledger | None = None
+        self, run: RunContext, system: SystemFaults, ledger: Ledger | None = None
     ) -> None:
-        self.world = world
+        self.run = self.world = run  # plugins may use the older name
         self.system = system
         self.ledger = ledger or Ledger()
         self._instances: dict[Callable[[FaultContext], Any], Any] = {}
 
     def instance(self, make: Callable[[FaultContext], T]) -> T:
-        """The run's only instance of an injector, or of a class with state that injectors share."""
+        """Return the run's single instance of an injector or a shared-state class."""
         if make not in self._instances:
             self._instances[make] = make(self)
         instance: T = self._instances[make]
@@ -244,9 +279,9 @@ class FaultContext:
 
 
 def down(world: RunContext, node: str, ledger: Ledger | None = None) -> str | None:
-    """The fault that keeps ``node`` dead or paused, so that it cannot be observed; None if it runs.
+    """Return the name of the fault that has killed or paused ``node``, or None if it is up.
 
-    ``node-crash`` if the node exited by itself, unless a disk fault made it exit.
+    If the node exited on its own, and not because of a disk fault, the result is ``node-crash``.
     """
     cause = _CAUSE_OF_STATUS.get(world.testbed.node(node).state().status)
     if cause == "kill" and ledger is not None:
@@ -257,7 +292,7 @@ def down(world: RunContext, node: str, ledger: Ledger | None = None) -> str | No
 
 
 async def gather_in_order(calls: Sequence[Awaitable[Any]]) -> list[Any]:
-    """Await all concurrently and return the results in order; at the end raise the first exception."""
+    """Await all calls concurrently, and return their results or raise the first exception."""
     results = await asyncio.gather(*calls, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):
@@ -265,21 +300,21 @@ async def gather_in_order(calls: Sequence[Awaitable[Any]]) -> list[Any]:
     return list(results)
 
 
-# --- checks of what injectors return --------------------------------------------------------------
-# Their errors name the plugin's class and file.  Without them a wrong result would fail much later: in
-# the schedule, in the history, or in a report without faults.
+# --- validation of injector results ---------------------------------------------------------------
+# These errors name the plugin's class and file. Without them, an invalid result would cause a
+# failure much later: in the schedule, in the history, or as a report without faults.
 
 
 def checked_draw(injector: FaultInjector, stream: Stream) -> Injection:
-    """The result of ``draw``; raises HarnessError if it cannot become an operation."""
+    """Call ``draw``, and raise HarnessError if the result is not a valid injection."""
     injection: object = injector.draw(stream)
     if not isinstance(injection, Injection):
-        problem = f"an Injection should be returned, was {short_repr(injection)}"
+        problem = f"it must return an Injection, but returned {short_repr(injection)}"
         raise _contract_error(injector, "draw", [problem])
     problems = list(value_problems(injection.targets, injection.parameters))
     if injection.fault not in injector.faults:
         names = ", ".join(sorted(injector.faults))
-        problems.append(f"fault should be one of {names}, was {injection.fault!r}")
+        problems.append(f"fault must be one of {names}, not {injection.fault!r}")
     if problems:
         raise _contract_error(injector, "draw", problems)
     return injection
@@ -288,7 +323,7 @@ def checked_draw(injector: FaultInjector, stream: Stream) -> Injection:
 async def checked_call(
     injector: FaultInjector, method: str, injection: Injection
 ) -> Sequence[Proof]:
-    """The result of ``start`` or ``stop``; raises HarnessError if it cannot be recorded."""
+    """Call ``start`` or ``stop``, and raise HarnessError if the result cannot be recorded."""
     call = getattr(injector, method)(injection)
     proofs: Sequence[Proof] = await check_awaitable(call, injector, method)
     problems = [
@@ -296,7 +331,7 @@ async def checked_call(
         *proofs_problems(proofs),
     ]
     if problems:
-        problems.append(f"the operation has the id {injection.id}")
+        problems.append(f"the injection's id is {injection.id}")
         raise _contract_error(injector, method, problems)
     return proofs
 
@@ -305,28 +340,29 @@ def _contract_error(
     injector: FaultInjector, method: str, problems: Sequence[str]
 ) -> HarnessError:
     return HarnessError(
-        f"fault {describe_origin(injector)} broke its contract in {method}: {'; '.join(problems)}"
+        f"fault {describe_origin(injector)} violated its contract in {method}: "
+        f"{'; '.join(problems)}"
     )
 
 
 def value_problems(targets: Any, parameters: Any) -> Iterator[str]:
-    """Why targets and parameters cannot be written to the history.
+    """Yield the reasons why targets and parameters cannot be written to the history.
 
     >>> list(value_problems("n1", {1: 2}))
-    ["targets should be a list of names, was 'n1'", 'parameters should have names, not 1']
+    ["targets must be a list of names, not 'n1'", 'parameters must have string keys, not 1']
     """
     if not isinstance(targets, tuple | list) or not all(isinstance(t, str) for t in targets):
-        yield f"targets should be a list of names, was {short_repr(targets)}"
+        yield f"targets must be a list of names, not {short_repr(targets)}"
     if not isinstance(parameters, Mapping):
-        yield f"parameters should be a mapping, was {short_repr(parameters)}"
+        yield f"parameters must be a mapping, not {short_repr(parameters)}"
         return
     if invalid_names := [name for name in parameters if not isinstance(name, str)]:
-        yield f"parameters should have names, not {', '.join(map(repr, invalid_names))}"
+        yield f"parameters must have string keys, not {', '.join(map(repr, invalid_names))}"
     if problem := unwritable("parameters", dict(parameters)):
         yield problem
 
 
 def proofs_problems(proofs: Any) -> list[str]:
     if not isinstance(proofs, tuple | list):
-        return [f"proofs should be a list, was {short_repr(proofs)}"]
+        return [f"proofs must be a list, not {short_repr(proofs)}"]
     return [problem for proof in proofs for problem in proof_problems(proof)]

@@ -1,36 +1,36 @@
-"""``splitbrain.fault``: shorthand that makes a ``FaultInjector`` from three small functions.
+"""``splitbrain.fault``: a shorthand that builds a ``FaultInjector`` from three functions.
 
     import splitbrain
 
-    async def hurt(world, node):
-        await world.testbed.clock.jump(node, -86_400_000)
+    async def inject(run, node):
+        await run.testbed.clock.jump(node, -86_400_000)
 
-    async def mend(world, node):
-        await world.testbed.clock.reset(node)
+    async def heal(run, node):
+        await run.testbed.clock.reset(node)
 
-    async def seen(world, node):
-        look = await world.testbed.node(node).observe()
-        return look.wall_ns is not None and look.base_wall_ns - look.wall_ns > 3_600_000_000_000
+    async def probe(run, node):
+        state = await run.testbed.node(node).observe()
+        return state.wall_ns is not None and state.base_wall_ns - state.wall_ns > 3600 * 10**9
 
-    NEMESES = {"yesterday": splitbrain.fault("yesterday", hurt, mend, seen)}
+    NEMESES = {"yesterday": splitbrain.fault("yesterday", inject, heal, probe)}
 
-This module does the rest, in the same way for all such faults.  Targets are drawn and resolved.
-``seen`` is called *before* and after, so an effect that was already there proves nothing.  Nodes that
-another fault keeps dead or paused are skipped, and all remaining faults are mended at the end.
+This module draws and resolves the targets, skips nodes that another fault has killed or paused, and
+heals any remaining faults at the end of the run. ``probe`` is called both before and after
+``inject``, so a condition that already existed does not count as proof.
 
-A node stays *harmed* from ``hurt`` until ``seen`` returns False.  Two applications of the fault may
-overlap on one node; then it is mended when the last of them stops.
+A node counts as *affected* from the call to ``inject`` until ``probe`` returns False. If two
+injections overlap on one node, the node is healed when the last of them stops.
 """
 
 from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import Any
+from typing import Any, ClassVar
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.fault import Fault, Injection, Proof
@@ -45,43 +45,78 @@ Observe = Callable[[RunContext, str], Awaitable[bool]]
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
-def fault(name: str, hurt: Action, mend: Action, seen: Observe) -> type[FaultInjector]:
-    """A fault of nodes that lasts until it is mended, for ``NEMESES`` in a ``--load`` file.
+def fault(
+    name: str,
+    inject: Action | None = None,
+    heal: Action | None = None,
+    probe: Observe | None = None,
+    *,
+    hurt: Action | None = None,
+    mend: Action | None = None,
+    seen: Observe | None = None,
+) -> type[FaultInjector]:
+    """Define a custom node fault from three async functions.
+
+    Register the result in the ``NEMESES`` table of a ``--load`` file. Each function is called with
+    ``(run, node)``. ``run`` is the running test, which provides ``run.testbed`` and ``run.spec``,
+    and ``node`` is a node name such as ``"n1"``. The older keywords ``hurt``, ``mend`` and ``seen``
+    are accepted as aliases for ``inject``, ``heal`` and ``probe``.
 
     Args:
-        name: the operations are start-<name> and stop-<name>.
-        hurt: async function of (world, node) that injects the fault; node is a name such as "n1".
-        mend: async function of (world, node) that undoes it, and does nothing if there is none.
-        seen: async function of (world, node): whether the fault can be observed on that node, by
-            something other than ``hurt`` itself.  The fault is *effective* if this was False
-            before and is True after.
+        name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
+        inject: injects the fault on the node. The fault lasts until ``heal`` is called.
+        heal: removes the fault. It must do nothing if the fault is not present.
+        probe: returns whether the fault is present on the node, based on an observation that is
+            independent of ``inject``. The fault is proven effective if ``probe`` returns False
+            before ``inject`` and True after it.
 
     Raises:
-        ValueError: the name is malformed, or checkers recognize it as that of a bundled fault.
-        TypeError: a function cannot be called with (world, node).
+        ValueError: the name is malformed, or is reserved for a built-in fault.
+        TypeError: a function is missing, is given under both of its keywords, or cannot be called
+            with ``(run, node)``.
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise ValueError(f"{name!r} is not a valid name for a fault; write it like my-fault")
+        raise ValueError(
+            f"invalid fault name {name!r}: use only letters, digits, '.', '_' and '-', "
+            "starting with a letter or digit, as in my-fault"
+        )
     if name in {*Fault, *ONE_SHOT}:
-        raise ValueError(f"{name!r} is the name of a bundled fault; choose another")
-    functions = {"hurt": hurt, "mend": mend, "seen": seen}
-    for function_name, function in functions.items():
-        if not _takes_world_and_node(function):
+        raise ValueError(f"{name!r} is the name of a built-in fault. Choose a different name")
+    functions: dict[str, Any] = {}
+    old_attributes = {}
+    for function_name, function, old_name, old_function in (
+        ("inject", inject, "hurt", hurt),
+        ("heal", heal, "mend", mend),
+        ("probe", probe, "seen", seen),
+    ):
+        if function is not None and old_function is not None:
             raise TypeError(
-                f"fault {name!r}: {function_name} must be an async function of (world, node), "
-                f"was {short_repr(function)}"
+                f"fault {name!r}: {old_name} is an older name for {function_name}, but both were "
+                f"given. Pass only {function_name}"
             )
-    methods = {key: staticmethod(function) for key, function in functions.items()}
-    attributes = {"name": name, "description": "a custom fault", "inner": methods["hurt"]}
-    return type(name, (FunctionFault,), attributes | methods)
+        function = old_function if function is None else function
+        if not _takes_run_and_node(function):
+            raise TypeError(
+                f"fault {name!r}: {function_name} must be an async function that takes (run, "
+                f"node), not {short_repr(function)}"
+            )
+        functions[function_name] = function
+        old_attributes[old_name] = staticmethod(functions[function_name])
+    attributes = {
+        "name": name,
+        "description": "A custom fault that is defined by a plugin.",
+        "functions": functions,
+        "inner": staticmethod(functions["inject"]),
+    }
+    return type(name, (FunctionFault,), attributes | old_attributes)
 
 
-def _takes_world_and_node(function: Any) -> bool:
+def _takes_run_and_node(function: Any) -> bool:
     if not callable(function):
         return False
     try:
         signature = inspect.signature(function)
-    except ValueError:  # functions in C may have none
+    except ValueError:  # C functions may have no signature
         return True
     try:
         signature.bind(None, "n1")
@@ -91,16 +126,15 @@ def _takes_world_and_node(function: Any) -> bool:
 
 
 class FunctionFault(FaultInjector):
-    """The base of the classes that ``fault`` returns."""
+    """The base class of the faults that ``fault`` returns."""
 
-    hurt: Action
-    mend: Action
-    seen: Observe
+    functions: ClassVar[Mapping[str, Action]]
+    """The ``inject``, ``heal`` and ``probe`` functions, by name."""
     inner: Action
     """The function whose file and line identify the fault in error messages."""
 
     def __new__(cls, context: Any = None, *arguments: Any, **keywords: Any) -> Any:
-        """Old programs call the class with a ``RunContext``; ``_compat`` then makes a family of it."""
+        """If a legacy caller passes a ``RunContext``, return a ``_compat`` family instead."""
         if isinstance(context, FaultContext):
             return super().__new__(cls)
         family_type = import_module("splitbrain._compat.faults").OwnFamily
@@ -108,150 +142,167 @@ class FunctionFault(FaultInjector):
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
-        self._harmed: dict[str, bool] = {}
-        """Harmed nodes, and whether ``seen`` was ever true on them; if not, a stop proves nothing."""
+        self._affected: dict[str, bool] = {}
+        """For each affected node, whether ``probe`` ever detected the fault. A stop needs that."""
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Check the targets, hurt those that no other fault keeps dead or paused, and check again."""
+        """Probe the targets, inject the fault on those that are up, and probe them again."""
         names = await self.resolve_targets(injection, record_leader=True)
         first_checks = await gather_in_order(
             [self._check_before(name, injection.id) for name in names]
         )
         proof_by_node: dict[str, Proof] = {}
-        unheld_nodes = []
+        live_nodes = []
         for name, (is_free, proof) in zip(names, first_checks, strict=True):
             if proof is not None:
                 proof_by_node[name] = proof
             if is_free:
-                unheld_nodes.append(name)
-                self._harmed.setdefault(name, False)
-        harmed_nodes = [name for name in names if name in self._harmed]
-        self.record(injection, nodes=harmed_nodes)
-        await gather_in_order([self._call("hurt", name) for name in unheld_nodes])
+                live_nodes.append(name)
+                self._affected.setdefault(name, False)
+        affected_nodes = [name for name in names if name in self._affected]
+        self.record(injection, nodes=affected_nodes)
+        await gather_in_order([self._call("inject", name) for name in live_nodes])
         unproven_nodes = [name for name in names if name not in proof_by_node]
         proofs = await gather_in_order([self._check_after(name) for name in unproven_nodes])
         proof_by_node.update(zip(unproven_nodes, proofs, strict=True))
         return [proof_by_node[name] for name in names]
 
     async def _check_before(self, node: str, id_: str) -> tuple[bool, Proof | None]:
-        """Whether to hurt the node, and its proof, if that is already known."""
-        other_id = self._other_application(node, id_)
+        """Return whether to inject the fault on the node, and its proof if already known."""
+        other_id = self._other_injection(node, id_)
         if other_id is not None:
-            text = f"{other_id} holds it already"
+            text = f"already affected by {other_id}"
             return False, Proof(target=node, masked=self.name, observed=text)
         proof = self.proof(node, None, "")
         if proof.masked:
             return False, proof
-        visible, words = await self._observe(node)
+        visible, observed_text = await self._observe(node)
         if visible is False:
             return True, None
-        text = "seen already before it was done" if visible else f"before it was done {words}"
+        text = (
+            "the probe detected the fault before it was injected"
+            if visible
+            else f"before the injection, {observed_text}"
+        )
         return True, self.proof(node, None, text)
 
     async def _check_after(self, node: str) -> Proof:
-        visible, words = await self._observe(node)
+        visible, observed_text = await self._observe(node)
         if visible:
-            self._harmed[node] = True
-        words = words or ("seen, and not before" if visible else "not seen after it was done")
-        # The node ran before, and faults start one at a time.  So if it is dead or paused now, this
-        # fault did that, and nothing masks it, unless the node crashed by itself.
+            self._affected[node] = True
+        observed_text = observed_text or (
+            "the probe detected the fault"
+            if visible
+            else "the probe did not detect the fault after it was injected"
+        )
+        # The node was up before, and faults start one at a time. If it is now dead or paused, this
+        # fault is the cause and the proof is not masked, unless the node crashed on its own.
         if self.down(node) == "node-crash":
-            return self.proof(node, visible, words)
-        return Proof(target=node, effective=visible, observed=words)
+            return self.proof(node, visible, observed_text)
+        return Proof(target=node, effective=visible, observed=observed_text)
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Mend the nodes that no other application of this fault affects, and check the effect."""
+        """Heal the nodes that no other injection of this fault affects, and probe them."""
         entries = self.ledger.active_entries(self.name, id=injection.id)
         affected_nodes = tuple(dict.fromkeys(node for entry in entries for node in entry.nodes))
         await self.undo(injection)
         proofs = await gather_in_order(
             [self._stop_on_node(name, injection.id) for name in affected_nodes]
         )
-        # After a start that failed the targets may still be roles.
-        target_nodes = [name for name in injection.targets if name in self.world.spec.nodes]
+        # If the start failed, the targets may still be roles.
+        target_nodes = [name for name in injection.targets if name in self.run.spec.nodes]
         injection.targets = tuple(target_nodes) or affected_nodes
         return proofs
 
     async def _stop_on_node(self, node: str, id_: str) -> Proof:
-        other_id = self._other_application(node, id_)
+        other_id = self._other_injection(node, id_)
         if other_id is not None:
-            text = f"{other_id} still holds it"
+            text = f"still affected by {other_id}"
             return Proof(target=node, masked=self.name, observed=text)
-        was_seen = self._harmed.get(node, False)
+        was_detected = self._affected.get(node, False)
         try:
-            visible, words = await self._mend(node)
+            visible, observed_text = await self._heal_and_probe(node)
         except HarnessError:
             raise
         except Exception as exc:
-            proof = self.proof(node, None, _error_text("mend failed", exc))
+            proof = self.proof(node, None, _error_text("heal failed", exc))
             if proof.masked is None:
                 raise
-            self.ledger.heal_later(node, partial(self._mend_resumed, node))
+            self.ledger.heal_later(node, partial(self._heal_resumed, node))
             return proof
-        if visible is False and not was_seen:
-            return self.proof(node, None, "not seen after its mend, nor known to be before it")
-        words = words or ("still seen after its mend" if visible else "seen no more")
-        return self.proof(node, None if visible is None else not visible, words)
+        if visible is False and not was_detected:
+            return self.proof(
+                node, None, "the probe did not detect the fault either before or after healing"
+            )
+        observed_text = observed_text or (
+            "the probe still detects the fault after healing"
+            if visible
+            else "the probe no longer detects the fault"
+        )
+        return self.proof(node, None if visible is None else not visible, observed_text)
 
-    async def _mend_resumed(self, node: str) -> None:
-        """Mend a node that was dead or paused, once it runs again; ``heal`` retries failures."""
-        if self._other_application(node, "") is None and node in self._harmed:
+    async def _heal_resumed(self, node: str) -> None:
+        """Heal a node that was down, now that it is up. ``heal`` retries if this fails."""
+        if self._other_injection(node, "") is None and node in self._affected:
             with suppress(Exception):
-                await self._mend(node)
+                await self._heal_and_probe(node)
 
     async def heal(self) -> None:
-        """Mend every harmed node, even if one fails; then raise the first failure."""
-        await gather_in_order([self._heal_node(name) for name in tuple(self._harmed)])
+        """Heal every affected node, even if some fail, and then raise the first error."""
+        await gather_in_order([self._heal_node(name) for name in tuple(self._affected)])
 
     async def _heal_node(self, node: str) -> None:
-        visible, _ = await self._mend(node)
+        visible, _ = await self._heal_and_probe(node)
         if visible:
-            raise RuntimeError(f"{self.name} is still seen on {node} after its mend")
+            raise RuntimeError(
+                f"fault {self.name} is still present on {node} after it was healed"
+            )
 
-    async def _mend(self, node: str) -> tuple[bool | None, str]:
-        """Mend the node; it stays harmed if that fails, or if the fault can still be observed."""
-        await self._call("mend", node)
-        visible, words = await self._observe(node)
+    async def _heal_and_probe(self, node: str) -> tuple[bool | None, str]:
+        """Heal and probe the node. It remains affected if healing fails or the fault persists."""
+        await self._call("heal", node)
+        visible, observed_text = await self._observe(node)
         if not visible:
-            self._harmed.pop(node, None)
-        return visible, words
+            self._affected.pop(node, None)
+        return visible, observed_text
 
-    def _other_application(self, node: str, id_: str) -> str | None:
-        """The id of another application of this fault that affects the node, or None."""
+    def _other_injection(self, node: str, id_: str) -> str | None:
+        """Return the id of another injection of this fault that affects the node, or None."""
         entries = self.ledger.active_entries(self.name)
         return next(
             (each.id for each in entries if node in each.nodes and each.id != id_), None
         )
 
     async def _observe(self, node: str) -> tuple[bool | None, str]:
-        """The result of ``seen``; None, and why, if it failed."""
+        """Return the result of ``probe``, or None and the reason if it failed."""
         try:
-            answer = await self._call("seen", node)
+            response = await self._call("probe", node)
         except HarnessError:
             raise
-        except Exception as exc:  # a dead node does not answer, which proves nothing
+        except Exception as exc:  # a dead node cannot respond, which proves nothing
             if is_permanent(exc):
                 raise
-            return None, _error_text("could not look", exc)
-        if not isinstance(answer, bool):
-            raise self._contract_error("seen", answer, node, "True or False is needed")
-        return answer, ""
+            return None, _error_text("the probe failed", exc)
+        if not isinstance(response, bool):
+            raise self._contract_error("probe", response, node, "True or False")
+        return response, ""
 
     async def _call(self, function_name: str, node: str) -> Any:
-        function: Action = getattr(self, function_name)
-        answer: Any = function(self.world, node)
-        if not hasattr(answer, "__await__"):
-            expected = "a coroutine is needed; write it as async def"
-            raise self._contract_error(function_name, answer, node, expected)
-        return await answer
+        function = self.functions[function_name]
+        response: Any = function(self.run, node)
+        if not hasattr(response, "__await__"):
+            expected = "a coroutine (define the function with async def)"
+            raise self._contract_error(function_name, response, node, expected)
+        return await response
 
     def _contract_error(
-        self, function_name: str, answer: Any, node: str, expected: str
+        self, function_name: str, response: Any, node: str, expected: str
     ) -> HarnessError:
-        function = getattr(self, function_name)
+        function = self.functions[function_name]
         return HarnessError(
-            f"fault {self.name!r} broke its contract: {function_name}={describe_origin(function)} "
-            f"gave {short_repr(answer)} for {node} where {expected}"
+            f"fault {self.name!r} violated its contract: "
+            f"{function_name}={describe_origin(function)} returned {short_repr(response)} for "
+            f"{node} instead of {expected}"
         )
 
 

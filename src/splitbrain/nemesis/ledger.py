@@ -1,10 +1,12 @@
-"""The ledger: all faults of a run, past and active, and how to undo them.
+"""The ledger, which records the past and active faults of a run and how to undo them.
 
-A proof is *masked* if another fault explains the same observation: no message comes from a killed node,
-with or without a partition.  The ledger finds that fault.  It also knows which other faults keep a node
-dead or paused, so that the stop of one fault does not end another.
+A proof is *masked* if another fault could explain the same observation. For example, a killed node
+sends no messages whether or not it is partitioned. The ledger identifies that other fault. It also
+tracks which faults are keeping a node dead or paused, so that stopping one fault does not end
+another.
 
-Faults start and end one at a time, so the ledger counts these events instead of reading a clock.
+Faults start and end one at a time, so the ledger orders them by an event counter instead of a
+clock.
 
     >>> ledger = Ledger()
     >>> kill = ledger.record_start("kill-1", "kill", Harm.DEAD, nodes=["n1"])
@@ -25,36 +27,36 @@ import msgspec
 
 
 class Harm(Flag):
-    """How a fault hides the effects of others."""
+    """The ways in which a fault can mask the effects of other faults. Flags can be combined."""
 
     NONE = 0
     DEAD = auto()
     """Nodes are dead until the fault ends."""
     PAUSED = auto()
     FAILING = auto()
-    """Nodes may exit because of it, and are not restarted before it ends."""
+    """Nodes may exit because of the fault, and are not restarted until it ends."""
     ENDING = auto()
     """Nodes may exit at any time, and may be restarted."""
     LINKS = auto()
-    """Messages are lost, late or changed."""
+    """Messages are lost, delayed or altered."""
     WALL_CLOCK = auto()
     SPEED = auto()
 
 
 HOLDS = Harm.DEAD | Harm.PAUSED | Harm.FAILING | Harm.ENDING
-"""All harms that may keep a whole node dead or paused."""
+"""Every kind of harm that can keep a whole node dead or paused."""
 
 Undo = Callable[[], Awaitable[Any]]
 
 
 class Entry(msgspec.Struct, kw_only=True, eq=False):
-    """One fault: what it affects, and when it started and ended, counted in events of the ledger.
+    """The record of one injection: what it affects, and when it started and ended.
 
     Attributes:
-        links: affected links; if there are any, ``nodes`` is ignored.
-        end_event: None while it is active.
-        undo: heals it; None: there is nothing to heal.
-        start_data: what its injector stores at the start for the stop.
+        links: the affected links. If there are any, ``nodes`` is ignored.
+        end_event: the ledger's event count at the end, or None while the fault is active.
+        undo: heals the fault. None means that there is nothing to heal.
+        start_data: data that the injector saves at the start for use at the stop.
     """
 
     id: str
@@ -74,10 +76,10 @@ class Entry(msgspec.Struct, kw_only=True, eq=False):
 
 
 class Ledger:
-    """All faults of one run, recorded by their injectors.
+    """All faults of one run, as recorded by their injectors.
 
     Attributes:
-        event_count: how many starts and ends of faults there have been.
+        event_count: the number of fault starts and ends so far.
     """
 
     def __init__(self) -> None:
@@ -112,7 +114,7 @@ class Ledger:
         return entry
 
     def active_entries(self, fault: str = "", *, id: str = "") -> Sequence[Entry]:  # noqa: A002
-        """The active faults, the oldest first; only those with that name or id, if given."""
+        """Return the active faults, oldest first, optionally filtered by name or id."""
         return [
             entry
             for entry in self._entries
@@ -125,25 +127,25 @@ class Ledger:
             await self._undo(entry)
 
     def mark_ended(self, entry: Entry) -> None:
-        """Record that the fault hides nothing any more; it may still have to be undone."""
+        """Record that the fault no longer masks others. It may still need to be undone."""
         if entry.end_event is None:
             self.event_count += 1
             entry.end_event = self.event_count
 
     async def _undo(self, entry: Entry) -> None:
-        """Undo one fault; if that fails, ``heal`` retries it."""
+        """Undo one fault. If this fails, ``heal`` retries it."""
         self.mark_ended(entry)
         if entry.undo is not None:
             await entry.undo()
             entry.undo = None
 
     async def heal(self) -> Sequence[Exception]:
-        """Undo everything, the last fault first; returns the exceptions."""
+        """Undo all faults, newest first, and return any exceptions."""
         failures: list[Exception] = []
         for entry in reversed(self._entries):
             try:
                 await self._undo(entry)
-            except Exception as exc:  # noqa: BLE001 - the others must still heal
+            except Exception as exc:  # noqa: BLE001  # the other faults must still be healed
                 failures.append(exc)
         return failures
 
@@ -155,9 +157,10 @@ class Ledger:
         since_event: int | None = None,
         except_id: str = "",
     ) -> str | None:
-        """The newest fault with such a harm, other than ``except_id``, that affects a node or link.
+        """Return the name of the newest fault with this harm that affects a node or link.
 
-        Only faults count that are active now, or were at any time after ``since_event``.
+        A fault counts if it is active now or was active at any time after ``since_event``. The
+        fault with the id ``except_id`` is ignored.
         """
         for entry in reversed(self._entries):
             is_over = entry.end_event is not None and (
@@ -173,10 +176,10 @@ class Ledger:
         return None
 
     def heal_later(self, node: str, undo: Undo) -> None:
-        """Defer the healing of a paused node until it resumes."""
+        """Defer healing a paused node until it resumes."""
         self._deferred_heals.setdefault(node, []).append(undo)
 
     async def heal_resumed(self, node: str) -> None:
-        """Carry out the deferred healing of a node that runs again."""
+        """Perform the deferred healing of a node that has resumed."""
         for undo in self._deferred_heals.pop(node, []):
             await undo()

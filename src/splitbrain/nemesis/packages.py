@@ -1,4 +1,4 @@
-"""The nemesis of a test: passes each operation to the injector of its fault, and heals at the end."""
+"""The nemesis of a test, which routes each operation to its injector and heals at the end."""
 
 from __future__ import annotations
 
@@ -33,47 +33,50 @@ from splitbrain.nemesis.targets import follow_leader
 from splitbrain.nemesis.trigger_points import WaitingFaults, missed
 
 _WITHIN_T = 4.0
-"""How many election timeouts a random fault waits for its moment at most.  Most states are reached
-during an election after the last fault, or not at all."""
+"""The longest wait of a random fault for its trigger point, in election timeouts.
+
+Most trigger points are reached during the election that follows the previous fault, or not at all.
+"""
 
 
 class FaultNemesis:
-    """Carries out the operations of all faults of a test.
+    """Executes the operations of all faults in a test.
 
     Attributes:
-        functions: start- of every fault, stop- of every fault that is not one-shot, and ``heal-all``.
+        functions: ``start-NAME`` for every fault, ``stop-NAME`` for every fault that is not
+            one-shot, and ``heal-all``.
     """
 
     def __init__(
         self, context: FaultContext, injectors: Mapping[str, type[FaultInjector]]
     ) -> None:
-        self._world = context.world
+        self._run = context.run
         self._context = context
         self._injectors = {name: context.instance(each) for name, each in injectors.items()}
         starts = [f"start-{name}" for name in injectors]
         stops = [f"stop-{name}" for name, each in self._injectors.items() if not each.one_shot]
         self.functions = frozenset({*starts, *stops, HEAL_ALL})
-        self._follows_leader = RotationOptions.of(context.world.spec).follow_leader
-        self._waiting_faults = WaitingFaults(context.world)
+        self._follows_leader = RotationOptions.of(context.run.spec).follow_leader
+        self._waiting_faults = WaitingFaults(context.run)
         self._missed_faults: set[tuple[str, str]] = set()
-        """Faults whose moment never came, so there is nothing to stop."""
+        """Faults whose trigger point was never reached, and which therefore need no stop."""
         self._started: dict[tuple[str, str], Injection] = {}
-        """The injections as their starts have left them, by fault and id, until their stops."""
+        """The active injections as updated by ``start``, by fault name and id."""
         self._starts_in_progress: dict[tuple[str, str], asyncio.Event] = {}
-        """Faults that are being started; each event is set when the start has ended."""
+        """For each fault that is being started, an event that is set when the start finishes."""
 
     async def setup(self) -> None:
-        """Nothing to prepare."""
+        """Do nothing, since no setup is needed."""
 
     async def invoke(self, op: Op) -> Op:
-        """Carry out one operation."""
         if op.f == HEAL_ALL:
             await self.teardown()
             return msgspec.structs.replace(op, type="info")
         injection = injection_of(op)
         if op.f not in self.functions:
             raise HarnessError(
-                f"no fault {injection.fault!r}; known: {', '.join(sorted(self.functions))}"
+                f"unknown fault {injection.fault!r}. Known operations: "
+                f"{', '.join(sorted(self.functions))}"
             )
         injector, key = self._injectors[injection.fault], (injection.fault, injection.id)
         proofs: Sequence[Proof] = ()
@@ -87,7 +90,8 @@ class FaultNemesis:
             injection = self._started.pop(key, injection)
             proofs = await checked_call(injector, "stop", injection)
         completion = completion_of(op, injection, proofs)
-        # Readers recognize the faults of ONE_SHOT by their names.
+        # Readers of the history recognize the ONE_SHOT faults by name, so only others need the
+        # flag.
         if injector.one_shot and injection.fault not in ONE_SHOT:
             completion.value["over"] = True
         return completion
@@ -102,10 +106,10 @@ class FaultNemesis:
                 return [missed(injection)]
             injector.aim(injection, node)
         elif self._follows_leader:
-            await follow_leader(self._world, injection)
+            await follow_leader(self._run, injection)
         start_ended = self._starts_in_progress[key] = asyncio.Event()
         try:
-            await self._context.system.resolve(self._world, injection)
+            await self._context.system.resolve(self._run, injection)
             proofs = await checked_call(injector, "start", injection)
             self._started[key] = injection
         finally:
@@ -114,32 +118,33 @@ class FaultNemesis:
         return proofs
 
     async def teardown(self) -> None:
-        """Heal everything, even if one part fails; then raise the first failure."""
+        """Heal everything, even if some steps fail, and then raise the first error."""
         self._waiting_faults.give_up_all()
         self._started.clear()
         failures = [*await self._context.ledger.heal()]
         for heal in (*(each.heal for each in self._injectors.values()), self._restore_testbed):
             try:
                 await heal()
-            except Exception as exc:  # noqa: BLE001 - the others must still heal
+            except Exception as exc:  # noqa: BLE001  # the other faults must still be healed
                 failures.append(exc)
         if failures:
             raise failures[0]
 
     async def _restore_testbed(self) -> None:
-        """Heal all links, restart all nodes and correct all clocks, whatever the ledger says."""
-        testbed = self._world.testbed
+        """Heal all links, restart all nodes and reset all clocks, regardless of the ledger."""
+        testbed = self._run.testbed
         await heal_and_restart(testbed, testbed.time_ns())
         await gather_in_order([self._correct_clock(name) for name in testbed.nodes])
 
     async def _correct_clock(self, node: str) -> None:
-        """Correct a clock: a jump is a one-shot fault, so the clock has been wrong since then."""
-        with suppress(ConnectionError, TimeoutError):  # a dead node starts with correct clocks
-            await self._world.testbed.clock.reset(node)
+        """Reset a clock. A jump is a one-shot fault with no stop, so its offset persists."""
+        # A dead node restarts with correct clocks
+        with suppress(ConnectionError, TimeoutError):
+            await self._run.testbed.clock.reset(node)
 
 
 def injection_of(op: Op) -> Injection:
-    """The injection that an operation starts or stops; raises HarnessError if it does neither."""
+    """Return the injection that an operation starts or stops, or raise HarnessError."""
     value = op.value if isinstance(op.value, Mapping) else {}
     verb, _, fault = op.f.partition("-")
     if verb not in ("start", "stop") or not fault:
@@ -162,33 +167,34 @@ def completion_of(op: Op, injection: Injection, proofs: Sequence[Proof]) -> Op:
 
 
 def fault_packages(
-    world: RunContext,
+    run: RunContext,
     faults: FaultSet,
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
 ) -> Sequence[FaultPackage]:
-    """A single package that schedules the faults of ``--nemesis``, and can inject all ``faults``."""
-    context, options = FaultContext(world, faults.system), RotationOptions.of(world.spec)
+    """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
+    context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
     injectors = faults.injectors
     nemesis = FaultNemesis(context, injectors)
-    nemeses = {name: context.instance(faults.nemeses[name]) for name in world.spec.nemesis}
-    waiting = msgspec.structs.replace(waiting, within_s=_WITHIN_T * world.election_s)
+    nemeses = {name: context.instance(faults.nemeses[name]) for name in run.spec.nemesis}
+    waiting = msgspec.structs.replace(waiting, within_s=_WITHIN_T * run.election_s)
     schedule = random_schedule(
         nemeses,
-        int(world.interval_s * 1e9),
-        world.testbed.time_ns(),
-        world.random.child("rotation"),
+        int(run.interval_s * 1e9),
+        run.testbed.time_ns(),
+        run.random.child("rotation"),
         kind=options.rotation or "turns",
-        overrides=Overrides.from_options(world.spec.options, waiting),
+        overrides=Overrides.from_options(run.spec.options, waiting),
     )
     slow_starts = frozenset(
         f"start-{name}" for name, each in injectors.items() if each.slowness
     )
-    scheduled_ids = frozenset(map(scheduled_id, world.spec.schedule))
+    scheduled_ids = frozenset(map(scheduled_id, run.spec.schedule))
 
     def runs_concurrently(op: Op) -> bool:
-        """Whether other faults may start while this one waits for its moment or its effect.
+        """Whether other faults may start while this one waits for its trigger point or effect.
 
-        In turns a random fault waits for its effect alone, because the quiet time begins when it ends.
+        With ``rotation=turns``, a random fault that waits for its effect blocks the others, because
+        the quiet period begins only when it ends.
         """
         if not op.f.startswith("start-") or not isinstance(op.value, Mapping):
             return False
@@ -198,7 +204,7 @@ def fault_packages(
 
     package = FaultPackage(
         name=",".join(nemeses) or "none",
-        faults=world.faults & {kind for each in nemeses.values() for kind in each.kinds},
+        faults=run.faults & {kind for each in nemeses.values() for kind in each.kinds},
         nemesis=nemesis,
         generator=schedule,
         final_generator=One(HEAL_ALL, process=NEMESIS),

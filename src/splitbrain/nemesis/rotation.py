@@ -1,28 +1,30 @@
-"""The random schedules of faults: turns, waves and storms.  I is the nemesis interval.
+"""The random fault schedules: turns, waves and storms. Below, I is the nemesis interval.
 
-In each round every name of ``--nemesis`` has one fault, in a shuffled order, so that each gets its
-share even in a short run.  Everything random about the n-th fault is a pure function of the seed and
-n, so the schedule depends neither on the clients' random choices nor on how often it is queried.  The
-user's options (``Overrides``) replace some random choices and leave the others unchanged.
+Each round contains one fault for every name in ``--nemesis``, in shuffled order, so that all of
+them occur even in a short run. The random choices for the n-th fault depend only on the seed and n.
+The schedule is therefore independent of the clients' random choices and of how often it is polled.
+The user's options (``Overrides``) replace some choices without affecting the others.
 
-*Turns.*  A fault lasts between 1/2 I and I, and is followed by a quiet time between 1/5 I and 7/5 I, in
-which the system must recover.  With probability 0.3 another fault starts halfway through.  In the first
-round no faults overlap and quiet times are at most I, so that even a short run shows each fault by
-itself.
+*Turns.* A fault lasts between 0.5 I and I. It is followed by a quiet period between 0.2 I and 1.4
+I, during which the system must recover. With probability 0.3, another fault starts halfway through.
+In the first round, faults do not overlap and quiet periods last at most I, so that even a short run
+tests each fault in isolation.
 
-*Waves.*  Most bugs need two things at once, such as a node that loses power while it votes.  A wave is
-five faults, each of which starts 1/20 to 3/10 I after the last one and lasts between 6/10 and 13/10 I.
-At most three are active at once, and the quiet time after a wave is 9/10 to 14/10 I.  The first fault
-hits its random targets, and later ones often hit a node with the role ``busy``.
+*Waves.* Most bugs need two things to happen together, such as a power loss during a vote. A wave
+consists of five faults. Each starts 0.05 I to 0.3 I after the previous one, and lasts between 0.6 I
+and 1.3 I. At most three are active at the same time, and the quiet period after a wave is 0.9 I to
+1.4 I. The first fault uses its random targets, and later ones often target a node with the role
+``busy``.
 
-Slow faults take seconds.  In the first round they come last in their wave, so that the quiet time shows
-their effect.  In the second round they come first, and the next fault starts a little later than
-usual, so that it hits them halfway; then this alternates.  The first link fault waits until all others
-are over, because its effect is counted on links without other faults.
+Slow faults take seconds to have an effect. In the first round they come last in their wave, so that
+their effect can be observed in the quiet period. In the second round they come first, and the next
+fault starts slightly later than usual so that it interrupts them halfway. Later rounds alternate
+between the two orders. The first link fault waits until all other faults have ended, because its
+effect can be measured only on otherwise healthy links.
 
-*Storms* are waves in which no fault comes alone or waits for another one to show its effect.  A fault
-lasts between 1/5 and 2 I, and the quiet time is between 1/10 and 1 I.  A storm shows less of each
-single fault, and more of their combinations.
+*Storms* are waves in which no fault runs in isolation or waits for another's effect. A fault lasts
+between 0.2 I and 2 I, and the quiet period is between 0.1 I and I. A storm gives less evidence
+about each single fault, but covers more combinations.
 """
 
 from __future__ import annotations
@@ -48,28 +50,32 @@ from splitbrain.nemesis.targets import ROLES
 class RotationOptions(Options, owner="nemesis"):
     rotation: Literal["turns", "waves", "storm"] | None = option(
         None,
-        "How random faults are scheduled: turns (one after the other), waves (several at once, then "
-        "a quiet time) or storm (waves in which no fault comes alone). The default is turns, except "
-        "that --nemesis all uses waves on systems that support them.",
+        "How random faults are scheduled: turns (mostly one at a time), waves (several "
+        "overlapping faults, then a quiet period) or storm (denser waves that never test a "
+        "fault in isolation). The default is turns, except that --nemesis all uses waves on "
+        "systems that support them.",
     )
     targets: tuple[str, ...] | None = option(
         None,
-        f"Roles that random faults hit in turn, separated by commas: {', '.join(ROLES)}, or a role "
-        "that the system defines.",
+        f"Comma-separated roles that random faults target in rotation: {', '.join(ROLES)}, "
+        "or a role that the system defines.",
     )
     quiet: float | None = option(
         None,
-        "Seconds from the end of a fault to the start of the next one. By default this is random.",
+        "Seconds between the end of one fault and the start of the next. By default, the "
+        "time is random.",
         between=(0.001, MOST),
     )
     required_faults: tuple[str, ...] | None = option(
         None,
-        "Faults that must each be proven to take effect, separated by commas; with none, any one "
-        "fault is enough. By default these are the faults that --nemesis names, except for all.",
+        "Comma-separated faults that must each be proven to take effect. With the value "
+        "none, proof of any one fault is enough. The default is the faults that --nemesis "
+        "names explicitly, not through all.",
     )
     follow_leader: bool | None = option(
         None,
-        "Replayed faults that hit the leader when they were recorded hit the current leader.",
+        "When replaying a schedule, redirect faults that targeted the leader of the "
+        "original run to the current leader.",
     )
 
     @property
@@ -78,7 +84,7 @@ class RotationOptions(Options, owner="nemesis"):
 
     @property
     def required(self) -> tuple[str, ...] | None:
-        """The faults that must each be proven to take effect; None: all that the test requests.
+        """The faults that must each be proven effective. None means all requested faults.
 
         >>> RotationOptions().required, RotationOptions(required_faults="none").required
         (None, ())
@@ -91,40 +97,40 @@ class RotationOptions(Options, owner="nemesis"):
 OPTIONS = RotationOptions.declarations()
 
 _OVERLAP_PROBABILITY = 0.3
-_MOMENT_COUNTS = (2, 8, 16)
-"""For how many different moments a fault waits; it strikes at the first one that comes."""
+_TRIGGER_COUNTS = (2, 8, 16)
+"""The possible numbers of trigger points that a fault waits for. The first one reached wins."""
 _LEADER_PROBABILITY = 0.3
-"""The probability that a fault hits the leader, whichever node has reached the moment."""
+"""The probability that a fault targets the leader, whichever node reached the trigger point."""
 _ALL_TARGETS_PROBABILITY = 0.25
-"""The probability that a fault of many nodes hits all of them at a moment, and not only one."""
-_PREFERRED_SHARE = 0.7
-"""The share of faults that wait for their preferred moments, if they have any."""
+"""The probability that a multi-node fault keeps all its targets at a trigger point."""
+_PREFERRED_FRACTION = 0.7
+"""The fraction of faults that wait for their preferred trigger points, if they have any."""
 _ENDING_FAULTS = frozenset({"kill", "power"})
 _QUICK_RESTART_PROBABILITY = 0.5
-"""The probability that a node that is killed at a moment is restarted at once."""
+"""The probability that a node killed at a trigger point is restarted almost immediately."""
 _MULTI_NODE_ROLES = frozenset({"minority", "majority", "all"})
 NEVER_NS = 1 << 62
 
 WAVE_SIZE = 5
 _LATER_TARGETS = ("busy", "busy", "busy", "leader")
-"""Targets of the later faults of a wave: live nodes, because a fault has no effect on a dead one."""
+"""The targets of later faults in a wave. They are live nodes, since dead ones are unaffected."""
 _KEEP_TARGETS_PROBABILITY = 0.7
-"""The probability that such a fault keeps its targets if it has several."""
+"""The probability that a later fault with several targets keeps them."""
 _KEEP_CUT_PROBABILITY = 0.85
-"""The probability that a partition keeps its shape: most shapes depose a leader anyway."""
+"""The probability that a later partition keeps its shape. Most shapes depose a leader anyway."""
 _GAP, _LONG_GAP = (0.05, 0.3), (0.2, 0.6)
-"""From one start in a wave to the next, in intervals; the longer one after faults that take seconds."""
+"""The time between starts in a wave, in nemesis intervals. Slow faults get the longer gap."""
 _SLOW = 3
 """Faults with at least this ``slowness`` take seconds."""
 
 
 class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Which random faults wait for a moment.
+    """Controls which random faults wait for a trigger point.
 
     Attributes:
-        share: the share of the faults that can wait.
-        moments: the moments among which each fault chooses a few.
-        within_s: the longest wait.
+        share: the fraction of eligible faults that wait.
+        moments: the trigger points from which each fault chooses a few.
+        within_s: the maximum wait.
     """
 
     share: float = 0.0
@@ -133,16 +139,17 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Overrides(msgspec.Struct, frozen=True, kw_only=True):
-    """The options ``targets``, ``shapes`` and ``quiet``, which replace random choices.
+    """The ``targets``, ``shapes`` and ``quiet`` options, which replace random choices.
 
-    Targets and shapes take turns in a shuffled order, as packages do; one that is named twice is used
+    Targets and shapes rotate in shuffled order, as faults do. A value that is listed twice is used
     twice as often.
 
     Attributes:
-        targets: roles for faults that have targets; empty: random.
-        shapes: partition shapes; empty: random.
-        quiet_ns: from the end of the last fault to the next start; None: random.
-        moment_options: which faults wait for a moment.
+        targets: the roles for faults that have targets. If empty, they are random.
+        shapes: the partition shapes. If empty, they are random.
+        quiet_ns: the time from the end of one fault to the start of the next. If None, it is
+            random.
+        moment_options: which faults wait for a trigger point.
     """
 
     targets: tuple[str, ...] = ()
@@ -156,7 +163,7 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
         options: Mapping[str, Any],
         moment_options: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008
     ) -> Overrides:
-        """The overrides in a run's options."""
+        """Read the overrides from a run's options."""
         given = RotationOptions.of(options)
         return cls(
             targets=given.targets or (),
@@ -170,17 +177,17 @@ _NO_OVERRIDES = Overrides()
 
 
 class PlannedFault(msgspec.Struct, frozen=True):
-    """One fault of the plan.
+    """One fault in the plan.
 
     Attributes:
-        package: the name of ``--nemesis`` under which it was drawn.
-        duration_ns: from its start to its stop.
-        quiet_ns: from the stop of the last fault to the next start.
-        overlaps_next: the next fault starts while this one lasts.
-        next_gap_ns: from its start to that of the next one; 0: half of ``duration_ns``.
-        starts_alone: it starts only when no other fault is active.
-        may_wait: it may wait for a moment.
-        one_shot: it has no stop.
+        package: the ``--nemesis`` name under which it was drawn.
+        duration_ns: the time from its start to its stop.
+        quiet_ns: the time from the stop of the last active fault to the next start.
+        overlaps_next: whether the next fault starts while this one is active.
+        next_gap_ns: the time from its start to the next start (0: half of ``duration_ns``).
+        starts_alone: whether it starts only when no other fault is active.
+        may_wait: whether it may wait for a trigger point.
+        one_shot: whether it has no stop.
     """
 
     package: str
@@ -195,12 +202,12 @@ class PlannedFault(msgspec.Struct, frozen=True):
 
 
 class TurnPlan:
-    """The endless list of faults; each is drawn when it is first needed.
+    """An infinite list of faults, each of which is drawn on first use.
 
     Args:
-        nemeses: the faults and groups of ``--nemesis``, by name and in that order.
-        interval_ns: the interval I.
-        random: the n-th fault uses its stream ``fault, n``.
+        nemeses: the faults and groups in ``--nemesis``, by name and in order.
+        interval_ns: the nemesis interval.
+        random: the source of randomness. The n-th fault uses the stream ``("fault", n)``.
     """
 
     first_round = 0
@@ -220,7 +227,7 @@ class TurnPlan:
         self._faults: dict[int, PlannedFault] = {}
 
     def first_ns(self, now_ns: int) -> int:
-        """When the first fault starts: after 0.3 to 1 intervals."""
+        """Return the start time of the first fault, which is 0.3 to 1 intervals from now."""
         return now_ns + int(self._interval_ns * self._random.stream("first").uniform(0.3, 1.0))
 
     def fault(self, number: int) -> PlannedFault:
@@ -243,13 +250,13 @@ class TurnPlan:
         return self._with_overrides(fault, injector, round_number)
 
     def _package_at(self, number: int) -> tuple[int, str]:
-        """The round and the package of the fault with that number."""
+        """Return the round and the ``--nemesis`` name of the fault with this number."""
         round_number, position = divmod(number, len(self.names))
         order = self._random.stream("turn", round_number).shuffled(self.names)
         return self.first_round + round_number, order[position]
 
     def _draw_from(self, package: str, stream: Stream) -> tuple[Injection, FaultInjector]:
-        """A random fault, and its injector, which is one of the members if the package is a group."""
+        """Draw an injection, and return it with its injector (a member, for a group)."""
         nemesis = self._nemeses[package]
         draft = checked_draw(nemesis, stream)
         members = {member.name: member for member in nemesis.members}
@@ -258,7 +265,7 @@ class TurnPlan:
     def _with_overrides(
         self, fault: PlannedFault, injector: FaultInjector, round_number: int
     ) -> PlannedFault:
-        """The fault that a package has drawn in that round, with the user's options applied."""
+        """Apply the user's options to a fault that was drawn in the given round."""
         draft, overrides = fault.draft, self._overrides
         if overrides.targets and draft.targets and _can_retarget(draft, injector):
             target = self._choose_in_turn(
@@ -273,28 +280,29 @@ class TurnPlan:
             draft = replace(draft, parameters=parameters)
         quiet_ns = fault.quiet_ns if overrides.quiet_ns is None else overrides.quiet_ns
         if overrides.moment_options.share and draft.fault == "partition":
-            # It is proven by counts, so the next faults need not wait for its probes.
+            # Prove the partition by message counts, so that later faults need not wait for probes.
             draft = replace(draft, parameters={**draft.parameters, "proof": False})
         if overrides.moment_options.share and fault.may_wait:
             stream = self._random.stream("moment", fault.package, round_number)
-            draft = self._with_moment(draft, injector, stream)
+            draft = self._with_trigger(draft, injector, stream)
             if (
                 "at" in draft.parameters
                 and draft.fault in _ENDING_FAULTS
                 and stream.random() < _QUICK_RESTART_PROBABILITY
             ):
-                # The node is back before the others have reacted.
+                # Restart the node before the others have reacted.
                 lasts_ns = int(self._interval_ns * stream.uniform(0.0, 0.05))
                 fault = replace(fault, duration_ns=lasts_ns)
         return replace(fault, draft=draft, quiet_ns=quiet_ns, one_shot=injector.one_shot)
 
-    def _with_moment(
+    def _with_trigger(
         self, draft: Injection, injector: FaultInjector, stream: Stream
     ) -> Injection:
-        """The fault, perhaps changed into one that waits for one of a few moments.
+        """Randomly decide whether the fault waits for a trigger point, and choose a few.
 
-        If there are many moments, a frequent one mostly comes first; with few, a rare one has a chance.
-        No fault waits for moments that it causes itself, unless it prefers them.
+        With many trigger points a frequent one usually fires first, whereas a short list gives rare
+        ones a chance. A fault never waits for a trigger point that it causes, unless it prefers
+        that trigger point.
         """
         waiting = self._overrides.moment_options
         will_wait = stream.random() < waiting.share
@@ -305,11 +313,11 @@ class TurnPlan:
         preferred_moments = [
             name for name in injector.preferred_moments if name in waiting.moments
         ]
-        if preferred_moments and stream.random() < _PREFERRED_SHARE:
+        if preferred_moments and stream.random() < _PREFERRED_FRACTION:
             moments = preferred_moments
         if not moments:
             return draft
-        count = min(stream.choice(_MOMENT_COUNTS), len(moments))
+        count = min(stream.choice(_TRIGGER_COUNTS), len(moments))
         parameters = {
             **draft.parameters,
             "at": sorted(stream.sample(moments, count)),
@@ -323,23 +331,23 @@ class TurnPlan:
     def _choose_in_turn(
         self, stream_name: str, values: tuple[str, ...], package: str, round_number: int
     ) -> str:
-        """The value for that round: every value is used once, in random order, before any repeats."""
+        """Return this round's value. All values are used, in random order, before any repeats."""
         shuffle, position = divmod(round_number, len(values))
         return self._random.stream(stream_name, package, shuffle).shuffled(values)[position]
 
 
 def _can_retarget(draft: Injection, injector: FaultInjector) -> bool:
-    """Whether the schedule may replace the targets: they are roles, and not part of the fault."""
+    """Whether the targets are roles that the schedule may replace."""
     return not draft.aimed and set(draft.targets) <= {*ROLES, *injector.context.system.roles}
 
 
 class Active(msgspec.Struct, frozen=True):
-    """A fault that has started and needs a stop.
+    """A fault that has started and still needs a stop.
 
     Attributes:
         until_ns: when its stop is due.
-        idle: it does no harm, because it waits for its moment, or that never came.
-        duration_ns: how long it will last after its moment; 0: it does not wait.
+        idle: whether it has no effect, because its trigger point has not been reached.
+        duration_ns: how long it will last after its trigger point, or 0 if it is not waiting.
     """
 
     until_ns: int
@@ -350,14 +358,14 @@ class Active(msgspec.Struct, frozen=True):
 
 
 class Rotation(msgspec.Struct, frozen=True, kw_only=True):
-    """The schedule: an immutable generator of nemesis operations, forever.
+    """The schedule, as an infinite, immutable generator of nemesis operations.
 
     Attributes:
-        count: how many faults have started; the next one is ``plan.fault(count)``.
-        due_ns: when the next one starts.
-        quiet_ns: the quiet time after the last one that started.
-        active: the faults that need a stop, the next one to end first.
-        max_active: how many faults may be active at once.
+        count: the number of faults started. The next one is ``plan.fault(count)``.
+        due_ns: when the next fault starts.
+        quiet_ns: the quiet period after the most recently started fault.
+        active: the faults that need a stop, sorted by end time.
+        max_active: the maximum number of faults that are active at the same time.
     """
 
     plan: TurnPlan
@@ -368,7 +376,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
     max_active: int = 2
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next start or stop, at its time."""
+        """Return the next start or stop, with its scheduled time."""
         if not ctx.free_mask:
             return PENDING
         if self.active and self.active[0].until_ns <= self.due_ns:
@@ -412,20 +420,21 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(_op(now_ns, f"start-{draft.fault}", value), next_rotation)
 
     def _due_after_start(self, fault: PlannedFault, now_ns: int, active_count: int) -> int:
-        """When the next fault starts; NEVER_NS: a stop decides that.  ``active_count`` are active."""
+        """Return the start time of the next fault, or NEVER_NS if a later stop will set it."""
         if not active_count:
             return now_ns + fault.quiet_ns
         if fault.overlaps_next and active_count < self.max_active:
             return now_ns + fault.duration_ns // 2
-        return NEVER_NS  # the last stop sets it
+        return NEVER_NS  # set by the last stop
 
     def _due_after_stop(self, now_ns: int, is_any_active: bool) -> int:
         return self.due_ns if is_any_active else now_ns + self.quiet_ns
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Set the end of a fault whose wait has ended; if its moment never came, its stop is due."""
+        """Schedule the stop of a fault that has finished waiting, immediately if it missed."""
         parameters = event.value.get("parameters") if isinstance(event.value, Mapping) else None
-        if not parameters or "struck_ns" not in parameters:  # only completions have it
+        # Only completions have this parameter
+        if not parameters or "struck_ns" not in parameters:
             return self
         id_ = event.value.get("id")
         waiting_fault = next(
@@ -452,7 +461,7 @@ def _op(time_ns: int, f: str, value: Mapping[str, Any]) -> Op:
 
 
 class _WavePlan(TurnPlan):
-    """The endless list of faults, five in each wave; all but the last have ``overlaps_next``."""
+    """An infinite list of faults in waves of five. Each overlaps the next, except the fifth."""
 
     quiet_range = 0.9, 1.4
 
@@ -474,7 +483,7 @@ class _WavePlan(TurnPlan):
             overlaps_next=position_in_wave < WAVE_SIZE - 1,
             next_gap_ns=int(self._interval_ns * stream.uniform(*gap)),
             starts_alone=starts_alone,
-            # The first fault of a wave causes the moments for the others.
+            # The first fault of a wave causes the trigger points that the others wait for.
             may_wait=position_in_wave > 0 and not starts_alone,
         )
         return self._with_overrides(fault, injector, round_number)
@@ -483,14 +492,14 @@ class _WavePlan(TurnPlan):
         return stream.uniform(0.6, 0.7 if starts_alone else 1.3)
 
     def _starts_alone(self, round_number: int, package: str) -> bool:
-        """Whether the fault starts alone, as it does in round 0 if others would hide its effect."""
+        """Whether the fault starts in isolation, as it does in round 0 if it is easily masked."""
         nemesis = self._nemeses[package]
         return not round_number and (nemesis.first_alone or nemesis.slowness > 0)
 
     def _order_in_wave(self, member: tuple[int, str]) -> int:
-        """The sort key within a wave: slow faults are last in the first round, first in the second, ...
+        """The sort key within a wave. Slow faults are last in even rounds and first in odd ones.
 
-        The slowest fault is the very last, so that no other fault interrupts it.
+        In even rounds the slowest fault is the very last, so that no other fault interrupts it.
         """
         round_number, package = member
         if slowness := self._nemeses[package].slowness:
@@ -499,9 +508,9 @@ class _WavePlan(TurnPlan):
 
 
 class _StormPlan(_WavePlan):
-    """A plan of waves without its special first round.
+    """A wave plan without the special first round.
 
-    Some faults end before any node notices them, and others last longer than two elections.
+    Some faults end before any node notices them, and others outlast two elections.
     """
 
     first_round = 1
@@ -514,12 +523,12 @@ class _StormPlan(_WavePlan):
 def _adapt_targets(
     draft: Injection, injector: FaultInjector, stream: Stream, position_in_wave: int
 ) -> Injection:
-    """The fault, with targets that fit its position in the wave."""
+    """Adapt a fault's targets to its position in the wave."""
     role, draw = stream.choice(_LATER_TARGETS), stream.random()
     if not _can_retarget(draft, injector):
         return draft
     if injector.harm & HOLDS and "all" in draft.targets:
-        # Otherwise the next faults of the wave would have no target.
+        # Leave some nodes up as targets for the wave's later faults.
         draft = replace(draft, targets=("majority",))
     if not position_in_wave or injector.first_alone:
         return draft
@@ -533,7 +542,7 @@ def _adapt_targets(
 
 
 class Waves(Rotation, frozen=True, kw_only=True):
-    """The schedule of waves and storms."""
+    """The schedule for waves and storms."""
 
     max_active: int = 3
 
@@ -552,7 +561,7 @@ class Waves(Rotation, frozen=True, kw_only=True):
         if last.overlaps_next and not (
             is_any_active and self.plan.fault(self.count).starts_alone
         ):
-            return now_ns  # the next fault had to wait until others were over
+            return now_ns  # the next fault was waiting for others to end
         return NEVER_NS if is_any_active else now_ns + self.quiet_ns
 
 
@@ -565,7 +574,7 @@ def random_schedule(
     kind: Literal["turns", "waves", "storm"] = "turns",
     overrides: Overrides = _NO_OVERRIDES,
 ) -> Generator:
-    """The operations of these faults and groups from now on."""
+    """Return a generator of random operations for these faults and groups, from ``now_ns``."""
     if not nemeses:
         return DONE
     plan_type = {"waves": _WavePlan, "storm": _StormPlan}.get(kind, TurnPlan)

@@ -1,8 +1,9 @@
-"""``splitbrain run --dry-run`` on substrates that run commands: prints each command, and runs none.
+"""``splitbrain run --dry-run``: prints the commands that a run would execute.
 
-The system and the faults are those of the real run; only the testbed records its commands instead of
-running them.  So targets, rules and times are those of the seed or of the file of faults, as if no
-command took any time.  Lines that depend on the running system, such as on the current leader, say so.
+The system and the faults are the same as in a real run, but the testbed records its commands
+instead of executing them. Targets, rules and times therefore follow the seed or the fault schedule,
+assuming that commands take no time. Lines that depend on the running system, for example on the
+current leader, are marked as such.
 """
 
 from __future__ import annotations
@@ -31,16 +32,19 @@ _REQUEST_S = 1.0
 
 
 def rehearse(test: Test) -> list[str] | None:
-    """The commands as lines; None if the substrate runs none.
+    """Return the commands as lines, or None if the substrate does not run commands.
 
     Raises:
-        SplitbrainError: something that the test needs does not exist, such as a container.
+        SplitbrainError: something that the test needs, such as a container, does not exist.
     """
     make_testbed = getattr(test.substrate, "rehearsal", None)
     if make_testbed is None:
         return None
     lines = [
-        "# RUN stands for the directories of a run; names with dry-run differ from run to run"
+        (
+            "# RUN is a placeholder for the run's directories. Names that contain dry-run "
+            "differ in each run."
+        )
     ]
     ports, needs = test.system.ports, test.system.needs
     testbed = make_testbed(test.spec, lines.append, tuple(ports), needs)
@@ -49,7 +53,7 @@ def rehearse(test: Test) -> list[str] | None:
 
 
 class _Running:
-    """Stands in for the running system."""
+    """A stub for the running system."""
 
     def __init__(self, test: Test, testbed: Any) -> None:
         self._test = test
@@ -57,21 +61,21 @@ class _Running:
         self.primary_names: tuple[str, ...] | None = None
 
     async def primaries(self) -> Sequence[str]:
-        """The primaries, if the system knows them without its nodes; else none."""
+        """Return the primaries if the system can find them without running nodes."""
         if self.primary_names is None:
             self.primary_names = ()
             system: Any = self._test.system
             with contextlib.suppress(
                 Exception
-            ):  # it may need its nodes, or have no such method
+            ):  # it may need running nodes, or lack this method
                 async with asyncio.timeout(_REQUEST_S):
                     names = await system.primaries(self._test.spec, self._testbed)
                     self.primary_names = tuple(names)
         return self.primary_names
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Fail: no node runs."""
-        raise ConnectionRefusedError("the system does not run")
+        """Raise ConnectionRefusedError, since no node is running."""
+        raise ConnectionRefusedError("the system is not running")
 
 
 class _Pacer:
@@ -84,11 +88,11 @@ class _Pacer:
         return int(self._testbed.time_ns())
 
     async def sleep(self, seconds: float) -> None:
-        """At once."""
+        """Return immediately."""
 
 
 class _Rehearsal:
-    """A test from its start to its end, on a testbed that only records commands."""
+    """Runs a whole test on a testbed that only records commands."""
 
     def __init__(self, test: Test, testbed: Any, lines: list[str]) -> None:
         self._test = test
@@ -98,7 +102,7 @@ class _Rehearsal:
         self._open_faults = OpenFaults()
 
     async def rehearse(self) -> None:
-        """Start, faults, heal, end."""
+        """Record the commands for starting, injecting faults, healing and shutting down."""
         spec = self._test.spec
         pacer: Any = _Pacer(self._testbed)
         random = Random(spec.seed)
@@ -107,7 +111,7 @@ class _Rehearsal:
         except SplitbrainError:
             raise
         except Exception as error:  # noqa: BLE001 - a system may call its nodes while it starts
-            self._add_line(f"the rest of the start asks the running nodes ({error})")
+            self._add_line(f"the remaining startup steps need running nodes ({error})")
         await self._rehearse_faults(random.child("nemesis"))
         self._add_line("end")
         await self._testbed.close()
@@ -116,10 +120,10 @@ class _Rehearsal:
         test, spec = self._test, self._test.spec
         election_s = test.system.election_timeout_s(spec)
         interval_s = spec.nemesis_interval_s
-        world = RunContext(
+        run_context = RunContext(
             spec=spec,
             testbed=self._testbed,
-            running=self._running,  # type: ignore[arg-type]  # it has the methods that families call
+            running=self._running,  # type: ignore[arg-type]  # implements the methods that faults call
             random=random,
             faults=test.faults,
             limits=fault_model_of(test.system, spec),
@@ -128,20 +132,20 @@ class _Rehearsal:
             serving=test.serving,
             data_files=tuple(test.system.data_files),
         )
-        packages = tuple(test.packages(world))
+        packages = tuple(test.packages(run_context))
         composed_nemesis = ComposedNemesis([package.nemesis for package in packages])
         faults = any_of(
             *(lift(package.generator) for package in packages), scheduled_faults(spec.schedule)
         )
         end_ns = round(spec.time_limit_s * 1e9)
-        await self._carry_out(composed_nemesis, Until(nemesis(faults), end_ns))
+        await self._execute(composed_nemesis, Until(nemesis(faults), end_ns))
         self._add_line("heal")
         stops = self._open_faults.stops(composed_nemesis.functions)
-        await self._carry_out(composed_nemesis, nemesis(lift(stops)))
+        await self._execute(composed_nemesis, nemesis(lift(stops)))
         await composed_nemesis.teardown()
 
-    async def _carry_out(self, composed_nemesis: ComposedNemesis, generator: Any) -> None:
-        """Carry out each operation at its time; operations take no time."""
+    async def _execute(self, composed_nemesis: ComposedNemesis, generator: Any) -> None:
+        """Execute each operation at its scheduled time. Operations take no time."""
         spec, testbed = self._test.spec, self._testbed
         interpreter = Interpreter(
             generator,
@@ -175,19 +179,20 @@ class _Rehearsal:
             raise
         except Exception as error:  # noqa: BLE001 - a fault may call the running system
             self._add_line(
-                f"{_op_text(op)}: what it does is decided when it happens ({error})", line_index
+                f"{_op_text(op)}: the commands depend on the running system ({error})",
+                line_index,
             )
             return msgspec.structs.replace(op, type="info")
         self._add_line(f"{_op_text(completion)}{self._leader_remark(op)}", line_index)
         return completion
 
     def _leader_remark(self, op: Op) -> str:
-        """A remark, if the target depends on a leader that is not known yet."""
+        """Return a remark if the target depends on a leader that is not yet known."""
         value = op.value if isinstance(op.value, Mapping) else {}
         words = [*value.get("targets", ()), str(value.get("parameters", {}).get("shape", ""))]
         depends_on_leader = any("leader" in str(word) or word == "follower" for word in words)
         if depends_on_leader and not self._running.primary_names:
-            return "; who leads is asked then"
+            return "; the leader is determined at run time"
         return ""
 
     def _add_line(self, text: str, line_index: int | None = None) -> None:
@@ -198,7 +203,7 @@ class _Rehearsal:
 
 
 def _op_text(op: Op) -> str:
-    """The fault with its targets and parameters."""
+    """Format a fault with its targets and parameters."""
     value = op.value if isinstance(op.value, Mapping) else {}
     parameters = {k: v for k, v in value.get("parameters", {}).items() if k != "cut"}
     words = [op.f, *map(str, value.get("targets") or ())]

@@ -1,6 +1,6 @@
-"""Finds the faults of a test, and rejects faults, roles and shapes that the test cannot have.
+"""Finds the faults of a test, and rejects unsupported faults, roles and shapes.
 
-The faults of other systems are imported only to explain a name that this test does not have.
+The faults of other systems are imported only if they are needed to explain an unavailable name.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from splitbrain.nemesis.trigger_points import TriggerOptions, can_strike, moment
 Faults = Mapping[str, type[FaultInjector]]
 
 MIN_NODES: Mapping[str, int] = {**LEAST_NODES, **dict.fromkeys(FOUR_NODE_SHAPES, 4)}
-"""The roles and shapes that need at least this many nodes."""
+"""The minimum number of nodes for each role or shape that has one."""
 
 _NEMESES = Table[type[FaultInjector]]("NEMESES", "nemesis.faults")
 _SYSTEM_FAULTS = Table[SystemFaults]("SYSTEM_FAULTS", "nemesis.faults")
@@ -42,9 +42,9 @@ _SYSTEM_FAULTS = Table[SystemFaults]("SYSTEM_FAULTS", "nemesis.faults")
 
 @cache
 def bundled_faults(system: str | None = None) -> FaultSet:
-    """The generic faults and those of one bundled system; by default those of all systems.
+    """Return the generic faults plus those of one bundled system, or by default of all.
 
-    The faults of ``--nemesis all`` come first, in their order.
+    The faults in ``--nemesis all`` come first, in their defined order.
     """
     table = _NEMESES if system is None else _NEMESES.for_system(system)
     faults = {name: table[name] for name in (*ALL, *sorted(table))}
@@ -60,7 +60,7 @@ def _members(nemeses: Iterable[type[FaultInjector]]) -> list[type[FaultInjector]
 
 
 def plugin_faults(plugins: Mapping[str, Any]) -> Faults:
-    """The entries of plugins' ``NEMESES`` as classes; those with the first interface get an adapter."""
+    """Return the plugins' ``NEMESES`` entries as classes, adapting any legacy families."""
     return {
         name: entry
         if isinstance(entry, type) and issubclass(entry, FaultInjector)
@@ -74,10 +74,10 @@ def fault_name(scheduled: ScheduledFault) -> str:
 
 
 def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> FaultSet:
-    """The faults that a test can name: the generic ones, those of its system, and those of plugins.
+    """Return the faults available to a test: generic, system-specific and from plugins.
 
     Raises:
-        HarnessError: a fault has no name, or two have the same.
+        HarnessError: a fault has no name, or two faults have the same name.
     """
     custom = plugin_faults(plugins)
     custom_names = {fault.name for fault in _members(custom.values())}
@@ -94,25 +94,25 @@ def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> Fau
     for fault in _members(custom.values()):
         if not fault.name:
             raise HarnessError(
-                f"the fault {_origin(fault)} has no name; set its attribute name"
+                f"the fault {_origin(fault)} has no name. Set its name attribute"
             )
         if (other := injectors.setdefault(fault.name, fault)) is not fault:
             raise HarnessError(
-                f"two families have the fault {fault.name!r}: {_origin(other)}, and "
-                f"{_origin(fault)}; rename it in one of them"
+                f"two faults are named {fault.name!r}: {_origin(other)} and "
+                f"{_origin(fault)}. Rename one of them"
             )
     return FaultSet({**bundled.nemeses, **custom}, injectors, local.system)
 
 
 def _origin(fault: type[FaultInjector]) -> str:
-    """The code that defines a fault.  A generated class has it as ``inner``."""
+    """Describe where a fault is defined. A generated class points to its source as ``inner``."""
     return describe_origin(getattr(fault, "inner", fault))
 
 
 def roles_and_shapes(
     own: SystemFaults, words: Iterable[str]
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The roles and shapes of a system; those of all systems if it does not have all these words."""
+    """Return a system's roles and shapes, or those of all systems if any name is not its own."""
     systems = _systems_with(own, words)
     return (
         (*ROLES, *(role for each in systems for role in each.roles)),
@@ -133,7 +133,7 @@ def _option_words(spec: TestSpec) -> Mapping[str, tuple[str, ...] | None]:
 
 
 def check_words(spec: TestSpec, faults: FaultSet) -> None:
-    """Reject (RequestError) unknown words in the options ``targets`` and ``shapes``."""
+    """Raise RequestError for unknown values in the ``targets`` and ``shapes`` options."""
     given = [word for words in _option_words(spec).values() for word in words or ()]
     roles, shapes = roles_and_shapes(faults.system, given)
     allowed = {
@@ -146,7 +146,7 @@ def check_words(spec: TestSpec, faults: FaultSet) -> None:
 
 
 def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:
-    """Reject (Unsupported) faults, roles and shapes that the system under test cannot have."""
+    """Raise Unsupported for faults, roles and shapes that the system does not support."""
     named = [(name, faults.nemeses[name]) for name in spec.nemesis]
     starts = [fault_name(each) for each in spec.schedule if each.f.startswith("start-")]
     for name, fault in (*named, *((name, faults.injectors[name]) for name in starts)):
@@ -163,11 +163,11 @@ def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:
 
 
 def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> TriggerPointOptions:
-    """Which random faults of the test wait for a moment.
+    """Return the options that control which random faults wait for a trigger point.
 
     Raises:
-        Unsupported: the test requests moments, and there are none.
-        UnknownName: the test requests an unknown moment.
+        Unsupported: the test requests trigger points, but the system or substrate has none.
+        UnknownName: the test requests an unknown trigger point.
     """
     options = TriggerOptions.of(spec)
     requested = list(options.at or ())
@@ -176,11 +176,15 @@ def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> Trig
     known_moments = moments(system.places)
     if not can_strike(system, substrate):
         if requested or options.moments:
-            request = f"the moment {requested[0]!r}" if requested else "option moments"
+            request = (
+                f"cannot use the trigger point {requested[0]!r}"
+                if requested
+                else "cannot use the option trigger-points"
+            )
             reason = (
-                "only simulated nodes show in time what they do; use --on sim"
+                "trigger points work only in simulation. Use --on sim"
                 if known_moments
-                else f"{spec.system} names no places at which a fault could strike"
+                else f"{spec.system} does not define any trigger points"
             )
             raise Unsupported(f"{request}: {reason}")
         return TriggerPointOptions()
@@ -199,22 +203,22 @@ def wants_one_way(spec: TestSpec) -> bool:
 def refuse_impossible_words(
     spec: TestSpec, available: frozenset[Fault], missing: Mapping[Fault, str]
 ) -> None:
-    """Refuse (Unsupported) a partition shape or a target that is not possible on this testbed.
+    """Raise Unsupported for a partition shape or target that this testbed cannot provide.
 
     Args:
-        available: the possible kinds of faults.
-        missing: for each other kind, how to make it possible.
+        available: the kinds of faults that are available.
+        missing: for each other kind, what is needed to enable it.
     """
     for name, words in _option_words(spec).items():
         for word in words or ():
             if word in ONE_WAY_SHAPES and Fault.ONE_WAY not in available:
                 why = missing[Fault.ONE_WAY]
                 raise Unsupported(
-                    f"option {name}={word}: one-way partitions are not possible on "
+                    f"option {name}={word}: one-way partitions are not supported on "
                     f"{spec.substrate}: {why}"
                 )
             if len(spec.nodes) < MIN_NODES.get(word, 1):
                 raise Unsupported(
-                    f"option {name}={word} needs {MIN_NODES[word]} nodes or more, and this test has "
-                    f"{len(spec.nodes)}; raise --nodes or leave {word} out"
+                    f"option {name}={word} needs at least {MIN_NODES[word]} nodes, but this "
+                    f"test has {len(spec.nodes)}. Increase --nodes or remove {word}"
                 )

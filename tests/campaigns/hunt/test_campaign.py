@@ -1,4 +1,4 @@
-"""What the page of a directory of hunts and ``list places`` tell about findings and places."""
+"""Findings and coverage on the hunt page and in ``list coverage-points``."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner import catalog as catalogs
 
-WORLD = TestSpec(workload="register", substrate="sim", seed=4711)
+CONFIGURATION = TestSpec(workload="register", substrate="sim", seed=4711)
 MISSED = ["raft-candidate-again", "pd-change-skipped"]
-PLACE_TALLIES = {
+COVERAGE_TALLIES = {
     **{
         name: Tally(runs=9)
-        for name, place in COVERAGE_POINTS.items()
-        if name not in MISSED and not place.prevented
+        for name, point in COVERAGE_POINTS.items()
+        if name not in MISSED and not point.prevented
     },
-    "raft-voted": Tally(runs=1, worlds=(WORLD,)),
+    "raft-voted": Tally(runs=1, configurations=(CONFIGURATION,)),
 }
 
 
@@ -39,23 +39,25 @@ def names_in(page, table):
     return re.findall(r"<td><code>([^<]+)</code>", part)
 
 
-def test_the_list_and_the_page_tell_which_places_were_never_reached(tmp_path, invoke):
-    assert json.loads(invoke("list", "places", "--json").output)["never_reached"] is None
-    assert "never reached" not in invoke("list", "places").output
+def test_list_and_page_show_unreached_coverage_points(tmp_path, invoke):
+    assert (
+        json.loads(invoke("list", "coverage-points", "--json").output)["never_reached"] is None
+    )
+    assert "never reached" not in invoke("list", "coverage-points").output
 
-    page = page_of(tmp_path / "store" / "hunt", Knowledge(runs=9, places=PLACE_TALLIES))
+    page = page_of(tmp_path / "store" / "hunt", Knowledge(runs=9, places=COVERAGE_TALLIES))
     assert names_in(page, "never-reached") == MISSED
     assert names_in(page, "prevented") == [
-        n for n, place in COVERAGE_POINTS.items() if place.prevented
+        n for n, point in COVERAGE_POINTS.items() if point.prevented
     ]
     assert names_in(page, "reached")[0] == "raft-voted"
     assert "--seed 4711" in page
 
-    listed = json.loads(invoke("list", "places", "--json").output)
+    listed = json.loads(invoke("list", "coverage-points", "--json").output)
     assert listed["never_reached"] == MISSED
-    runs = {place["name"]: place["runs"] for place in listed["places"]}
+    runs = {point["name"]: point["runs"] for point in listed["places"]}
     assert (runs["raft-voted"], runs["raft-candidate"], runs[MISSED[0]]) == (1, 9, 0)
-    lines = invoke("list", "places", "--directory", "store/hunt").output.splitlines()
+    lines = invoke("list", "coverage-points", "--directory", "store/hunt").output.splitlines()
     assert [line.split()[0] for line in lines if " never reached " in line] == MISSED
     assert lines[-1] == f"never reached in 9 runs of store/hunt: {', '.join(MISSED)}"
 
@@ -63,12 +65,12 @@ def test_the_list_and_the_page_tell_which_places_were_never_reached(tmp_path, in
 @pytest.mark.parametrize(
     ("kind", "content", "message"),
     [
-        ("places", None, "there is no hunt.json"),
-        ("places", "[]", "not a record of hunts"),
-        ("bugs", None, "is for `list places`"),
+        ("coverage-points", None, "there is no hunt.json"),
+        ("coverage-points", "[]", "not a valid hunt record"),
+        ("bugs", None, "is for `list coverage-points`"),
     ],
 )
-def test_a_directory_that_cannot_be_listed_is_refused(kind, content, message, tmp_path, invoke):
+def test_unlistable_directory_is_rejected(kind, content, message, tmp_path, invoke):
     if content is not None:
         (tmp_path / "hunt.json").write_text(content)
     result = invoke("list", kind, "--directory", tmp_path)
@@ -81,7 +83,7 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
     (run / "report.html").touch()
     failing = Finding(
         cause=Cause("stale-read", "linearizable", "register"),
-        spec=WORLD,
+        spec=CONFIGURATION,
         sentence="INVALID: a read of <script>",
         directory="/ci/runs/7/store/hunt/runs/my register/1",
     )
@@ -97,10 +99,10 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
     assert re.findall(r'href="([^"]+)">Report', page) == ["runs/my%20register/1/report.html"]
     assert "lost-write in set" in page.partition('id="gone"')[2]
     assert "<script>" not in page
-    assert 'id="places"' not in page, "real nodes report none"
+    assert 'id="places"' not in page, "real nodes report no coverage points"
 
 
-def test_a_page_of_undecided_runs_does_not_look_valid(tmp_path):
+def test_page_with_only_unknown_verdicts_is_not_shown_as_valid(tmp_path):
     page = page_of(tmp_path, Knowledge(runs=2, undecided={"vacuous": Tally(runs=2)}))
     assert '<body class="unknown">' in page
     assert '<body class="valid">' in page_of(tmp_path, Knowledge(runs=1))
@@ -115,13 +117,13 @@ def test_a_page_of_undecided_runs_does_not_look_valid(tmp_path):
     ],
 )
 def test_only_a_violation_makes_the_page_invalid(kind, checker, tone, tmp_path):
-    finding = Finding(cause=Cause(kind, checker, "register"), spec=WORLD)
+    finding = Finding(cause=Cause(kind, checker, "register"), spec=CONFIGURATION)
     page = page_of(tmp_path, Knowledge(runs=3, findings={finding.key: finding}))
     assert f'<body class="{tone}">' in page
     assert ">1 finding in 3 runs<" in page
 
 
-def test_a_hunt_writes_its_page_but_not_over_another(tmp_path, invoke):
+def test_hunt_writes_its_page_but_does_not_overwrite_a_foreign_one(tmp_path, invoke):
     words = ("hunt", "register", "--minutes", "0.001", "--jobs", "1", "--directory", tmp_path)
     page = tmp_path / "index.html"
     result = invoke(*words)
@@ -130,5 +132,5 @@ def test_a_hunt_writes_its_page_but_not_over_another(tmp_path, invoke):
 
     page.write_text("mine")
     result = invoke(*words)
-    assert "was not written by splitbrain" in result.output
+    assert "splitbrain did not create it" in result.output
     assert ("page       " in result.output, page.read_text()) == (False, "mine")

@@ -1,4 +1,4 @@
-"""Each world is a possible test, and its command repeats it."""
+"""Every run configuration of a hunt is a valid test, and its command reproduces it."""
 
 import json
 import shlex
@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.campaigns.hunt.configurations import draw_world
+from splitbrain.campaigns.hunt.configurations import draw_configuration
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
@@ -21,28 +21,30 @@ from tests.runs import run_in_memory
 CATALOG = catalogs.builtin()
 
 
-def test_each_world_can_be_run_and_is_drawn_again_from_its_seed():
+def test_configurations_are_valid_and_reproducible_from_their_seeds():
     for seed in range(40):
-        world = draw_world(seed, CATALOG)
-        assert resolve(world, CATALOG).outside == frozenset()
-        assert world == draw_world(seed, CATALOG)
-        assert world.seed == seed
+        configuration = draw_configuration(seed, CATALOG)
+        assert resolve(configuration, CATALOG).outside == frozenset()
+        assert configuration == draw_configuration(seed, CATALOG)
+        assert configuration.seed == seed
 
 
-def test_the_command_has_all_that_was_drawn():
+def test_rerun_command_includes_every_drawn_setting():
     for seed in range(3):
-        world = resolve(draw_world(seed, CATALOG), CATALOG).spec
-        words = shlex.split(rerun_command(world, catalogs.make_system(world, CATALOG), Path()))
+        configuration = resolve(draw_configuration(seed, CATALOG), CATALOG).spec
+        words = shlex.split(
+            rerun_command(configuration, catalogs.make_system(configuration, CATALOG), Path())
+        )
         result = CliRunner().invoke(main, [*words[1:], "--dry-run", "--json"])
         assert result.exit_code == 0, result.output
-        assert msgspec.convert(json.loads(result.stdout), TestSpec) == world
+        assert msgspec.convert(json.loads(result.stdout), TestSpec) == configuration
 
 
-def test_a_near_world_keeps_most_settings():
-    origin = draw_world(3, CATALOG)
+def test_derived_configuration_keeps_most_settings():
+    origin = draw_configuration(3, CATALOG)
     changes = []
     for seed in range(100, 120):
-        near = draw_world(seed, CATALOG, near=origin)
+        near = draw_configuration(seed, CATALOG, near=origin)
         resolve(near, CATALOG)
         settings = {**near.options, "nodes": near.nodes, "workload": near.workload}
         origin_settings = {**origin.options, "nodes": origin.nodes, "workload": origin.workload}
@@ -52,20 +54,23 @@ def test_a_near_world_keeps_most_settings():
     assert 1 <= sorted(changes)[10] <= len(origin.options) / 3
 
 
-def test_faults_wait_for_what_other_faults_bring_about():
-    world_count = 0
+def test_faults_wait_only_for_trigger_points_that_other_faults_cause():
+    triggered_count = 0
     for seed in range(300):
-        world = draw_world(seed, catalogs.builtin())
-        if "at" in world.options and world.options.get("shapes") != "next-leader":
-            world_count += 1
-            descriptions = [bundled_faults().nemeses[fault] for fault in world.nemesis]
+        configuration = draw_configuration(seed, catalogs.builtin())
+        if (
+            "at" in configuration.options
+            and configuration.options.get("shapes") != "next-leader"
+        ):
+            triggered_count += 1
+            descriptions = [bundled_faults().nemeses[fault] for fault in configuration.nemesis]
             caused_moments = {
                 name
                 for one in descriptions
                 for name in (*one.caused_moments, *one.preferred_moments)
             }
-            assert set(str(world.options["at"]).split(",")) <= caused_moments
-    assert world_count > 30
+            assert set(str(configuration.options["at"]).split(",")) <= caused_moments
+    assert triggered_count > 30
 
 
 @pytest.mark.parametrize("window_ms", [0, 2000])
@@ -79,22 +84,25 @@ def test_async_commits_fall_back_beyond_their_safe_window(window_ms):
     assert ("client-path-fell-back" in run.places) == (window_ms == 0)
 
 
-def test_clients_wait_long_for_a_slow_store_that_no_majority_can_do_without():
-    worlds = [draw_world(seed, CATALOG, workloads=("append",)) for seed in range(80)]
+def test_client_timeout_is_long_if_every_majority_includes_a_slow_store():
+    configurations = [
+        draw_configuration(seed, CATALOG, workloads=("append",)) for seed in range(80)
+    ]
     timeouts_t = {
-        round(world.options["op-timeout"] / system.election_timeout_s(world), 1)
-        for world in worlds
-        for system in (catalogs.make_system(world, CATALOG),)
-        if world.options["replicas"] < 3
-        and world.options.keys() & {"slow-disks", "slow-appliers"}
+        round(configuration.options["op-timeout"] / system.election_timeout_s(configuration), 1)
+        for configuration in configurations
+        for system in (catalogs.make_system(configuration, CATALOG),)
+        if configuration.options["replicas"] < 3
+        and configuration.options.keys() & {"slow-disks", "slow-appliers"}
     }
     assert timeouts_t == {2.0}
 
 
 def test_workloads_are_chosen_by_name():
     workloads = {
-        draw_world(seed, CATALOG, workloads=["bank", "kv"]).workload for seed in range(9)
+        draw_configuration(seed, CATALOG, workloads=["bank", "kv"]).workload
+        for seed in range(9)
     }
     assert workloads == {"bank", "kv"}
     with pytest.raises(UnknownName, match="bnak"):
-        draw_world(1, CATALOG, workloads=["bnak"])
+        draw_configuration(1, CATALOG, workloads=["bnak"])

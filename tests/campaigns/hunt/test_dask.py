@@ -1,4 +1,4 @@
-"""A hunt on a Dask cluster: a scheduler and two workers on this machine."""
+"""Hunts on a Dask cluster, with a scheduler and two workers on this machine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from msgspec.structs import replace
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import dask_workers
-from splitbrain.campaigns.hunt.code_digest import own_code
+from splitbrain.campaigns.hunt.code_digest import local_code
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
 from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
 from splitbrain.cli import main
@@ -31,7 +31,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.hunts import Shrunk
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]  # six processes start
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]  # starts six processes
 
 FAILING = TestSpec(
     workload="register",
@@ -72,7 +72,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
     try:
         wait_until(
             lambda: file.exists() and file.read_text().endswith("}")
-        )  # it is written in parts
+        )  # the file is written in several parts
         yield Cluster(json.loads(file.read_text())["address"], workers)
     finally:
         for process in (*workers, scheduler):
@@ -87,7 +87,9 @@ def wait_until(condition: Any, seconds: float = 120) -> None:
         time.sleep(0.05)
 
 
-def test_a_lost_worker_loses_only_its_present_run(cluster: Cluster, tmp_path: Path) -> None:
+def test_tasks_of_a_lost_worker_are_completed_by_another(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     replies: dict[int, Reply] = {}
     with (
         LocalWorkers(1) as local_workers,
@@ -100,7 +102,7 @@ def test_a_lost_worker_loses_only_its_present_run(cluster: Cluster, tmp_path: Pa
         cluster.workers[0].kill()
         wait_until(lambda: len(workers._client.nthreads()) == 1)
         workers._counted_s = 0
-        assert workers.free == 0, "two tasks for one thread"
+        assert workers.free == 0, "two tasks share one thread"
         workers.start(Shrink(3, FAILING, "lost-write", 5.0))
         workers.start(Run(4, FAILING, str(tmp_path / "store")))
         end_s = time.monotonic() + 250
@@ -113,7 +115,7 @@ def test_a_lost_worker_loses_only_its_present_run(cluster: Cluster, tmp_path: Pa
         assert replace(replies[number], processor_s=0) == replace(expected, processor_s=0)
     assert isinstance(replies[3].value, Shrunk)
     report = replies[4].value.report
-    assert report.is_relative_to(tmp_path / "store"), "made here"
+    assert report.is_relative_to(tmp_path / "store"), "the report is written on this machine"
     assert report.exists()
 
 
@@ -133,7 +135,7 @@ def connect_when_ready(
 
 @contextlib.contextmanager
 def dask(arguments: list[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A Dask process that imports modules from ``directory`` first."""
+    """Run a Dask process that imports modules from ``directory`` first."""
     process = subprocess.Popen(
         [sys.executable, "-m", "dask", *arguments],
         cwd=directory,
@@ -153,7 +155,7 @@ def worker_arguments(address: str) -> list[str]:
     return ["worker", address, *options.split()]
 
 
-def test_a_worker_with_other_code_is_rejected_also_if_it_joins_later(
+def test_worker_with_different_code_is_rejected_even_if_it_joins_later(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     other = tmp_path / "other"
@@ -161,7 +163,7 @@ def test_a_worker_with_other_code_is_rejected_also_if_it_joins_later(
     changed = other / "splitbrain" / "cluster" / "raft" / "core.py"
     original = changed.read_text()
     changed.write_text(f"{original}# changed\n")
-    differs = r"splitbrain's code differs on the worker tcp://127\.0\.0\.1:"
+    differs = r"splitbrain's code differs on worker tcp://127\.0\.0\.1:"
     with LocalWorkers(1) as local_workers, contextlib.ExitStack() as stack:
         workers = stack.enter_context(connect_when_ready(cluster, local_workers))
         wait_until(lambda: workers.free == 2)
@@ -186,21 +188,21 @@ def test_plugins_and_their_modules_are_compared(tmp_path: Path) -> None:
     plugin.write_text(f"import sys; sys.path.append({str(tmp_path)!r}); import my_helper, csv")
     module.write_text("RETRIES = 1")
     load = [str(plugin)]
-    code = own_code(load)
+    code = local_code(load)
     assert list(code.modules) == ["my_helper"]
-    assert code.difference(own_code(load), "w") == ""
+    assert code.difference(local_code(load), "w") == ""
     module.write_text("RETRIES = 2")
-    assert "module my_helper differs on the worker w" in code.difference(own_code(load), "w")
+    assert "module my_helper differs on worker w" in code.difference(local_code(load), "w")
     module.unlink()
-    assert "module my_helper is missing" in code.difference(own_code(load), "w")
+    assert "module my_helper is missing" in code.difference(local_code(load), "w")
     plugin.write_text("")
-    assert "plugin.py differs" in code.difference(own_code(load), "w")
+    assert "plugin.py differs" in code.difference(local_code(load), "w")
 
 
 def test_the_documented_commands_listen_only_on_loopback(tmp_path: Path) -> None:
     import psutil
 
-    page = (Path(__file__).parents[3] / "docs" / "hunting.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "guides" / "dask.md").read_text()
     commands = [shlex.split(line)[1:] for line in page.splitlines() if line.startswith("dask ")]
     assert len(commands) == 4
     for command in commands:
@@ -224,19 +226,19 @@ def test_the_documented_commands_listen_only_on_loopback(tmp_path: Path) -> None
     assert set(hosts) == {"127.0.0.1"}
 
 
-def test_a_plug_in_that_workers_lack_is_named(
+def test_plugin_missing_on_a_worker_is_reported(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "beside").mkdir()
     (tmp_path / "beside" / "plugin.py").touch()
     monkeypatch.chdir(tmp_path / "beside")
-    missing = r"the plugin file plugin\.py is missing on the worker tcp:"
+    missing = r"the plugin file plugin\.py is missing on worker tcp:"
     with LocalWorkers(1) as local_workers, pytest.raises(HostError, match=missing):
         connect_when_ready(cluster, local_workers, ("plugin.py",))
 
 
 @pytest.mark.parametrize(
-    ("place", "version", "python", "words"),
+    ("location", "version", "python", "message"),
     [
         (
             "scheduler",
@@ -248,13 +250,18 @@ def test_a_plug_in_that_workers_lack_is_named(
             "workers",
             "0.1.0",
             "3.12.1.final.0",
-            "tls://b:2 has splitbrain 0.1.0 on Python 3.12; this",
+            "tls://b:2 has splitbrain 0.1.0 on Python 3.12, but this",
         ),
-        ("workers", None, "3.11.2.final.0", "tls://b:2 has no splitbrain on Python 3.11; this"),
+        (
+            "workers",
+            None,
+            "3.11.2.final.0",
+            "tls://b:2 has no splitbrain on Python 3.11, but this",
+        ),
     ],
 )
-def test_a_cluster_that_would_make_other_runs_is_refused(
-    place: str, version: str | None, python: str, words: str
+def test_cluster_with_different_versions_is_rejected(
+    location: str, version: str | None, python: str, message: str
 ) -> None:
     own_host = {"host": {"python": "3.11.7.final.0"}, "packages": {"splitbrain": "0.1.0"}}
     other_host = {"host": {"python": python}, "packages": {"splitbrain": version}}
@@ -263,39 +270,39 @@ def test_a_cluster_that_would_make_other_runs_is_refused(
         "scheduler": own_host,
         "workers": {"tls://b:2": own_host},
     }
-    versions[place] = other_host if place == "scheduler" else {"tls://b:2": other_host}
+    versions[location] = other_host if location == "scheduler" else {"tls://b:2": other_host}
 
     class Client:
         def get_versions(self, packages: list[str]) -> dict[str, Any]:
             return versions
 
-    with pytest.raises(HostError, match=re.escape(words)):
+    with pytest.raises(HostError, match=re.escape(message)):
         dask_workers._check_versions(Client(), "tls://a:1")
 
 
-def test_without_a_scheduler_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_scheduler_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dask_workers, "_CONNECT_S", 0.5)
     with (
         LocalWorkers(1) as local_workers,
-        pytest.raises(HostError, match="no Dask scheduler answers at tcp"),
+        pytest.raises(HostError, match="cannot connect to a Dask scheduler at tcp"),
     ):
         DaskWorkers("tcp://127.0.0.1:1", (), local_workers)
 
 
 @pytest.mark.parametrize(
-    ("address", "words"),
+    ("address", "message"),
     [
-        ("tcp://build.example:8786", "only tls:// is used: tls://build.example:8786"),
-        ("tcp://0.0.0.0:8786", "only tls://"),
-        ("tcp://localhost.example:8786", "only tls://"),
-        ("localhost:8786", "write it as tls://HOST:PORT"),
-        ("tls://build.example", "write it as"),
-        ("tcp://127.0.0.1:port", "write it as"),
-        ("tcp://[::1", "write it as"),
-        ("inproc://127.0.0.1:1", "write it as"),
+        ("tcp://build.example:8786", "requires TLS.* Use tls://build.example:8786"),
+        ("tcp://0.0.0.0:8786", "requires TLS"),
+        ("tcp://localhost.example:8786", "requires TLS"),
+        ("localhost:8786", "expected tls://HOST:PORT"),
+        ("tls://build.example", "expected tls://"),
+        ("tcp://127.0.0.1:port", "expected tls://"),
+        ("tcp://[::1", "expected tls://"),
+        ("inproc://127.0.0.1:1", "expected tls://"),
     ],
 )
-def test_code_goes_beyond_this_machine_only_encrypted(address: str, words: str) -> None:
-    with pytest.raises(RequestError, match=words):
+def test_remote_address_must_be_well_formed_and_use_tls(address: str, message: str) -> None:
+    with pytest.raises(RequestError, match=message):
         check_address(address)
     check_address("tcp://[::1]:8786")

@@ -1,4 +1,4 @@
-"""A hunt: how it follows up outcomes, what it stores, and a real one that finds a bug."""
+"""How a hunt follows up on failures and stores its results, and a real hunt that finds a bug."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ SMALL = Shrunk(
 
 
 def run_with(cause: Cause | None, task: Run | Report) -> RunResult | BrokenRun:
-    """The result of a run that fails with that cause."""
+    """Return the result of a run that fails with the given cause."""
     if cause is not None and cause.checker == HARNESS:
         return BrokenRun.of(AssertionError(), "")
     result = Result(verdict="valid", summary="")
@@ -86,11 +86,12 @@ def run_with(cause: Cause | None, task: Run | Report) -> RunResult | BrokenRun:
         again="",
         places={"leader-changed": 3, "never": 0},
         digest="d",
+        details=(f"seed {task.spec.seed}",),
     )
 
 
 class Scripted:
-    """Workers whose runs fail as given: ``causes`` by seed, and ``repeat_cause`` for repeated runs."""
+    """Fake workers whose runs fail with ``causes`` by seed, and reruns with ``repeat_cause``."""
 
     def __init__(
         self, causes: dict[int, Cause | None], repeat_cause: Cause | None = STALE
@@ -121,7 +122,7 @@ class Scripted:
 class Watcher:
     def __init__(self) -> None:
         self.findings: list[Finding] = []
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
 
     def progress(self, figures: Any) -> None:
         self.figures = figures
@@ -130,7 +131,7 @@ class Watcher:
         self.findings.append(finding)
 
     def complain(self, text: str) -> None:
-        self.complaints.append(text)
+        self.errors.append(text)
 
 
 def hunt(
@@ -141,18 +142,18 @@ def hunt(
     substrate: str = "sim",
     **request_fields: Any,
 ) -> Any:
-    """Run a hunt in which each world takes a second; their seeds are 1, 2, 3 ..."""
+    """Run a hunt in which each run takes one second. The seeds are 1, 2, 3 and so on."""
     watcher = Watcher()
     now_s = [0]
 
-    def world(choice: Choice) -> TestSpec:
+    def configuration(choice: Choice) -> TestSpec:
         now_s[0] += choice.seed > 0
         seed = choice.seed and now_s[0]
         return TestSpec(workload="register", substrate=substrate, seed=seed)
 
     hunt_result = Hunt(
         Request(directory=directory, seconds=seconds, seed=1, **request_fields),
-        world=world,
+        configuration=configuration,
         workers=workers,
         reporter=watcher,
         catalogs=Catalogs(),
@@ -162,7 +163,7 @@ def hunt(
     return hunt_result, watcher
 
 
-def test_the_first_failure_of_a_cause_is_run_again_and_shrunk(tmp_path: Path) -> None:
+def test_first_failure_of_a_cause_is_rerun_and_shrunk(tmp_path: Path) -> None:
     workers = Scripted({2: STALE, 4: STALE})
     hunt_result, watcher = hunt(tmp_path, workers)
     assert (hunt_result.exit_code, hunt_result.own.runs, hunt_result.own.simulated_s) == (
@@ -175,12 +176,13 @@ def test_the_first_failure_of_a_cause_is_run_again_and_shrunk(tmp_path: Path) ->
     (finding,) = watcher.findings
     assert (finding.failed, finding.tried, finding.identical) == (2, 2, True)
     assert (finding.small, finding.directory, finding.spec.seed) == (SMALL, "of 77", 2)
-    assert finding.after_s == 4, "processor time of the runs so far"
+    assert finding.after_s == 4, "the CPU time of the runs so far"
     (stored_finding,) = Records(tmp_path).read().findings.values()
+    assert finding.details == stored_finding.details == ("seed 77",), "from the shrunk run"
     assert (stored_finding.runs, stored_finding.small) == (2, SMALL)
 
 
-def test_the_next_hunt_tries_first_what_the_last_one_found(tmp_path: Path) -> None:
+def test_next_hunt_retries_earlier_findings_first(tmp_path: Path) -> None:
     hunt(tmp_path, Scripted({2: STALE}))
     for still_fails in (True, False):
         workers = Scripted({77: STALE if still_fails else None})
@@ -194,7 +196,7 @@ def test_the_next_hunt_tries_first_what_the_last_one_found(tmp_path: Path) -> No
     assert knowledge.places.keys() == {"leader-changed"}
 
 
-def test_the_summary_adds_up_the_parts_of_a_campaign(
+def test_summary_includes_the_totals_of_earlier_hunts(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     summaries = []
@@ -207,13 +209,14 @@ def test_the_summary_adds_up_the_parts_of_a_campaign(
     assert f"all hunts  {2 * hunt_result.own.runs} runs" in summaries[1]
 
 
-def test_what_does_not_fail_again_is_kept_and_not_shrunk(tmp_path: Path) -> None:
+def test_finding_that_does_not_reproduce_is_kept_but_not_shrunk(tmp_path: Path) -> None:
     _, watcher = hunt(tmp_path, Scripted({3: STALE}, repeat_cause=None), first=True)
     (finding,) = watcher.findings
     assert (finding.failed, finding.tried, finding.small) == (1, 2, None)
+    assert finding.details == ("seed 3",)
 
 
-def test_a_cluster_that_does_not_serve_again_is_given_more_time(tmp_path: Path) -> None:
+def test_stuck_cluster_is_rerun_with_a_longer_recovery_time(tmp_path: Path) -> None:
     stuck = Cause("no-progress", "earned", "register")
     workers = Scripted({3: stuck}, repeat_cause=stuck)
     hunt_result, watcher = hunt(tmp_path, workers, seconds=9, first=True)
@@ -222,7 +225,7 @@ def test_a_cluster_that_does_not_serve_again_is_given_more_time(tmp_path: Path) 
     assert (finding.tried, finding.small, hunt_result.exit_code) == (2, None, 3)
 
 
-def test_on_real_nodes_a_finding_is_told_with_how_often_it_fails(tmp_path: Path) -> None:
+def test_finding_on_real_nodes_reports_its_failure_rate(tmp_path: Path) -> None:
     workers = Scripted({3: STALE}, repeat_cause=STALE)
     _, watcher = hunt(tmp_path, workers, seconds=20, first=True, substrate="local")
     (finding,) = watcher.findings
@@ -230,7 +233,7 @@ def test_on_real_nodes_a_finding_is_told_with_how_often_it_fails(tmp_path: Path)
     assert all(task.store for task in workers.tasks)
 
 
-def test_on_real_nodes_a_finding_is_gone_if_it_passes_as_often_as_it_is_tried(
+def test_finding_on_real_nodes_is_gone_after_all_retries_pass(
     tmp_path: Path,
 ) -> None:
     hunt(tmp_path, Scripted({}, repeat_cause=STALE), seconds=20, first=True, substrate="local")
@@ -240,10 +243,10 @@ def test_on_real_nodes_a_finding_is_gone_if_it_passes_as_often_as_it_is_tried(
     assert (finding.gone != "", hunt_result.exit_code) == (True, 0)
     tries = [task.spec == finding.spec for task in workers.tasks]
     assert tries[:5] == [True] * 5
-    assert sum(tries) == 6, "the first world of this hunt is the same"
+    assert sum(tries) == 6, "this hunt's first configuration is the same spec"
 
 
-def test_a_run_on_real_nodes_that_the_user_ends_is_no_finding(monkeypatch: Any) -> None:
+def test_aborted_run_on_real_nodes_is_not_a_finding(monkeypatch: Any) -> None:
     def given_up(*_arguments: Any, **_keywords: Any) -> Any:
         raise Abandoned("ended by a second signal")
 
@@ -253,7 +256,7 @@ def test_a_run_on_real_nodes_that_the_user_ends_is_no_finding(monkeypatch: Any) 
     assert worker.replies(0) == []
 
 
-def test_a_campaign_goes_on_where_it_ended(tmp_path: Path) -> None:
+def test_selftest_resumes_from_its_earlier_results(tmp_path: Path) -> None:
     broken = Cause("AssertionError", "harness", "register")
     causes_by_seed = {"easy": {1: STALE}, "hard": {1: broken}}
     hunted_bugs: list[str] = []
@@ -279,13 +282,13 @@ def test_a_campaign_goes_on_where_it_ended(tmp_path: Path) -> None:
     assert (trials[0].processor_s, selftest_exit(trials)) == (2, 3)
 
 
-def test_nothing_is_overwritten_that_cannot_be_read(tmp_path: Path, invoke: Any) -> None:
+def test_unreadable_record_is_not_overwritten(tmp_path: Path, invoke: Any) -> None:
     file = tmp_path / "hunt.json"
     for text, words in (
-        ('{"format": 99, "runs": {}}', "newer splitbrain"),
-        ('{"format": 1, "runs": "many"}', "not a record of hunts"),
-        ("\x00" * 40, "not a record of hunts"),
-        ("[]", "not a record of hunts"),
+        ('{"format": 99, "runs": {}}', "newer version of splitbrain"),
+        ('{"format": 1, "runs": "many"}', "not a valid hunt record"),
+        ("\x00" * 40, "not a valid hunt record"),
+        ("[]", "not a valid hunt record"),
     ):
         file.write_text(text)
         result = invoke("hunt", "--minutes", "1", "--directory", tmp_path)
@@ -293,14 +296,14 @@ def test_nothing_is_overwritten_that_cannot_be_read(tmp_path: Path, invoke: Any)
         assert file.read_text() == text
 
 
-def test_what_cannot_be_kept_is_said_once(tmp_path: Path) -> None:
+def test_failure_to_save_is_reported_once(tmp_path: Path) -> None:
     class Damaging(Scripted):
         def start(self, task: Any) -> None:
             (tmp_path / "hunt.json").write_text("damaged")
             super().start(task)
 
     hunt_result, watcher = hunt(tmp_path, Damaging({}), seconds=40)
-    assert (hunt_result.exit_code, len(watcher.complaints)) == (4, 1)
+    assert (hunt_result.exit_code, len(watcher.errors)) == (4, 1)
     assert (tmp_path / "hunt.json").read_text() == "damaged"
 
 
@@ -316,7 +319,7 @@ def test_what_cannot_be_kept_is_said_once(tmp_path: Path) -> None:
         (("--rate", "0"), 2, "--rate"),
     ],
 )
-def test_what_cannot_be_hunted_is_said_at_once(
+def test_invalid_arguments_are_rejected_before_the_hunt_starts(
     words: tuple[str, ...], code: int, message: str, invoke: Any, tmp_path: Path
 ) -> None:
     result = invoke("hunt", *words)
@@ -328,22 +331,22 @@ def test_a_hunt_on_real_nodes_keeps_a_rate_of_zero(invoke: Any, monkeypatch: Any
     rates = []
 
     def record_rate(self: Hunt) -> None:
-        rates.append(self._world(Choice(1)).rate_hz)
-        raise RequestError("the test needs no run")
+        rates.append(self._configuration(Choice(1)).rate_hz)
+        raise RequestError("stop before the first run")
 
     monkeypatch.setattr(Hunt, "run", record_rate)
     invoke("hunt", "register", "--on", "local", "--rate", "0")
     assert rates == [0]
 
 
-def test_two_hunts_add_up_in_any_order() -> None:
+def test_results_of_two_hunts_merge_in_either_order() -> None:
     def make_knowledge(runs: int, seed: int) -> Knowledge:
         spec = TestSpec(workload="register", seed=seed)
         finding = Finding(cause=STALE, spec=spec, runs=runs, tried=runs)
         return Knowledge(
             runs=runs,
             undecided={"budget": Tally(runs=1)},
-            places={"p": Tally(runs=runs, worlds=(spec,))},
+            places={"p": Tally(runs=runs, configurations=(spec,))},
             findings={finding.key: finding},
         )
 
@@ -355,14 +358,15 @@ def test_two_hunts_add_up_in_any_order() -> None:
         assert (total.runs, total.undecided["budget"].runs, total.places["p"].runs) == (5, 2, 5)
         assert (finding.runs, finding.spec.seed) == (5, 2)
     assert msgspec.convert(msgspec.to_builtins(total), Knowledge) == total
+    assert "worlds" in msgspec.to_builtins(total)["places"]["p"], "the key in hunt.json"
 
 
-def test_steering_visits_worlds_near_rare_places_and_fresh_ones() -> None:
+def test_steering_mixes_fresh_configurations_with_those_near_rare_coverage_points() -> None:
     rare, common = (TestSpec(workload=name) for name in ("rare", "common"))
     knowledge = Knowledge(
         places={
-            "a": Tally(runs=1, worlds=(rare,)),
-            "b": Tally(runs=99, worlds=(common,)),
+            "a": Tally(runs=1, configurations=(rare,)),
+            "b": Tally(runs=99, configurations=(common,)),
         }
     )
     choices = [Steering(7).choose(number, knowledge) for number in range(400)]
@@ -377,7 +381,7 @@ def failure_of(task: Run) -> Finding | None:
     return finding_of(perform(task, Catalogs()).value, task.spec)
 
 
-def test_a_run_that_breaks_is_a_finding() -> None:
+def test_run_that_raises_an_error_is_a_finding() -> None:
     finding = failure_of(Run(1, TestSpec(workload="no-such", substrate="sim")))
     assert (finding.cause.kind, finding.cause.checker) == ("UnknownName", "harness")
     assert "no-such" in finding.sentence
@@ -419,7 +423,7 @@ def crash_in_each_third_call(method):
         (FailPoint, "start", lambda _: crash, "the operation start-failpoint", ""),
     ],
 )
-def test_an_uncaught_exception_is_a_finding_though_the_history_has_no_anomaly(
+def test_uncaught_exception_is_a_finding_even_without_an_anomaly(
     owner, method, break_it, origin, store, tmp_path, monkeypatch
 ) -> None:
     spec = TestSpec(
@@ -438,7 +442,7 @@ def test_an_uncaught_exception_is_a_finding_though_the_history_has_no_anomaly(
     finding = failure_of(task)
     assert (finding.cause.checker, finding.cause.kind) == ("harness", "AssertionError")
     assert finding.sentence.startswith(f"AssertionError: a rollback after commit 7 in {origin}")
-    assert finding.digest, "its repetition can be compared"
+    assert finding.digest, "the digest is needed to compare a rerun"
     if store:
         assert finding.sentence in Path(finding.directory, "report.html").read_text()
 
@@ -448,7 +452,7 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
     with LocalWorkers(1) as workers:
         Hunt(
             Request(directory=tmp_path, seconds=200, first=True),
-            world=lambda _: FAILING,
+            configuration=lambda _: FAILING,
             workers=workers,
             reporter=watcher,
             catalogs=Catalogs(),
@@ -462,7 +466,7 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
     assert "--bug ack-on-append" in finding.command
 
 
-def test_a_signal_ends_a_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:
+def test_signal_stops_the_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:
     child = tool.start("hunt", "--jobs", 1, "--seed", 1, "--json")
 
     def children() -> list[procfs.Process]:

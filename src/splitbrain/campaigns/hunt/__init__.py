@@ -1,11 +1,11 @@
-"""``splitbrain hunt``: thousands of short simulated runs, each in a world drawn from its seed.
+"""``splitbrain hunt``: thousands of short simulated runs with random configurations.
 
-worlds        what is hunted, the world of a seed, and which world comes next
-tasks         what workers do (simulate, repeat with a report, shrink), and the local workers
-dask_workers  the workers of a Dask cluster
-code_digest   compares the code of those workers with that of this machine
-findings      failed runs, grouped by cause
-records       the hunt's directory, from which the next hunt continues, and its page
-execution     a whole hunt
-selftest      a hunt for each seeded bug
+configurations  draws a run configuration from a seed, and chooses the next one to run
+tasks           the tasks (simulate, rerun with a report, shrink) and the local workers
+dask_workers    runs tasks on a Dask cluster
+code_digest     verifies that Dask workers have the same code as this machine
+findings        failed runs, grouped by cause
+records         the hunt directory, from which a later hunt resumes, and its HTML page
+execution       the main loop of a hunt
+selftest        runs one hunt for each seeded bug
 """

@@ -1,8 +1,8 @@
-"""Digests of the code that a hunt's simulations run, to compare this machine with Dask workers.
+"""Digests of the code that a hunt runs, used to compare this machine with Dask workers.
 
-Different code makes different runs from the same spec, even if its version string is the same.  The
-digests cover splitbrain's Python files, the plugin files, and the modules that plugins import from
-outside of installed packages.
+Two machines with different code produce different runs from the same spec, even if their version
+strings match. The digests cover splitbrain's Python files, the plugin files, and any modules that
+plugins import from outside installed packages.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _PACKAGE: Final = Path(splitbrain.__file__).parent
 
 
 class Code(msgspec.Struct, frozen=True, kw_only=True):
-    """The code of one machine.
+    """A fingerprint of the code on one machine.
 
     Attributes:
         python: the minor version, such as 3.12.
         package: the digest of splitbrain.
-        plugins: digests by path; empty for a missing file.
-        modules: digests of the modules that the plugins import, by name.
+        plugins: the digest of each plugin file, by path. It is empty if the file is missing.
+        modules: the digest of each module that the plugins import, by name.
     """
 
     python: str
@@ -40,35 +40,35 @@ class Code(msgspec.Struct, frozen=True, kw_only=True):
     modules: Mapping[str, str]
 
     def difference(self, other: Code, worker: str) -> str:
-        """How the code of a worker differs from this code; empty if it does not."""
+        """Describe how a worker's code differs from this code, or return "" if it matches."""
         if other.python != self.python:
             return (
-                f"the worker {worker} has Python {other.python}; this machine has {self.python}"
+                f"worker {worker} has Python {other.python}, but this machine has {self.python}"
             )
         if other.package != self.package:
             return (
-                f"splitbrain's code differs on the worker {worker}; install the code of this machine "
-                "there, and restart the worker"
+                f"splitbrain's code differs on worker {worker}. Install the same code as on "
+                "this machine, and restart the worker"
             )
         for label, own_digests, digests in (
             ("the plugin file", self.plugins, other.plugins),
-            ("the plugins' module", self.modules, other.modules),
+            ("the imported module", self.modules, other.modules),
         ):
             for name, own_digest in own_digests.items():
                 if digests.get(name) != own_digest:
                     problem = "differs" if digests.get(name) else "is missing"
-                    return f"{label} {name} {problem} on the worker {worker}"
+                    return f"{label} {name} {problem} on worker {worker}"
         return ""
 
 
-def own_code(load: Sequence[str]) -> Code:
-    """The code of this machine, which workers must have."""
+def local_code(load: Sequence[str]) -> Code:
+    """Return the fingerprint of this machine's code, which every worker must match."""
     files = imported_files(load)
     return read_code(load, {name: file for name, file in files.items() if is_user_file(file)})
 
 
 def read_code(load: Sequence[str], module_files: Mapping[str, str]) -> Code:
-    """The code as it is on disk now."""
+    """Compute the fingerprint of the code that is currently on disk."""
     return Code(
         python=f"{sys.version_info.major}.{sys.version_info.minor}",
         package=package_digest(),
@@ -78,7 +78,7 @@ def read_code(load: Sequence[str], module_files: Mapping[str, str]) -> Code:
 
 
 def package_digest() -> str:
-    """The digest of splitbrain's Python files, without generated ones, which vary by build tool."""
+    """Hash splitbrain's Python files, except generated files, which vary by build tool."""
     digests = (
         f"{path.relative_to(_PACKAGE)} {_file_digest(path)}\n"
         for path in _PACKAGE.rglob("*.py")
@@ -95,21 +95,24 @@ def _file_digest(path: str | Path) -> str:
 
 
 def imported_files(load: Sequence[str]) -> dict[str, str]:
-    """The files of the modules that these plugins import, by name; a new process loads them."""
+    """Load the plugins in a new process, and return the file of each module they import."""
     if not load:
         return {}
     with WorkerPool[None](1) as pool:
         pool.submit(None, _load_plugins, load)
         ((_, files),) = pool.results()
     if isinstance(files, WorkerExit):
-        raise HostError(f"the process that loaded {', '.join(load)} has ended ({files.reason})")
+        raise HostError(
+            f"the process that was loading {', '.join(load)} exited unexpectedly "
+            f"({files.reason})"
+        )
     return dict(files)
 
 
 def _load_plugins(load: Sequence[str]) -> dict[str, str]:
     ignored = set(sys.modules)
     for path in load:
-        with contextlib.suppress(PluginError):  # the comparison reports what is missing
+        with contextlib.suppress(PluginError):  # the comparison reports missing files
             ignored.add(load_module(Path(path)).__name__)
     return {
         name: file

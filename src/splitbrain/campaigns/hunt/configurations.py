@@ -1,11 +1,12 @@
-"""The worlds of a hunt: short runs with dense faults, each drawn from its seed.
+"""The run configurations of a hunt: short runs with frequent faults, each drawn from a seed.
 
-A world is a plain TestSpec: everything that was drawn is a flag or an option, so ``splitbrain run``
-repeats it.  It stays inside the fault model of the system.  The system contributes its own options
-(``System.world_options``) and its preferences among faults (``SystemFaults``).
+A configuration is a plain TestSpec. Every random choice is stored as a flag or an option, so
+``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model. The
+system contributes its own options (``System.world_options``) and its fault preferences
+(``SystemFaults``).
 
-``Steering`` chooses the next seed, ``Target`` applies the user's settings, and ``draw_world`` draws the
-rest.
+``Steering`` chooses the next seed, ``Target`` applies the user's settings, and
+``draw_configuration`` draws everything else.
 """
 
 from __future__ import annotations
@@ -39,16 +40,16 @@ from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.mix import MixOptions
 
 _FRESH = 0.5
-"""The share of fresh worlds."""
+"""The fraction of configurations that are drawn from scratch."""
 _SEEDS = 1_000_000_000
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """The next world.
+    """Identifies the next configuration to run.
 
     Attributes:
-        seed: of the world and its run.
-        near: a similar world, from which most settings are taken; None: a fresh one.
+        seed: the seed of both the configuration and its run.
+        near: a configuration from which most settings are inherited, or None to start from scratch.
     """
 
     seed: int
@@ -56,9 +57,10 @@ class Choice(msgspec.Struct, frozen=True):
 
 
 class Steering:
-    """Chooses the next world: a fresh one, or one near a world that reached a rare coverage point.
+    """Chooses the next configuration.
 
-    The n-th choice depends on the hunt's seed, on n, and on the coverage at that moment.
+    It is either drawn from scratch or derived from one that reached a rare coverage point. The n-th
+    choice depends on the hunt's seed, on n, and on the coverage at the time of the choice.
 
     >>> Steering(7).choose(0, Knowledge()) == Steering(7).choose(0, Knowledge())
     True
@@ -68,39 +70,42 @@ class Steering:
         self._random = Random(seed).child("hunt")
 
     def choose(self, number: int, knowledge: Knowledge) -> Choice:
-        """The world of the run with that number.
+        """Choose the configuration for run ``number``.
 
-        The rarer a place is, the more often it is chosen: in proportion to 1 / (runs that reached it).
+        A coverage point is chosen with a probability inversely proportional to the number of runs
+        that reached it.
         """
         stream = self._random.stream(number)
         seed = stream.randrange(_SEEDS)
         if stream.random() < _FRESH:
             return Choice(seed)
         rarity = {
-            name: 1 / place.runs for name, place in knowledge.places.items() if place.worlds
+            name: 1 / point.runs
+            for name, point in knowledge.places.items()
+            if point.configurations
         }
         if not rarity:
             return Choice(seed)
-        place = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
-        return Choice(seed, stream.choice(place.worlds))
+        point = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
+        return Choice(seed, stream.choice(point.configurations))
 
 
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
-"""Settings that a simulated hunt accepts: its worlds draw all others."""
+"""The settings that a simulated hunt accepts. All others are drawn for each run."""
 _REAL: Mapping[str, Any] = {"nemesis": "all", "time_limit": 30.0}
-"""Defaults of runs on real nodes."""
+"""Default settings for runs on real nodes."""
 
 
 class Target:
-    """The system under test, as the user describes it.
+    """The system under test, as specified by the user.
 
     Args:
-        workloads: to choose from; empty: those that suit the system.
-        settings: of ``splitbrain run``, by name; only those that the user gave.
+        workloads: the workloads to choose from. If empty, all that the system supports.
+        settings: the ``splitbrain run`` settings that the user specified, by name.
 
     Raises:
-        RequestError: a malformed setting, or an unknown name.
-        Unsupported: this system cannot be tested on this substrate.
+        RequestError: a setting is malformed, or a name is unknown.
+        Unsupported: the system cannot be tested on this substrate.
     """
 
     def __init__(
@@ -110,8 +115,8 @@ class Target:
         drawn_settings = sorted(settings.keys() - _SIMULATED)
         if self.simulated and drawn_settings:
             raise RequestError(
-                f"{SETTINGS[drawn_settings[0]].flag}: a simulated hunt draws that for each run; "
-                "leave it out"
+                f"{SETTINGS[drawn_settings[0]].flag} cannot be used with a simulated hunt, "
+                "which chooses this setting at random for each run. Remove the flag"
             )
         self.load: tuple[str, ...] = tuple(settings.get("load", ()))
         self._workloads = tuple(workloads)
@@ -119,44 +124,44 @@ class Target:
         self._catalog = catalog
         for workload in workloads:
             resolve(self._draw_spec(Choice(0), (workload,)), catalog)
-        resolve(self.world(Choice(0)), catalog)
+        resolve(self.configuration(Choice(0)), catalog)
 
     @property
     def places(self) -> tuple[str, ...]:
-        """The rare states that a simulated run may reach; the same for all workloads."""
+        """The coverage points that a simulated run can reach, whatever its workload."""
         if not self.simulated:
             return ()
-        places = make_system(self.world(Choice(0)), self._catalog).places
-        return tuple(name for name, place in places.items() if not place.prevented)
+        places = make_system(self.configuration(Choice(0)), self._catalog).places
+        return tuple(name for name, point in places.items() if not point.prevented)
 
-    def world(self, choice: Choice) -> TestSpec:
-        """The spec of a choice."""
+    def configuration(self, choice: Choice) -> TestSpec:
+        """Return the configuration that a choice identifies."""
         return self._draw_spec(choice, self._workloads)
 
     def _draw_spec(self, choice: Choice, workloads: Sequence[str]) -> TestSpec:
         system = self._settings.get("system", DEFAULTS["system"])
-        world = draw_world(
+        configuration = draw_configuration(
             choice.seed, self._catalog, workloads=workloads, system=system, near=choice.near
         )
         if not self.simulated:
             settings = {
                 **_REAL,
                 **self._settings,
-                "workload": world.workload,
+                "workload": configuration.workload,
                 "seed": choice.seed,
             }
             spec = make_spec(settings, self._catalog)
             has_draws = "all" in faults_of(settings["nemesis"])
             return with_draws(spec, self._catalog) if has_draws else spec
         return msgspec.structs.replace(
-            world,
+            configuration,
             bugs=tuple(dict.fromkeys(self._settings.get("bugs", ()))),
             load=self.load,
-            options={**world.options, **options_of(self._settings.get("options", {}))},
+            options={**configuration.options, **options_of(self._settings.get("options", {}))},
         )
 
 
-# --- drawing a world ----------------------------------------------------------------------------
+# --- drawing a configuration ---------------------------------------------------------------------
 
 _WORKLOADS: Mapping[str, int] = {
     "kv": 18,
@@ -175,28 +180,30 @@ _WORKLOADS: Mapping[str, int] = {
     "lock": 1,
     "write-skew": 1,
 }
-"""The workloads of a hunt that names none, with their weights.
+"""The default workloads of a hunt, with their weights.
 
-Not ``queue``: emptying it at the end may take as long as twenty other runs.
+``queue`` is excluded, because draining the queue at the end can take as long as twenty other runs.
 """
 _NODES = (3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 1, 2, 6, 7)
 _CONCURRENCY = (2, 5, 10, 10, 20)
 _LOCK_CONCURRENCY_MAX = 5
-"""Each client must get a lock before the run ends, and others keep it waiting."""
+"""Every client must acquire a lock before the run ends, and more clients mean longer waits."""
 _RATES_HZ = (10.0, 20.0, 20.0, 50.0, 100.0)
-"""Few operations make a run cheap; with many workers some are not blocked when a fault strikes."""
+"""Low rates keep runs cheap. With many workers, some are idle when a fault is injected."""
 _OPERATIONS: Mapping[str, int] = {"kv": 600, "txn": 250}
-"""About so many operations per run at most, by vocabulary: a transaction takes many messages."""
+"""The approximate limit on operations per run, by vocabulary. Transactions cost more messages."""
 _LENGTHS_T = (5.0, 10.0, 20.0)
 _INTERVALS_T = (1.0, 2.0, 3.0, 4.0)
-"""Times in units of the system's election timeout."""
+"""Durations, as multiples of the system's election timeout."""
 _WAVE_INTERVALS = 3.0
-"""From the end of one wave of faults to that of the next, in intervals of the nemesis; about."""
-_MOMENTS = (0.0, 0.5, 0.9)
-"""The share of faults that wait for a rare state of the protocol and strike then."""
+"""The approximate time between the ends of two fault waves, in nemesis intervals."""
+_TRIGGERED_FRACTIONS = (0.0, 0.5, 0.9)
+"""The fraction of faults that wait for a trigger point."""
 _HALFWAY_COUNTS = (0, 0, 3, 3)
-"""They wait for at most so many of the moments at which a change of the cluster is half done;
-0: for any moment."""
+"""The maximum number of trigger points that faults wait for (0: any trigger point).
+
+They are chosen among the trigger points at which a cluster change is half complete.
+"""
 _ROTATIONS = ("storm", "storm", "storm", "waves")
 _FAULTS: Mapping[str, tuple[int, ...]] = {
     "changes": (0, 1, 1, 2, 3),
@@ -204,15 +211,17 @@ _FAULTS: Mapping[str, tuple[int, ...]] = {
     "failures": (0, 1, 1, 2),
     "disturbances": (0, 1, 1),
 }
-"""How many kinds of faults of each class a world has, see ``_class_of``.  With few kinds, each occurs
-often and meets the others in many ways."""
+"""How many faults of each class (see ``_class_of``) a configuration has.
+
+With only a few faults, each one occurs often and overlaps the others in many ways.
+"""
 _FAULT_WEIGHTS: Mapping[str, int] = {"kill": 3, "power": 3, "pause": 2, "one-way-delay": 2}
-"""Faults that are drawn more often than others of their class: they depose leaders or delay them."""
+"""Weights of the faults that are favored within their class, as they depose or delay leaders."""
 _NEXT_LEADER = "next-leader"
 _SHAPES = (None, "isolate-leader,leader-in-minority,one-way-in,one-way-out", _NEXT_LEADER)
-"""Of partitions; None: all."""
+"""The sets of partition shapes to choose from. None means all shapes."""
 _STALENESS_BOUND_S = 600.0
-"""How old stale reads may be: a replica may lag for as long as a fault lasts."""
+"""The maximum age of a stale read. A replica can lag for as long as a fault lasts."""
 _CLOCKS = frozenset({"clock-jump", "clock-strobe", "clock-drift", "clock"})
 _CLIENT_OPTIONS: Mapping[str, Mapping[str, tuple[Scalar, ...]]] = {
     "kv": KvOptions.named(keys=(1, 3, 6), key_skew=(0.0, 2.0), read_share=(0.2, 0.5, 0.8)),
@@ -225,17 +234,20 @@ _CLIENT_OPTIONS: Mapping[str, Mapping[str, tuple[Scalar, ...]]] = {
         value_bytes=(300, 300, 3000),
     ),
 }
-"""The values from which the options of workloads are drawn, by vocabulary."""
-_JUDGING_OPTIONS: Mapping[str, Scalar] = {
+"""Candidate values for workload options, by vocabulary."""
+_VERDICT_OPTIONS: Mapping[str, Scalar] = {
     **RotationOptions.named(required_faults="none"),
     **RunOptions.named(answered_share=0.0, unproven_share=1.0, served_clients="rest"),
 }
-"""A short run with dense faults shows little of each fault, and is judged nevertheless.  In the final
-phase clients that have been served rest: they would only keep the others waiting, which took a quarter
-of a hunt's processor time."""
+"""Options that let a short run with frequent faults produce a verdict.
+
+Such a run gathers little proof of each fault's effect. In the final phase, clients stop after their
+first success. Otherwise they would delay the remaining clients, which costs about a quarter of a
+hunt's CPU time.
+"""
 
 
-def draw_world(
+def draw_configuration(
     seed: int,
     catalog: Catalog,
     *,
@@ -243,15 +255,16 @@ def draw_world(
     system: str = DEFAULTS["system"],
     near: TestSpec | None = None,
 ) -> TestSpec:
-    """The world of a seed; pure.
+    """Draw the configuration for a seed. This is a pure function.
 
     Args:
-        seed: decides everything, and is the seed of the run, too.
-        workloads: those to choose from; empty: all that suit a hunt and the system.
-        near: a world most of whose settings are kept.
+        seed: determines every choice, and is also the seed of the run.
+        workloads: the workloads to choose from. If empty, all default workloads that the system
+            supports.
+        near: a configuration from which most settings are inherited.
 
     Raises:
-        UnknownName: no such workload or system.
+        UnknownName: a workload or the system does not exist.
     """
     inherited = None if near is None else _settings(near, catalog)
     choices = Choices(Random(seed).child("world"), inherited)
@@ -262,7 +275,9 @@ def draw_world(
     target = make_system(spec, catalog)
     candidates = workloads or tuple(_suitable(target, spec, catalog))
     if not candidates:
-        raise RequestError(f"no workload of a hunt suits {system}; name one")
+        raise RequestError(
+            f"{system} supports none of the default hunt workloads. Specify a workload"
+        )
     spec = msgspec.structs.replace(
         spec,
         workload=choices.choice("workload", candidates),
@@ -302,15 +317,15 @@ def _takes_locks(spec: TestSpec) -> bool:
 def _draw_options(
     spec: TestSpec, workload: Workload, target: System, choices: Choices
 ) -> dict[str, Scalar]:
-    """The options of the system, the trigger points, the simulator and the workload."""
+    """Draw the options of the system, the trigger points, the simulator and the workload."""
     options = dict(target.world_options(spec, choices))
     if moments(target.places):
-        share = choices.choice("moments", _MOMENTS)
+        share = choices.choice("moments", _TRIGGERED_FRACTIONS)
         options |= TriggerOptions.named(moments=share)
-        halfway_moments = [name for name, place in target.places.items() if place.halfway]
-        max_moments = choices.choice("halfway", _HALFWAY_COUNTS)
-        if share and max_moments and halfway_moments:
-            at = choices.sample("at", halfway_moments, 1, max_moments)
+        halfway_triggers = [name for name, point in target.places.items() if point.halfway]
+        max_triggers = choices.choice("halfway", _HALFWAY_COUNTS)
+        if share and max_triggers and halfway_triggers:
+            at = choices.sample("at", halfway_triggers, 1, max_triggers)
             options |= TriggerOptions.named(at=",".join(at))
     has_read_modes = ConsistencyOptions.given(options).read_from is not None
     if workload.stale and has_read_modes and choices.choice("stale", (0, 0, 1)):
@@ -319,16 +334,16 @@ def _draw_options(
     options |= drawn_world(spec.nodes, choices)
     for name, values in _CLIENT_OPTIONS.get(spec.vocabulary, {}).items():
         options |= {name: choices.choice(name, values)}
-    if _takes_locks(spec):  # a resting client may hold the lock
+    if _takes_locks(spec):  # an idle client might hold the lock
         options |= RunOptions.named(served_clients="work")
     rotation = RotationOptions.named(rotation=choices.choice("rotation", _ROTATIONS))
-    return {**rotation, **_JUDGING_OPTIONS, **options}
+    return {**rotation, **_VERDICT_OPTIONS, **options}
 
 
 def _with_faults(
     spec: TestSpec, catalog: Catalog, target: System, choices: Choices, interval_s: float
 ) -> TestSpec:
-    """The spec with a few faults of each class, and the options that go with them."""
+    """Add a few faults of each class to the spec, together with their options."""
     own = bundled_faults(target.faults_of).system
     unsuitable = own.unsuitable(spec)
     faults = {
@@ -358,50 +373,52 @@ def _with_faults(
     if shapes and "partition" in drawn:
         spec = _with_options(spec, PartitionOptions.named(shapes=shapes))
         if shapes == _NEXT_LEADER and own.election_moment in moments(target.places):
-            at_election = TriggerOptions.named(moments=max(_MOMENTS), at=own.election_moment)
+            at_election = TriggerOptions.named(
+                moments=max(_TRIGGERED_FRACTIONS), at=own.election_moment
+            )
             spec = _with_options(spec, at_election)
     nemesis = tuple(name for name in faults if name in drawn)
-    options = _with_caused_moments(
+    options = _with_caused_triggers(
         spec.options, [faults[name] for name in nemesis], choices, target
     )
     return msgspec.structs.replace(spec, nemesis=nemesis, options=options)
 
 
-def _with_caused_moments(
+def _with_caused_triggers(
     options: Mapping[str, Scalar],
     faults: Sequence[type[FaultInjector]],
     choices: Choices,
     target: System,
 ) -> Mapping[str, Scalar]:
-    """If faults wait for a few moments only: those that the world's own changes cause.
+    """Restrict the awaited trigger points to those that the configuration's faults can cause.
 
-    Otherwise half of the faults would wait in vain.  What causes the moments of a system of the user's
-    own is not known, so the drawn moments stay.
+    Otherwise half of the faults would wait for a trigger point that never occurs. For a custom
+    system the causes are unknown, so the drawn trigger points are kept.
     """
-    existing_moments = frozenset(moments(target.places))
+    existing_triggers = frozenset(moments(target.places))
     is_foreign_system = all(
-        existing_moments.isdisjoint(fault.caused_moments)
+        existing_triggers.isdisjoint(fault.caused_moments)
         for fault in bundled_faults(target.faults_of).nemeses.values()
     )
     awaits_election = PartitionOptions.of(options).shapes == (_NEXT_LEADER,)
     if TriggerOptions.of(options).at is None or awaits_election or is_foreign_system:
         return options
     caused_moments = [
-        name for fault in faults for name in fault.caused_moments if name in existing_moments
+        name for fault in faults for name in fault.caused_moments if name in existing_triggers
     ]
     if not caused_moments:
         dropped = TriggerOptions.named(at=None)
         return {name: value for name, value in options.items() if name not in dropped}
-    chosen_moments = choices.sample(
+    chosen_triggers = choices.sample(
         "brought", tuple(dict.fromkeys(caused_moments)), 1, max(_HALFWAY_COUNTS)
     )
     preferred_moments = (name for fault in faults for name in fault.preferred_moments)
-    at = ",".join(dict.fromkeys((*chosen_moments, *preferred_moments)))
+    at = ",".join(dict.fromkeys((*chosen_triggers, *preferred_moments)))
     return {**options, **TriggerOptions.named(at=at)}
 
 
 def _class_of(fault: type[FaultInjector]) -> str:
-    """The class of a fault: changes the cluster, splits it, makes nodes fail, or disturbs them.
+    """Classify a fault as a cluster change, a partition, a node failure or a disturbance.
 
     >>> [_class_of(bundled_faults().nemeses[name]) for name in ("merge", "kill", "loss")]
     ['changes', 'failures', 'disturbances']
@@ -414,13 +431,13 @@ def _class_of(fault: type[FaultInjector]) -> str:
 
 
 def _suitable(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]:
-    """The workloads of a hunt that the system can run, each repeated by its weight."""
+    """Yield each default workload that the system can run, repeated according to its weight."""
     spec = msgspec.structs.replace(spec, timestamps=system.timestamps)
     for name, weight in _WORKLOADS.items():
         if name not in system.vocabularies:
             try:
                 workload = make_workload(msgspec.structs.replace(spec, workload=name), catalog)
-            except Unsupported:  # it needs timestamps, for instance
+            except Unsupported:  # for example, it needs timestamps
                 continue
             if workload.vocabulary not in system.vocabularies:
                 continue
@@ -428,10 +445,10 @@ def _suitable(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]
 
 
 def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
-    """A world's settings, by the names under which ``draw_world`` draws them.
+    """Return a configuration's settings, under the names that ``draw_configuration`` uses.
 
-    A near world draws most of its faults, its timeouts and its slow nodes again.  That keeps the worlds
-    of a short hunt varied; hunts that inherited them, too, found no more bugs.
+    A derived configuration redraws most of its faults, its timeouts and its slow nodes. This keeps
+    a short hunt varied, and inheriting those settings does not find more bugs.
     """
     system = make_system(spec, catalog)
     election_s = system.election_timeout_s(spec)

@@ -1,10 +1,10 @@
-"""Runs the tasks of a hunt on the machines of a Dask cluster.
+"""Runs the tasks of a hunt on a Dask cluster.
 
-Dask runs a task in a thread, but a simulation needs a main thread and a core.  So a Dask worker passes
-each task to a worker pool of its own, which it keeps until the hunt ends.  Dask gives the task of a
-lost worker to another one.  A worker with different code ends the hunt.
+Dask runs each task in a thread, but a simulation needs a main thread and a whole core. Each Dask
+worker therefore passes its tasks to a private process pool, which it keeps until the hunt ends. If
+a worker is lost, Dask reassigns its task. If a worker has different code, the hunt stops.
 
-Runs with a report are made on this machine, where the user can open it.
+Runs that produce a report execute on this machine, so that the user can open the report.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import msgspec
 from splitbrain.campaigns.hunt.code_digest import (
     Code,
     imported_files,
-    own_code,
+    local_code,
     package_digest,
     read_code,
 )
@@ -35,17 +35,17 @@ from splitbrain.systems.program import need_driver
 
 _CONNECT_S: Final = 10.0
 _COUNT_INTERVAL_S: Final = 1.0
-"""Workers come and go, so they are counted again after this time."""
+"""How often the workers are recounted, since they can join and leave at any time."""
 
 
 def check_address(address: str) -> None:
-    """Refuse an address to which a hunt must not send code.
+    """Reject an address to which it is not safe to send code.
 
     >>> check_address("tcp://127.0.0.1:8786"), check_address("tls://build.example:8786")
     (None, None)
 
     Raises:
-        RequestError: malformed, or unencrypted beyond this machine.
+        RequestError: the address is malformed, or is remote and unencrypted.
     """
     try:
         parts = urlsplit(address)
@@ -53,11 +53,11 @@ def check_address(address: str) -> None:
     except ValueError:
         host = port = None
     if host is None or port is None or parts.scheme not in ("tcp", "tls"):
-        raise RequestError(f"--dask {address!r}: write it as tls://HOST:PORT")
+        raise RequestError(f"invalid value {address!r} for --dask: expected tls://HOST:PORT")
     if parts.scheme == "tcp" and not _is_loopback(host):
         raise RequestError(
-            f"--dask {address}: workers run any code that reaches them, so beyond this machine only "
-            f"tls:// is used: tls://{parts.netloc}"
+            f"--dask {address}: a remote scheduler requires TLS, because Dask workers run "
+            f"any code they receive. Use tls://{parts.netloc}"
         )
 
 
@@ -69,15 +69,15 @@ def _is_loopback(host: str) -> bool:
 
 
 class DaskWorkers:
-    """A hunt's ``Workers`` on a cluster.
+    """Implements ``Workers`` on a Dask cluster.
 
     Args:
-        load: plug-in files, which must be on each worker, too.
-        local_workers: make the runs with a report.
+        load: the plugin files, which must also exist on every worker.
+        local_workers: the workers for runs that produce a report.
 
     Raises:
-        RequestError: the address is malformed, or unencrypted beyond this machine.
-        HostError: no scheduler answers, it has no workers, or they cannot make the same runs.
+        RequestError: the address is malformed, or is remote and unencrypted.
+        HostError: the scheduler is unreachable or has no workers, or a worker has different code.
     """
 
     def __init__(self, address: str, load: Sequence[str], local_workers: LocalWorkers) -> None:
@@ -86,25 +86,28 @@ class DaskWorkers:
         self._address = address
         self._local_workers = local_workers
         self._hunt_id = secrets.token_hex(8)
-        self._code = msgspec.json.encode(own_code(load))
+        self._code = msgspec.json.encode(local_code(load))
         self._client = _connect(address)
         self._threads = 0
         self._counted_s = -_COUNT_INTERVAL_S
         self._remote_tasks: dict[int, tuple[Any, Task]] = {}
-        """The tasks on the cluster with their futures, by number."""
+        """The future and the task of each remote task, by task number."""
         self._ended_numbers: SimpleQueue[int] = SimpleQueue()
         self._local_tasks: deque[Task] = deque()
-        """Tasks that write files, and so run on this machine."""
+        """Tasks that write files and must therefore run on this machine."""
         try:
             if not self._client.nthreads():
-                raise HostError(f"{address}: no workers; start some with dask worker {address}")
+                raise HostError(
+                    f"the Dask scheduler at {address} has no workers. Start one with: dask "
+                    f"worker {address}"
+                )
             self._check_workers()
         except BaseException:
             self._client.close()
             raise
 
     def _check_workers(self) -> None:
-        """Raise HostError if a worker would not make the same runs as this machine."""
+        """Raise HostError if any worker would produce different runs than this machine."""
         _check_versions(self._client, self._address)
         results = self._client.run(difference, self._hunt_id, self._code, on_error="return")
         for name, result in results.items():
@@ -112,15 +115,15 @@ class DaskWorkers:
                 continue
             if isinstance(result, BaseException):
                 raise HostError(
-                    f"the worker {name} cannot compare its code; install the code of this machine "
-                    f"there, and restart the worker. Its error: {result}"
+                    f"cannot verify the code on worker {name}. Install the same code as on "
+                    f"this machine, and restart the worker. The worker reported: {result}"
                 )
             if result:
                 raise HostError(result)
 
     @property
     def lost(self) -> bool:
-        """Whether the scheduler is gone for good."""
+        """Whether the connection to the scheduler is permanently closed."""
         return bool(self._client.status == "closed")
 
     @property
@@ -129,16 +132,16 @@ class DaskWorkers:
         if now_s - self._counted_s >= _COUNT_INTERVAL_S:
             self._counted_s, self._threads = now_s, 0
             if self._client.status == "running":
-                with contextlib.suppress(OSError):  # the connection has just ended
+                with contextlib.suppress(OSError):  # the connection has just closed
                     self._threads = sum(self._client.nthreads().values())
-        return max(0, self._threads - len(self._remote_tasks))  # workers may have gone
+        return max(0, self._threads - len(self._remote_tasks))  # workers may have left
 
     def start(self, task: Task) -> None:
         if task.store:
             self._local_tasks.append(task)
             return
         future = self._client.submit(
-            carry_out,
+            execute_task,
             self._hunt_id,
             pickle.dumps(task),
             self._code,
@@ -159,25 +162,25 @@ class DaskWorkers:
         return replies + self._local_workers.replies(0)
 
     def _reply_of(self, future: Any, task: Task) -> Reply:
-        """The reply to a finished task; raises HostError if its worker has other code."""
+        """Return the reply to a finished task. Raise HostError if the worker's code differs."""
         from distributed import KilledWorker
 
         try:
             if future.status not in ("cancelled", "lost"):
-                reply: Reply = pickle.loads(future.result())  # noqa: S301 - as Dask does
+                reply: Reply = pickle.loads(future.result())  # noqa: S301  # Dask also uses pickle
                 return reply
         except CodeDiffers as error:
             raise HostError(str(error)) from error
         except KilledWorker:
-            pass  # as were all workers to which Dask gave the task afterwards
-        except Exception as error:  # noqa: BLE001 - a hunt goes on whatever breaks
-            with contextlib.suppress(OSError):  # the connection has just ended
-                self._check_workers()  # one that has joined may be unable to compare its code
+            pass  # every worker that Dask assigned the task to has died
+        except Exception as error:  # noqa: BLE001  # a hunt continues after any error
+            with contextlib.suppress(OSError):  # the connection has just closed
+                self._check_workers()  # a newly joined worker may have incompatible code
             return Reply(task.number, broken_run(error))
         return Reply(task.number, None)
 
     def give_up(self) -> None:
-        with contextlib.suppress(Exception):  # a scheduler that is gone has nothing to end
+        with contextlib.suppress(Exception):  # nothing to cancel if the scheduler is gone
             self._client.cancel(
                 [future for future, _ in self._remote_tasks.values()], force=True
             )
@@ -200,27 +203,30 @@ def _connect(address: str) -> Any:
     ssl_context = Security().get_connection_args("client").get("ssl_context")
     if address.startswith("tls:") and ssl_context is None:
         raise HostError(
-            f"{address}: name your certificate in Dask's configuration, at distributed.comm.tls"
+            f"cannot connect to {address}: no TLS certificate is configured. Set "
+            "distributed.comm.tls in Dask's configuration"
         )
     try:
         return Client(address, timeout=_CONNECT_S, set_as_default=False, name="splitbrain")
     except Exception as error:
         reason = str(error).strip().partition("\n")[0] or type(error).__name__
-        raise HostError(f"no Dask scheduler answers at {address}: {reason}") from error
+        raise HostError(f"cannot connect to a Dask scheduler at {address}: {reason}") from error
 
 
 def _check_versions(client: Any, address: str) -> None:
-    """Raise HostError if the scheduler or a worker has another version of splitbrain or Python."""
+    """Raise HostError if the scheduler or a worker has a different splitbrain or Python."""
     versions = client.get_versions(packages=["splitbrain"])
     own_versions = _versions_of(versions["client"])
     hosts = {f"the scheduler {address}": versions["scheduler"], **versions["workers"]}
     for name, host in hosts.items():
         if _versions_of(host) != own_versions:
-            raise HostError(f"{name} has {_versions_of(host)}; this machine has {own_versions}")
+            raise HostError(
+                f"{name} has {_versions_of(host)}, but this machine has {own_versions}"
+            )
 
 
 def _versions_of(host: dict[str, Any]) -> str:
-    """The versions that must agree for equal runs: of splitbrain, and the minor one of Python."""
+    """Format the versions that must match: splitbrain's, and Python's minor version."""
     python = ".".join(host["host"]["python"].split(".")[:2])
     version = host["packages"]["splitbrain"]
     return f"{f'splitbrain {version}' if version else 'no splitbrain'} on Python {python}"
@@ -230,7 +236,7 @@ def _versions_of(host: dict[str, Any]) -> str:
 
 _POLL_S = 1.0
 _idle: dict[str, list[LocalWorkers]] = {}
-"""The idle processes of each hunt that has not ended."""
+"""The idle processes of each active hunt."""
 _module_files: dict[str, dict[str, str]] = {}
 """For each hunt, the files of the modules that its plugins import."""
 _LOADED_DIGEST = package_digest()
@@ -240,14 +246,14 @@ class CodeDiffers(Exception):
     """The worker does not have the hunt's code; the message names the difference."""
 
 
-def carry_out(hunt: str, data: bytes, code: bytes) -> bytes:
-    """Carry out a task of a hunt that leaves no files.
+def execute_task(hunt: str, data: bytes, code: bytes) -> bytes:
+    """Execute a hunt task that writes no files.
 
-    The code is compared before each task, because workers join and files change during a hunt.  The
-    task arrives pickled, so that it is not decoded before that comparison.
+    The code is compared before every task, because workers can join and files can change during a
+    hunt. The task is passed as a pickle so that it is decoded only after this comparison.
 
     Raises:
-        CodeDiffers: this worker's code is not ``code``.
+        CodeDiffers: this worker's code does not match ``code``.
         InterruptedError: the hunt has ended.
     """
     from distributed import get_worker
@@ -266,16 +272,16 @@ def carry_out(hunt: str, data: bytes, code: bytes) -> bytes:
 
 
 def release(hunt: str) -> None:
-    """End the processes of a hunt; the busy ones end within a second or so."""
+    """Stop the processes of a hunt. Busy processes exit within about a second."""
     _module_files.pop(hunt, None)
     for workers in _idle.pop(hunt, ()):
         workers.close()
 
 
 def difference(hunt: str, code: bytes, dask_worker: Any) -> str:
-    """How this worker's code differs from ``code``, a ``Code`` as JSON; empty if it does not.
+    """Describe how this worker's code differs from ``code``, or return "" if it matches.
 
-    ``Client.run`` passes ``dask_worker``.
+    ``code`` is a ``Code`` encoded as JSON. ``Client.run`` supplies ``dask_worker``.
     """
     expected = msgspec.json.decode(code, type=Code)
     load = list(expected.plugins)
@@ -283,6 +289,6 @@ def difference(hunt: str, code: bytes, dask_worker: Any) -> str:
         files = imported_files(load)
         _module_files[hunt] = {name: files[name] for name in expected.modules if name in files}
     actual = read_code(load, _module_files[hunt])
-    if actual.package == expected.package:  # the worker may have loaded it before an upgrade
+    if actual.package == expected.package:  # the worker may predate an upgrade on disk
         actual = msgspec.structs.replace(actual, package=_LOADED_DIGEST)
     return expected.difference(actual, dask_worker.address)

@@ -1,9 +1,8 @@
-"""A whole hunt: gives worlds to workers and follows up failures until the time is over.
+"""The main loop of a hunt: assigns runs to workers and follows up on failures.
 
-    a world's run --fails, the first of its cause--> run again with a report --simulated--> shrunk
-
-Follow-ups have priority over new worlds.  When the time is over, no world begins any more, and
-follow-ups have a short while to end.  Findings of earlier hunts are tried first.
+The first failure with a given cause is rerun with a report and, if it was simulated, shrunk. These
+follow-up tasks take priority over new runs. After the time limit no new run starts, and follow-ups
+get a short grace period. Findings from earlier hunts are retried first.
 """
 
 from __future__ import annotations
@@ -57,23 +56,23 @@ from splitbrain.runner.run import BrokenRun
 _POLL_S = 0.2
 _SAVE_S = 10.0
 _GRACE_S = 20.0
-"""Follow-ups may last this much longer than the hunt."""
+"""How long follow-ups may continue after the hunt's time limit."""
 _SHRINK_S = 300.0
 _RECOVERY_LIMIT_S = 120
-"""A cluster that does not serve again after this time is stuck, not slow."""
-_REAL_TRIES = 5
-"""A failing spec is run so often on real nodes; in simulation two runs show whether it repeats."""
+"""A cluster that has not recovered after this time is considered stuck rather than slow."""
+_REAL_ATTEMPTS = 5
+"""How many times a failing spec is run on real nodes. In simulation, two runs are enough."""
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """What the user requests.
+    """The parameters of a hunt.
 
     Attributes:
-        seconds: the time limit of the hunt.
-        processor_s: a limit on processor time, including that of earlier hunts in this directory.
-        seed: decides which worlds are chosen; each run has a seed of its own.
-        first: end with the first finding.
-        past_errors: with ``first``, a run that broke does not end the hunt.
+        seconds: the wall-clock time limit.
+        processor_s: the CPU time limit, which includes earlier hunts in the same directory.
+        seed: determines which configurations are chosen. Each run has its own seed.
+        first: stop at the first finding.
+        past_errors: with ``first``, continue after a run that fails with a harness error.
     """
 
     directory: Path
@@ -89,8 +88,8 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     """The progress of a hunt.
 
     Attributes:
-        places: how many were reached, by earlier hunts too.
-        followed: how many findings are being repeated or shrunk.
+        places: the number of coverage points reached, including by earlier hunts.
+        followed: the number of findings that are being rerun or shrunk.
     """
 
     seconds: float
@@ -102,28 +101,28 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reporter(Protocol):
-    """Shows the user a hunt."""
+    """Displays the progress and the findings of a hunt."""
 
     def progress(self, figures: Figures) -> None:
-        """Called some times a second."""
+        """Called several times per second."""
 
     def finding(self, finding: Finding) -> None:
-        """Called once for each cause, when it has been followed up."""
+        """Called once for each cause, after its follow-up tasks have finished."""
 
     def complain(self, text: str) -> None:
-        """Called if the directory cannot be written."""
+        """Called if the hunt directory cannot be written, or a follow-up task fails."""
 
 
 class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a hunt.
 
     Attributes:
-        own: what this hunt has learnt, without the knowledge of earlier ones.
-        total: what all hunts in its directory have learnt, this one included.
-        interrupted: the user ended it early.
-        saved: everything that it has learnt is in its directory.
-        page: the page of that directory, if it was written.
-        lost_scheduler: the Dask scheduler disappeared, which ended the hunt.
+        own: the results of this hunt alone.
+        total: the combined results of all hunts in the directory, including this one.
+        interrupted: whether the user stopped the hunt early.
+        saved: whether all results were written to the directory.
+        page: the directory's HTML page, if it was written.
+        lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
     """
 
     own: Knowledge
@@ -136,12 +135,12 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """Those that still fail."""
+        """The findings that still reproduce."""
         return tuple(finding for finding in self.own.findings.values() if not finding.gone)
 
     @property
     def exit_code(self) -> int:
-        """The worst run decides; runs without a verdict count only if there are no others."""
+        """The exit code of the worst run. Unknown verdicts count only if every run had one."""
         undecided = sum(tally.runs for tally in self.own.undecided.values())
         codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
         for finding in self.findings:
@@ -160,11 +159,11 @@ def run_hunt(
     dask: str | None = None,
     progress: Callable[[Progress], None] | None = None,
 ) -> HuntResult:
-    """Hunt on the workers that suit the target, and write the page of the hunt's directory.
+    """Run a hunt on workers that suit the target, and write the hunt directory's HTML page.
 
     Args:
-        jobs: the number of simulations in parallel; by default as many as this machine allows.
-        dask: the address of a Dask scheduler, for a simulated target.
+        jobs: the number of parallel simulations. The default is as many as this machine allows.
+        dask: the address of a Dask scheduler. Only simulated targets can use one.
         progress: called during runs on real nodes.
     """
     with ExitStack() as stack:
@@ -181,7 +180,7 @@ def run_hunt(
 
         result = Hunt(
             request,
-            world=target.world,
+            configuration=target.configuration,
             workers=workers,
             reporter=reporter,
             catalogs=catalogs,
@@ -191,29 +190,29 @@ def run_hunt(
     records = Records(request.directory)
     try:
         write_page(records, result.total, catalogs.of(target.load), catalogs)
-    except HostError as error:  # the result is valid without its page
+    except HostError as error:  # the result is still valid without the page
         reporter.complain(str(error))
         return result
     return msgspec.structs.replace(result, page=records.page)
 
 
 class Hunt:
-    """One hunt.
+    """A single hunt.
 
     Args:
-        world: returns the spec of a choice.
-        stopped: whether the user has asked to stop.
+        configuration: returns the spec for a choice.
+        stopped: returns whether the user has requested a stop.
 
     Raises:
-        MalformedFile, NewerStore: the directory is damaged, or of a newer version.
-        HostError: it cannot be written.
+        MalformedFile, NewerStore: the directory is corrupt, or was written by a newer version.
+        HostError: the directory cannot be written.
     """
 
     def __init__(
         self,
         request: Request,
         *,
-        world: Callable[[Choice], TestSpec],
+        configuration: Callable[[Choice], TestSpec],
         workers: Workers,
         reporter: Reporter,
         catalogs: Catalogs,
@@ -221,31 +220,31 @@ class Hunt:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._request = request
-        self._world = world
+        self._configuration = configuration
         self._workers = workers
         self._reporter = reporter
         self._catalogs = catalogs
         self._is_stopped = stopped
         self._clock = clock
         self._records = Records(request.directory)
-        # A directory that cannot be written is refused now, not after the hunt.
+        # Write once now, so that an unwritable directory is reported before the hunt starts.
         self._knowledge = self._records.add(Knowledge())
         self._own_knowledge = Knowledge()
         self._unsaved = Knowledge()
-        self._complaint = ""
+        self._save_error = ""
         self._steering = Steering(request.seed)
-        self._world_numbers, self._task_numbers = count(1), count(1)
+        self._run_numbers, self._task_numbers = count(1), count(1)
         self._running_tasks: dict[int, Task] = {}
         self._queued_tasks: deque[Task] = deque()
         self._followups: dict[int, Finding] = {}
-        """Findings by the number of the task that follows them up."""
+        """Findings, by the number of their follow-up task."""
         self._retries: dict[int, Finding] = {}
-        """Findings of earlier hunts, by the number of the run that shows whether they still fail."""
+        """Findings from earlier hunts, by the number of the task that retries them."""
         self._pass_counts: Counter[str] = Counter()
-        """How many of those runs did not fail, by key of the finding."""
+        """The number of retries that passed, by finding key."""
         self._reported: set[str] = set()
         self._real_run_s = 0.0
-        """Duration of the longest run on real nodes: none begins with less than half of it left."""
+        """The longest run on real nodes so far. A new run needs at least half of this time."""
         self._begin_s = self._saved_s = clock()
 
     @property
@@ -253,10 +252,10 @@ class Hunt:
         return self._clock() - self._begin_s
 
     def run(self) -> HuntResult:
-        """Hunt until the time is over, or the user stops it.
+        """Hunt until the time limit is reached or the user stops the hunt.
 
         Raises:
-            HostError: the workers cannot continue; the results so far are saved.
+            HostError: the workers cannot continue. The results so far have been saved.
         """
         self._try_again(self._knowledge.findings.values())
         while not self._is_over():
@@ -277,7 +276,7 @@ class Hunt:
             total=self._knowledge,
             seconds=self._seconds,
             interrupted=self._is_stopped(),
-            saved=not self._complaint,
+            saved=not self._save_error,
         )
 
     def _finish(self) -> None:
@@ -286,7 +285,7 @@ class Hunt:
             self._report_finding(finding)
         self._save()
 
-    # --- what to do next --------------------------------------------------------------------------
+    # --- scheduling -------------------------------------------------------------------------------
 
     def _is_time_over(self) -> bool:
         is_spent = self._knowledge.processor_s >= self._request.processor_s
@@ -312,19 +311,19 @@ class Hunt:
             elif self._is_time_over() or (self._request.first and self._followups):
                 return
             else:
-                choice = self._steering.choose(next(self._world_numbers), self._knowledge)
-                task = self._make_run(self._world(choice))
+                choice = self._steering.choose(next(self._run_numbers), self._knowledge)
+                task = self._make_run(self._configuration(choice))
             self._running_tasks[task.number] = task
             self._workers.start(task)
 
     def _make_run(self, spec: TestSpec, *, report: bool = False) -> Run:
-        """A task with a new number; each run on real nodes leaves a run directory."""
+        """Create a ``Run`` task. Runs on real nodes always get a run directory."""
         store = str(self._records.runs) if report or spec.substrate != "sim" else ""
         return Run(next(self._task_numbers), spec, store)
 
     def _try_again(self, findings: Iterable[Finding]) -> None:
-        """Queue runs of the findings that earlier hunts have made in this target."""
-        target = _target_of(self._world(Choice(0)))
+        """Queue a retry of each earlier finding that has the same target."""
+        target = _target_of(self._configuration(Choice(0)))
         for finding in findings:
             if _target_of(finding.spec) == target and not finding.gone:
                 small = finding.small
@@ -336,9 +335,9 @@ class Hunt:
         self._queued_tasks.append(task)
 
     def _next_step(self, finding: Finding) -> Task | None:
-        """The next task that tells more about a finding, if there is one."""
+        """Return the next follow-up task for a finding, or None if the follow-up is complete."""
         is_simulated = finding.spec.substrate == "sim"
-        if finding.tried < (2 if is_simulated else _REAL_TRIES):
+        if finding.tried < (2 if is_simulated else _REAL_ATTEMPTS):
             return self._make_run(finding.spec, report=True)
         if finding.small is not None and not finding.test:
             store = str(self._records.runs)
@@ -374,7 +373,7 @@ class Hunt:
         old_finding = self._retries.pop(reply.number, None)
         if old_finding is not None:
             self._pass_counts[old_finding.key] += failure is None
-            tries = 1 if task.spec.substrate == "sim" else _REAL_TRIES
+            tries = 1 if task.spec.substrate == "sim" else _REAL_ATTEMPTS
             if failure is None and self._pass_counts[old_finding.key] < tries:
                 self._retry(old_finding, task.spec)
                 return
@@ -387,29 +386,30 @@ class Hunt:
             self._record_failure(failure)
 
     def _count_run(self, spec: TestSpec, reply: Reply, failure: Finding | None) -> None:
-        """Record the effort of a world's run, the places that it reached, and a missing verdict."""
-        world_tally = Tally(runs=1, worlds=(spec,))
+        """Record a run's cost, the coverage points it reached, and any unknown verdict."""
+        run_tally = Tally(runs=1, configurations=(spec,))
         counted = Knowledge(runs=1, processor_s=reply.processor_s)
         run = reply.value
         if run is None:
-            counted += Knowledge(undecided={"its worker was lost": world_tally})
+            counted += Knowledge(undecided={"its worker was lost": run_tally})
         elif isinstance(run, RunResult):
-            # Worlds near an expensive one are also expensive, and reach fewer places per CPU second.
+            # Configurations derived from an expensive one are also expensive, and reach fewer
+            # coverage points per CPU second.
             average_s = self._knowledge.processor_s / max(1, self._knowledge.runs)
             is_cheap = reply.processor_s <= average_s or not self._knowledge.runs
-            place_tally = world_tally if is_cheap else Tally(runs=1)
+            coverage_tally = run_tally if is_cheap else Tally(runs=1)
             is_exception = failure is not None and failure.sentence in run.exceptions
             counted += Knowledge(
                 simulated_s=run.seconds,
-                undecided={run.reason or "": world_tally}
+                undecided={run.reason or "": run_tally}
                 if run.unknown and not is_exception
                 else {},
-                places={name: place_tally for name, count in run.places.items() if count},
+                places={name: coverage_tally for name, count in run.places.items() if count},
             )
         self._learn(counted)
 
     def _record_failure(self, failure: Finding) -> None:
-        """Record the failure of a world's run, and follow it up if it is the first of its cause."""
+        """Record a failed run, and follow up on it if it is the first with its cause."""
         spec = failure.spec
         options = {**spec.options, **RunOptions.named(recovery_seconds=_RECOVERY_LIMIT_S)}
         if failure.cause.kind in STUCK and spec.options != options:
@@ -428,7 +428,7 @@ class Hunt:
             self._advance(self._knowledge.findings[finding.key])
 
     def _advance(self, finding: Finding) -> None:
-        """Queue the next task of a finding, or report it if there is none."""
+        """Queue the next follow-up task for a finding, or report the finding if none is left."""
         task = None if finding.gone or self._is_stopped() else self._next_step(finding)
         if task is None:
             self._report_finding(finding)
@@ -437,7 +437,7 @@ class Hunt:
             self._queued_tasks.append(task)
 
     def _report_finding(self, finding: Finding) -> None:
-        """Record what is known about a finding, and show it to the user."""
+        """Record a finding and pass it to the reporter."""
         if not finding.command:
             command = command_of(finding.spec, self._catalogs)
             finding = msgspec.structs.replace(finding, command=command)
@@ -455,11 +455,11 @@ class Hunt:
         try:
             self._knowledge = self._records.add(self._unsaved)
         except SplitbrainError as error:
-            if str(error) != self._complaint:
-                self._complaint = str(error)
-                self._reporter.complain(self._complaint)
+            if str(error) != self._save_error:
+                self._save_error = str(error)
+                self._reporter.complain(self._save_error)
         else:
-            self._unsaved, self._complaint = Knowledge(), ""
+            self._unsaved, self._save_error = Knowledge(), ""
 
     def _figures(self) -> Figures:
         return Figures(
@@ -473,7 +473,7 @@ class Hunt:
 
 
 def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Finding:
-    """The finding, updated by the reply to its last task; ``failure`` is that of a repeated run."""
+    """Update a finding with the reply to its last task. ``failure`` is a rerun's finding."""
     value = reply.value
     if isinstance(value, Shrunk):
         return msgspec.structs.replace(finding, small=value)
@@ -481,6 +481,7 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
         return msgspec.structs.replace(
             finding,
             sentence=value.finished.sentence,
+            details=value.finished.details,
             directory=str(value.finished.directory),
             command=value.finished.again,
             test=str(value.test),

@@ -1,8 +1,8 @@
-"""Failed runs, grouped by cause, and what hunts know about places: plain data that can be merged.
+"""Findings and coverage statistics, as plain data that can be merged across hunts.
 
-Two failures have the same cause if the first anomalies of their reports agree in kind, checker and
-workload, and those of crashes also in the message.  Shrunk runs may show that two causes are one: then
-kind, checker and remaining faults agree.
+Two failures have the same cause if their first anomalies have the same kind, checker and workload.
+For crashes, the message must also match. Two causes are later grouped together if their shrunk runs
+have the same kind, checker and remaining faults.
 """
 
 from __future__ import annotations
@@ -23,37 +23,42 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
 HARNESS = "harness"
-"""Stands for the checker if the run itself broke."""
+"""Used in place of a checker name if the run itself failed with an error."""
 STUCK: Mapping[str, str] = {
     "no-progress": "earned",
     "no-answer": "earned",
     NOT_RECOVERED: REPLICAS,
 }
-"""Failures in which clients were not served again, or replicas did not recover, although all faults had
-ended: the kinds, with their checkers."""
+"""The failure kinds of a cluster that did not recover, mapped to their checkers.
+
+In these runs, clients were not served again or replicas did not recover after all faults were
+healed.
+"""
 _BROKEN = ("checker-crashed", "broken-contract")
-"""Reasons for *unknown* that show a bug in splitbrain or a plugin."""
+"""Reasons for an unknown verdict that indicate a bug in splitbrain or a plugin."""
 _DETAIL_MAX = 120
-WORLDS_MAX = 4
+CONFIGURATIONS_MAX = 4
 
 
 def is_violation(cause: Cause) -> bool:
-    """Whether runs of this cause are invalid; those that broke or got stuck have no verdict."""
+    """Whether this cause is an invalid verdict, as opposed to an error or a stuck cluster."""
     return cause.checker != HARNESS and cause.kind not in STUCK
 
 
 def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
-    """The row of hunt.json for a run of that spec; None if the run did not fail.
+    """Return the hunt.json entry for a failed run, or None if the run did not fail.
 
-    A simulation with an uncaught exception counts as broken, unless it shows something worse.  On real
-    nodes, drivers raise all kinds of exceptions when a connection breaks.
+    An uncaught exception in a simulation counts as a harness error, unless the run has a more
+    serious finding. Exceptions on real nodes are ignored, because drivers raise many kinds when a
+    connection breaks.
     """
     if isinstance(run, BrokenRun):
         cause = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
         return Finding(cause=cause, spec=spec, sentence=run.sentence)
-    sentence, found = run.sentence, _cause_of(run.result, spec.workload)
+    sentence, details = run.sentence, run.details
+    found = _cause_of(run.result, spec.workload)
     if found is None and run.exceptions and spec.substrate == "sim":
-        sentence = run.exceptions[0]
+        sentence, details = run.exceptions[0], ()
         error = sentence.split()[0].removesuffix(":")
         found = Cause(error, HARNESS, spec.workload, without_numbers(sentence))
     if found is None:
@@ -63,6 +68,7 @@ def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
         spec=spec,
         kinds=run.kinds_in_order,
         sentence=sentence,
+        details=details,
         digest=run.digest,
         directory=str(run.directory or ""),
         command=run.again if run.directory else "",
@@ -70,7 +76,7 @@ def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
 
 
 def _cause_of(result: Result, workload: str) -> Cause | None:
-    """The cause of a result that is invalid, or whose cluster got stuck or whose checker broke."""
+    """Return the cause of an invalid verdict, a stuck cluster or a checker failure."""
     if result.verdict == INVALID:
         first = findings(result)[0]
         crashed = first.anomaly.kind == NODE_CRASH
@@ -86,7 +92,7 @@ def _cause_of(result: Result, workload: str) -> Cause | None:
 
 
 def without_numbers(text: str) -> str:
-    """A message without what differs from run to run.
+    """Normalize a message by masking the numbers that vary from run to run.
 
     >>> without_numbers("AssertionError: term 17 of n2 is below 0x3f")
     'AssertionError: term # of n# is below #'
@@ -95,7 +101,7 @@ def without_numbers(text: str) -> str:
 
 
 def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
-    """Findings whose shrunk runs show that they have the same cause, together."""
+    """Group the findings whose shrunk runs indicate the same cause."""
     groups: dict[object, list[Finding]] = {}
     for finding in findings:
         cause, spec = finding.cause, finding.spec
@@ -105,25 +111,30 @@ def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
 
 
 class Tally(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How many runs had some result, and the newest of their worlds."""
+    """A count of runs, with the most recent of their configurations."""
 
     runs: int = 0
-    worlds: tuple[TestSpec, ...] = ()
+    configurations: tuple[TestSpec, ...] = msgspec.field(default=(), name="worlds")
 
     def __add__(self, newer: Tally) -> Tally:
-        worlds = (*self.worlds, *(spec for spec in newer.worlds if spec not in self.worlds))
-        return Tally(runs=self.runs + newer.runs, worlds=worlds[-WORLDS_MAX:])
+        configurations = (
+            *self.configurations,
+            *(spec for spec in newer.configurations if spec not in self.configurations),
+        )
+        return Tally(
+            runs=self.runs + newer.runs, configurations=configurations[-CONFIGURATIONS_MAX:]
+        )
 
 
 class Knowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What hunts have learnt: the sum over all of them.
+    """The accumulated results of one or more hunts.
 
     Attributes:
-        runs: how many were judged.
-        simulated_s, processor_s: their simulated time, and the processor time that they took.
-        undecided: runs without a verdict, by reason.
-        places: rare states of the system, by name.
-        findings: by key.
+        runs: the number of runs that were checked.
+        simulated_s, processor_s: the simulated time and the CPU time of those runs.
+        undecided: the runs with an unknown verdict, by reason.
+        places: the runs that reached each coverage point, by name.
+        findings: the findings, by key.
     """
 
     runs: int = 0
@@ -151,13 +162,13 @@ def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dic
     return merged
 
 
-def _examination(finding: Finding) -> tuple[bool, bool, int]:
+def _follow_up_depth(finding: Finding) -> tuple[bool, bool, int]:
     return bool(finding.test), finding.small is not None, finding.tried
 
 
 def _merge_findings(older: Finding, newer: Finding) -> Finding:
-    """The finding whose run was examined further, with the counts of both."""
-    best = max(newer, older, key=_examination)
+    """Keep the finding with the more complete follow-up, and combine the counts of both."""
+    best = max(newer, older, key=_follow_up_depth)
     latest = max(newer, older, key=lambda finding: finding.last_seen)
     return msgspec.structs.replace(
         best,

@@ -1,10 +1,10 @@
-"""The directory of hunts: what they know, in ``hunt.json``, and the runs of their findings.
+"""The hunt directory, which holds the accumulated results and the runs of the findings.
 
-    store/hunt/hunt.json     places, and the worlds that reached them; findings
-    store/hunt/index.html    the same as a page
-    store/hunt/runs/         run directories with reports, as in any store
+    store/hunt/hunt.json     findings, coverage points and the configurations that reached them
+    store/hunt/index.html    the same information as an HTML page
+    store/hunt/runs/         run directories with reports, as in any results directory
 
-Several hunts may share it.  Each adds what it has learnt to what is there, under a lock, and
+Several hunts can share a directory. Each one merges its results into ``hunt.json`` under a lock and
 replaces the file atomically.
 """
 
@@ -29,14 +29,14 @@ from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
 
 FORMAT = 1
-"""Version of ``hunt.json``; a reader refuses a newer one."""
+"""The format version of ``hunt.json``. Readers reject newer versions."""
 _COMMANDS_MAX = 10
-"""So many of the rarest places get the command of a run that reached them."""
+"""How many of the rarest coverage points are listed with a command that reaches them."""
 _GENERATOR = b'<meta name="generator" content="splitbrain'
 
 
 class Records:
-    """The directory, as one hunt uses it."""
+    """Reads and updates a hunt directory."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -45,12 +45,12 @@ class Records:
         self.runs = directory / "runs"
 
     def read(self) -> Knowledge:
-        """The stored knowledge; empty if there is no file.
+        """Return the stored results, which are empty if the file does not exist.
 
         Raises:
-            MalformedFile: it is damaged.
-            NewerStore: a newer version wrote it.
-            HostError: it cannot be read.
+            MalformedFile: the file is corrupt.
+            NewerStore: the file was written by a newer version.
+            HostError: the file cannot be read.
         """
         try:
             data = self.file.read_bytes()
@@ -63,20 +63,24 @@ class Records:
             format_ = msgspec.convert(raw.get("format"), int)
             if format_ > FORMAT:
                 raise NewerStore(
-                    f"{self.file}: written by a newer splitbrain (format {format_}, this one reads "
-                    f"up to {FORMAT}); upgrade splitbrain, or give another --directory"
+                    f"{self.file} was written by a newer version of splitbrain (format "
+                    f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
+                    "use a different --directory"
                 )
             return msgspec.convert(raw, Knowledge)
         except msgspec.MsgspecError as error:
-            problem = f"not a record of hunts: {error}; mend it, or give another --directory"
+            problem = (
+                f"not a valid hunt record: {error}. Fix the file, or use a different "
+                "--directory"
+            )
             raise MalformedFile(self.file, None, problem) from error
 
     def add(self, new_knowledge: Knowledge) -> Knowledge:
-        """Add what a hunt has learnt since its last call; returns the knowledge of all hunts.
+        """Merge new results into the file, and return the combined results of all hunts.
 
         Raises:
-            MalformedFile, NewerStore: the file has been damaged meanwhile; it stays as it is.
-            HostError: it cannot be written.
+            MalformedFile, NewerStore: the file is no longer readable. It is left unchanged.
+            HostError: the file cannot be written.
         """
         try:
             self.directory.mkdir(parents=True, exist_ok=True)
@@ -93,35 +97,36 @@ class Records:
 
 
 def coverage(knowledge: Knowledge, catalog: Catalog) -> Sequence[PlaceCoverage]:
-    """The places of the systems that these hunts have simulated."""
+    """List the coverage points of the systems that the hunts have simulated."""
     systems = [with_defaults(make()) for make in catalog.systems.values()]
     return [
         PlaceCoverage(
             name=name,
-            description=place.description,
-            prevented=place.prevented,
+            description=point.description,
+            prevented=point.prevented,
             runs=knowledge.places.get(name, Tally()).runs,
         )
         for system in systems
         if system.places.keys() & knowledge.places
-        for name, place in system.places.items()
+        for name, point in system.places.items()
     ]
 
 
 def write_page(
     records: Records, knowledge: Knowledge, catalog: Catalog, catalogs: Catalogs
 ) -> None:
-    """Write the page of the directory.
+    """Write the HTML page of the hunt directory.
 
     Raises:
-        HostError: it cannot be written, or somebody else's page is there.
+        HostError: the page cannot be written, or would overwrite a file that splitbrain did not
+            create.
     """
     try:
         is_foreign = records.page.exists() and _GENERATOR not in records.page.read_bytes()
     except OSError as error:
         raise HostError(f"cannot read {records.page}: {error.strerror}") from error
     if is_foreign:
-        raise HostError(f"{records.page} was not written by splitbrain, and stays as it is")
+        raise HostError(f"not overwriting {records.page}, because splitbrain did not create it")
 
     def listed(findings: Sequence[Finding]) -> Sequence[ListedFinding]:
         return [ListedFinding(finding, _report_url(finding, records)) for finding in findings]
@@ -139,16 +144,16 @@ def write_page(
         gone=listed([finding for finding in findings if finding.gone]),
         places=coverage(knowledge, catalog),
         commands={
-            name: command_of(tally.worlds[-1], catalogs)
+            name: command_of(tally.configurations[-1], catalogs)
             for name, tally in rarest
-            if tally.worlds
+            if tally.configurations
         },
     )
     write_bytes(records.page, hunt_page(campaign).encode())
 
 
 def _report_url(finding: Finding, records: Records) -> str:
-    """Relative to the page; the directory may have been moved since the run, as CI does with caches."""
+    """Return the report's URL relative to the page, even if the directory has been moved."""
     parts = PurePath(finding.directory).parts
     for start in reversed(range(len(parts))):
         report = Path(*parts[start:], "report.html")

@@ -1,9 +1,9 @@
-"""``splitbrain selftest``: hunts for each seeded bug of the default system, given only its name.
+"""``splitbrain selftest``: hunts for each seeded bug of the default system, with no hints.
 
-    store/selftest/<bug>/      the directory of its hunts, see ``records``
+    store/selftest/<bug>/      the hunt directory for the bug; see ``records``
 
-A campaign continues where the last one ended: it skips the bugs that were found, and the others get the
-rest of their processor time.
+A self-test resumes from the previous one. It skips the bugs that were already found, and spends the
+remaining CPU budget of each other bug.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ from splitbrain.runner.pool import jobs_here
 def hunter(
     catalogs: Catalogs, reporter: Reporter, jobs: int | None
 ) -> Iterator[Callable[[str, Request], HuntResult]]:
-    """Yields the function that hunts for one bug.  Its hunts share workers and a signal handler."""
+    """Yield a function that hunts for one bug. All hunts share workers and a signal handler."""
     with Signals().campaign() as signals, LocalWorkers(jobs or jobs_here()) as workers:
         yield lambda bug, request: Hunt(
             request,
-            world=Target((), {"bugs": (bug,)}, catalogs.of(())).world,
+            configuration=Target((), {"bugs": (bug,)}, catalogs.of(())).configuration,
             workers=workers,
             reporter=reporter,
             catalogs=catalogs,
@@ -44,7 +44,7 @@ def hunter(
 
 
 def trial_of(bug: str, knowledge: Knowledge, limit_s: float) -> Trial:
-    """The result so far, from what the hunts for this bug have learnt."""
+    """Summarize the results of the hunts for one bug."""
     failures = [
         f for f in knowledge.findings.values() if f.cause.checker != HARNESS and f.failed > 1
     ]
@@ -62,10 +62,10 @@ def trial_of(bug: str, knowledge: Knowledge, limit_s: float) -> Trial:
 
 
 def bugs_named(names: Sequence[str], catalog: Catalog) -> tuple[str, ...]:
-    """These seeded bugs, or all.
+    """Validate and return the given seeded bugs, or all of them if ``names`` is empty.
 
     Raises:
-        UnknownName: there is no such bug.
+        UnknownName: a bug does not exist.
     """
     bugs = catalog.systems[DEFAULTS["system"]]().bugs
     for name in names:
@@ -84,16 +84,16 @@ def hunt_each(
     hunt: Callable[[str, Request], HuntResult],
     report: Callable[[Trial], None],
 ) -> tuple[Trial, ...]:
-    """Hunt for one bug after the other, until the user stops it.
+    """Hunt for each bug in turn, stopping early if the user interrupts.
 
     Args:
-        limit_s: processor time for each bug.
-        shrink: whether findings are shrunk, those of earlier hunts too.
-        hunt: carries out the hunt for a bug.
+        limit_s: the CPU time limit for each bug.
+        shrink: whether to shrink findings, including those from earlier hunts.
+        hunt: runs the hunt for one bug.
         report: called with the result for each bug.
 
     Raises:
-        MalformedFile, NewerStore: records that cannot be read; nothing was started.
+        MalformedFile, NewerStore: a hunt record is unreadable. No hunt was started.
     """
     records = {bug: Records(directory / bug) for bug in bugs}
     knowledge = {bug: record.read() for bug, record in records.items()}
@@ -120,6 +120,6 @@ def hunt_each(
 
 
 def selftest_exit(trials: Iterable[Trial]) -> int:
-    """0 if each bug was found, 1 if one was missed, 3 if one has time left."""
+    """Return 0 if every bug was found, 1 if any was missed, and 3 if any has budget left."""
     states = {trial.status for trial in trials}
     return 1 if "missed" in states else 3 if "open" in states else 0

@@ -1,10 +1,11 @@
-"""The tasks of a hunt, and the workers of this machine that carry them out.
+"""The tasks of a hunt, and the local workers that execute them.
 
-    Run      run a spec: in memory, or with a run directory and a report
+    Run      run a spec, either in memory or with a run directory and a report
     Shrink   search for a smaller run with the same kind of anomaly
     Report   run the shrunk spec with a run directory, a report and a pytest file
 
-An error of a run never stops a worker.  It is returned as a ``BrokenRun``, which is a finding.
+An error in a run never stops a worker. It is returned as a ``BrokenRun``, which counts as a
+finding.
 """
 
 from __future__ import annotations
@@ -35,14 +36,15 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
 
 _RUN_CPU_S = 300.0
-"""A simulation takes some seconds; one that takes this long hangs."""
+"""The CPU time after which a simulation is considered hung. A normal one takes a few seconds."""
 
 
 class Run(msgspec.Struct, frozen=True):
     """Run a spec.
 
     Attributes:
-        store: in which its run directory is made, on the hunt's machine; empty: it leaves no files.
+        store: the results directory, on the machine that runs the hunt. If empty, the run writes no
+            files.
     """
 
     number: int
@@ -51,7 +53,7 @@ class Run(msgspec.Struct, frozen=True):
 
 
 class Shrink(msgspec.Struct, frozen=True):
-    """Shrink a failing run, for at most so many seconds of wall-clock time."""
+    """Shrink a failing run, within a wall-clock limit of ``seconds``."""
 
     number: int
     spec: TestSpec
@@ -61,7 +63,7 @@ class Shrink(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Run a shrunk spec, and write the report and test that show the bug to others."""
+    """Run a shrunk spec, and write a report and a pytest file that demonstrate the bug."""
 
     number: int
     small: Shrunk
@@ -77,11 +79,12 @@ Task = Run | Shrink | Report
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """A worker's response to the task with that number.
+    """A worker's response to the task with the same number.
 
     Attributes:
         value: a ``RunResult`` for a ``Run``, a ``Shrunk`` for a ``Shrink`` and a ``SmallRun`` for a
-            ``Report``.  A ``BrokenRun`` if the task raised an error; None if a remote worker was lost.
+            ``Report``. It is a ``BrokenRun`` if the task raised an error, and None if a remote
+            worker was lost.
         processor_s: the CPU time that the task took.
     """
 
@@ -91,7 +94,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class HangingRun(BaseException):
-    """A run took too much CPU time.  It is a BaseException, so no ``except Exception`` catches it."""
+    """A run exceeded its CPU time limit. As a BaseException, it bypasses ``except Exception``."""
 
 
 def perform(
@@ -101,7 +104,7 @@ def perform(
     progress: Callable[[Progress], None] | None = None,
     signals: Signals | None = None,
 ) -> Reply:
-    """Carry out a task in the main thread; ``progress`` and ``signals`` are for stored runs."""
+    """Execute a task in the main thread. Only stored runs use ``progress`` and ``signals``."""
     began_s = time.process_time()
     value: RunResult | Shrunk | SmallRun | BrokenRun
     try:
@@ -119,7 +122,7 @@ def perform(
         else:
             with _limit_processor_time(_RUN_CPU_S):
                 value = run(task.spec, catalog, store=None).portable()
-    except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001 - it is what the hunt looks for
+    except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
         value = broken_run(error)
     return Reply(task.number, value, time.process_time() - began_s)
 
@@ -129,7 +132,7 @@ def broken_run(error: BaseException) -> BrokenRun:
 
 
 class _TimeOver(Exception):
-    """Carries the smallest run out of the search for a smaller one."""
+    """Aborts a shrink search, carrying the smallest run found so far."""
 
     def __init__(self, best: Shrunk) -> None:
         super().__init__()
@@ -152,18 +155,18 @@ def _shrink(task: Shrink, catalog: Catalog) -> Shrunk:
 
 
 def command_of(spec: TestSpec, catalogs: Catalogs) -> str:
-    """The command that runs a spec again; empty if there is none."""
-    with contextlib.suppress(Exception):  # what broke a run may break this too
+    """Return the command that reruns a spec, or "" if it cannot be built."""
+    with contextlib.suppress(Exception):  # the error that broke the run may recur
         return catalogs.rerun_command(spec, Path())
     return ""
 
 
 @contextlib.contextmanager
 def _limit_processor_time(processor_s: float) -> Iterator[None]:
-    """Raise ``HangingRun`` once the code within has taken that much processor time."""
+    """Raise ``HangingRun`` if the enclosed code exceeds the CPU time limit."""
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:
-        raise HangingRun(f"no end after {processor_s:g} s of processor time")
+        raise HangingRun(f"the run did not finish within {processor_s:g} s of CPU time")
 
     old_handler = signal.signal(signal.SIGVTALRM, interrupt)
     signal.setitimer(signal.ITIMER_VIRTUAL, processor_s)
@@ -178,24 +181,24 @@ def _limit_processor_time(processor_s: float) -> Iterator[None]:
 
 
 class Workers(Protocol):
-    """Carries out tasks, several at once."""
+    """Executes tasks concurrently."""
 
     @property
     def free(self) -> int:
-        """How many further tasks would begin at once."""
+        """The number of additional tasks that can start immediately."""
 
     def start(self, task: Task) -> None:
-        """Begin a task; only if ``free`` is positive."""
+        """Start a task. ``free`` must be positive."""
 
     def replies(self, timeout_s: float) -> list[Reply]:
-        """The replies to tasks that have ended; waits up to ``timeout_s`` for a first one."""
+        """Return the replies to finished tasks, waiting up to ``timeout_s`` for the first."""
 
     def give_up(self) -> None:
-        """Stop the tasks that have not ended."""
+        """Cancel all unfinished tasks."""
 
 
 class LocalWorkers(WorkerPool[int]):
-    """The worker pool as ``Workers``."""
+    """Implements ``Workers`` with a local process pool."""
 
     def start(self, task: Task) -> None:
         self.submit(task.number, _perform_in_worker, task)
@@ -204,7 +207,9 @@ class LocalWorkers(WorkerPool[int]):
         replies = []
         for number, reply in self.results(timeout_s):
             if isinstance(reply, WorkerExit):
-                error = HostError(f"the process of this run has ended ({reply.reason})")
+                error = HostError(
+                    f"the worker process for this run exited unexpectedly ({reply.reason})"
+                )
                 reply = Reply(number, broken_run(error))
             replies.append(reply)
         return replies
@@ -214,12 +219,12 @@ _WORKER_CATALOGS = Catalogs()
 
 
 def _perform_in_worker(task: Task) -> Reply:
-    logging.getLogger("asyncio").disabled = True  # its tracebacks would come with every run
+    logging.getLogger("asyncio").disabled = True  # it would log tracebacks in every run
     return perform(task, _WORKER_CATALOGS)
 
 
 class OneByOne:
-    """This process as ``Workers``, because a run on real nodes needs the whole machine."""
+    """Runs tasks one at a time in this process, since real nodes need the whole machine."""
 
     def __init__(
         self, catalogs: Catalogs, signals: Signals, progress: Callable[[Progress], None] | None
@@ -235,7 +240,7 @@ class OneByOne:
         self._task = task
 
     def replies(self, timeout_s: float) -> list[Reply]:
-        """Carry out the task, without a timeout.  An interrupted run counts only if it is invalid."""
+        """Execute the task, ignoring the timeout. Drop an interrupted run unless it is invalid."""
         task, self._task = self._task, None
         if task is None:
             return []
@@ -250,16 +255,19 @@ class OneByOne:
 
 
 def why_slow() -> list[str]:
-    """What makes simulations slower than necessary in this environment, as sentences."""
+    """List the properties of this environment that slow down simulations."""
     reasons = []
     if sys.dont_write_bytecode:
         reasons.append(
-            "PYTHONDONTWRITEBYTECODE is set, so each process compiles the sources anew (some 3 s)"
+            "PYTHONDONTWRITEBYTECODE is set, so every process recompiles the sources (about "
+            "3 s)"
         )
     build_options = str(sysconfig.get_config_var("CONFIG_ARGS") or "--enable-optimizations")
-    # Debian optimizes its interpreter without naming the option, and so may other distributions.
+    # Debian's interpreter is optimized but does not list this option. Other distributions may do
+    # the same.
     if "--enable-optimizations" not in build_options and sys.base_prefix != "/usr":
         reasons.append(
-            "this Python was built without --enable-optimizations, and takes a third more time"
+            "this Python was built without --enable-optimizations, so simulations take "
+            "about a third longer"
         )
     return reasons

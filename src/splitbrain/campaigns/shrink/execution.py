@@ -1,4 +1,4 @@
-"""``splitbrain shrink``: finds a smaller test with the same kind of anomaly; writes a pytest file."""
+"""``splitbrain shrink``: reduces a failing run to a small test and writes it as a pytest file."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from splitbrain.runner.run import run
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The run of a smaller test.
+    """The run of a shrunk test.
 
     Attributes:
-        finished: its result, with directory and report.
+        finished: the result, which has a run directory and a report.
         test: the pytest file in that directory.
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs.
     """
@@ -46,15 +46,15 @@ def shrink_spec(
     seconds: float,
     progress: Callable[[Shrunk], None] | None = None,
 ) -> Shrunk:
-    """The smallest simulated test that was found to have this kind of anomaly.
+    """Return the smallest simulated test found that still produces this kind of anomaly.
 
     Args:
-        spec: of a run with that anomaly.
-        seconds: the limit in processor time; then the smallest test so far is returned.
+        spec: the spec of a run that produced the anomaly.
+        seconds: the CPU time limit. When it is reached, the smallest test so far is returned.
         progress: called after each attempt with the smallest test so far.
 
     Raises:
-        CannotError: the spec itself does not show such an anomaly.
+        CannotError: the original spec does not reproduce the anomaly.
     """
     search = Search(kind, lambda tried: run(tried, catalog, store=None), seconds, progress)
     return search.shrink(spec)
@@ -69,26 +69,26 @@ def shrink_run(
     attempts: int,
     progress: Callable[[Shrunk | None], None],
 ) -> SmallRun:
-    """Shrink a stored run, and write the small run and a pytest file.
+    """Shrink a stored run, and write the shrunk run and a pytest file.
 
     Args:
-        load: plug-in files; by default those of the run.
-        store: where the small run has its directory.
-        seconds: the limit, in processor time if the run was simulated, else in wall-clock time.
-        attempts: on real nodes, the maximum number of runs of one test.
-        progress: called with the smallest test so far; on real nodes with None until the anomaly has
-            occurred again.
+        load: the plugin files. The default is those that the run used.
+        store: the results directory for the shrunk run.
+        seconds: the time limit: CPU time for a simulated run, and wall-clock time otherwise.
+        attempts: on real nodes, the maximum number of runs of each candidate test.
+        progress: called with the smallest test so far. On real nodes, it is called with None until
+            the anomaly has been reproduced.
 
     Raises:
-        RequestError: the directory holds no run, or the run is not invalid.
-        CannotError: the anomaly does not occur again.
+        RequestError: the directory does not contain a run, or the run's verdict is not invalid.
+        CannotError: the anomaly cannot be reproduced.
     """
     catalog = stored_catalog(directory, load)
     original = stored_run(directory)
     result = stored_verdict(original, catalog)
     if result.verdict != INVALID:
         raise RequestError(
-            f"{directory}: the run is {result.verdict}, so there is nothing to shrink"
+            f"{directory}: the verdict is {result.verdict}, so there is nothing to shrink"
         )
     kind = findings(result)[0].anomaly.kind
     if original.spec.substrate == "sim":
@@ -103,7 +103,7 @@ def shrink_run(
 
 
 def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) -> SmallRun:
-    """Run a small simulated test: a run directory with its report, and a pytest file."""
+    """Run a shrunk simulated test, and write its run directory, report and pytest file."""
     finished = run(shrunk.spec, catalog, store=store)
     return _with_test(
         shrunk, kind, catalog, finished, failed=int(kind in finished.kinds), tried=1
@@ -116,7 +116,7 @@ def _with_test(
     assert finished.directory is not None
     path = finished.directory / file_name(kind)
     system = make_system(shrunk.spec, catalog)
-    text = python_test(shrunk.spec, system, kind, finished.sentence, failed=failed, tried=tried)
+    text = python_test(shrunk.spec, system, kind, str(finished), failed=failed, tried=tried)
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Writes a small test as a pytest file, as an engineer would."""
+"""Formats a shrunk test as a readable pytest file."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.campaigns.shrink.spec import faults_of
+from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.runner.request import ARGUMENTS
@@ -23,7 +24,7 @@ _WIDTH = 88
 
 
 def file_name(kind: str) -> str:
-    """The name of the file that tests for an anomaly.
+    """Return the name of the test file for an anomaly kind.
 
     >>> file_name("lost-write")
     'test_no_lost_write.py'
@@ -32,18 +33,18 @@ def file_name(kind: str) -> str:
 
 
 def python_test(
-    spec: TestSpec, system: System, kind: str, sentence: str, *, failed: int = 1, tried: int = 1
+    spec: TestSpec, system: System, kind: str, verdict: str, *, failed: int = 1, tried: int = 1
 ) -> str:
-    """The text of a file whose test fails as long as the system has the bug.
+    """Return the source of a test that fails for as long as the system has the bug.
 
-    On real nodes the test is repeated, because so small a test does not fail each time.
+    On real nodes the test runs in a loop, because such a small test does not fail every time.
 
     Args:
-        spec: of a test with the anomaly.
-        kind: of the anomaly; names the test.
-        sentence: the verdict, for the docstring.
-        failed: how many runs had the anomaly.
-        tried: how many runs there were.
+        spec: a test that produces the anomaly.
+        kind: the anomaly kind, from which the test's name is derived.
+        verdict: the whole text of the verdict, which becomes the docstring.
+        failed: the number of runs that produced the anomaly.
+        tried: the total number of runs.
     """
     name = file_name(kind).removesuffix(".py")
     is_simulated = spec.substrate == "sim"
@@ -51,20 +52,22 @@ def python_test(
     if is_simulated:
         lines = ["import pytest", "", "", "@pytest.mark.splitbrain("]
         lines += [f"    {line}" for line in arguments]
-        lines += [")", f"def {name}(splitbrain):", *_docstring(sentence)]
-        lines += ["    assert not splitbrain.invalid, splitbrain.sentence", ""]
+        lines += [")", f"def {name}(splitbrain):", *_docstring(verdict)]
+        lines += ["    assert not splitbrain.invalid, str(splitbrain)", ""]
         return "\n".join(lines)
-    lines = [f"def {name}(splitbrain_run):", *_docstring(sentence)]
-    lines += [f"    # It came in {failed} of {tried} runs."]
+    lines = [f"def {name}(splitbrain_run):", *_docstring(verdict)]
+    lines += [f"    # The anomaly occurred in {failed} of {tried} runs."]
     lines += [f"    for _ in range({runs_needed(failed, tried)}):"]
     lines += ["        run = splitbrain_run("]
     lines += [f"            {line}" for line in arguments]
-    lines += ["        )", "        assert not run.invalid, run.sentence", ""]
+    lines += ["        )", "        assert not run.invalid, str(run)", ""]
     return "\n".join(lines)
 
 
 def runs_needed(failed: int, tried: int) -> int:
-    """How many runs find a bug with 99 %, given how often it has occurred (rule of succession).
+    """Return the number of runs that reproduces a bug with 99% probability.
+
+    The probability per run is estimated with Laplace's rule of succession.
 
     >>> runs_needed(5, 5), runs_needed(3, 5), runs_needed(1, 5)
     (3, 6, 14)
@@ -73,18 +76,26 @@ def runs_needed(failed: int, tried: int) -> int:
     return math.ceil(math.log(0.01) / math.log(1 - share))
 
 
-def _docstring(sentence: str) -> list[str]:
-    text = sentence.partition(": ")[2] or sentence
-    text = text[:1].upper() + text[1:]
-    text = text.replace("\\", "\\\\").replace('"""', '\\"""')
-    lines = textwrap.wrap(text, _WIDTH - 7, break_long_words=False)
-    if len(lines) == 1 and not text.endswith('"'):
-        return [f'    """{lines[0]}"""']
-    return [f'    """{lines[0]}', *(f"    {line}" for line in lines[1:]), '    """']
+def _docstring(verdict: str) -> list[str]:
+    """Format a verdict as a docstring, with its headline as the summary and its details below."""
+    escaped = verdict.replace("\\", "\\\\").replace('"""', '\\"""')
+    headline, *details = escaped.splitlines() or [""]
+    headline = headline.partition(": ")[2] or headline
+    headline = f"{headline[:1].upper()}{headline[1:].removesuffix('.')}."
+    lines = textwrap.wrap(headline, _WIDTH - 10, break_long_words=False)
+    if len(lines) == 1 and not details:
+        return [f'    """{headline}"""']
+    if details:
+        lines.append("")
+    for line in details:
+        lines += textwrap.wrap(
+            line, _WIDTH - 4, subsequent_indent="    ", break_long_words=False
+        )
+    return [f'    """{lines[0]}', *(f"    {line}".rstrip() for line in lines[1:]), '    """']
 
 
 def _arguments(spec: TestSpec, system: System, *, width: int) -> Iterable[str]:
-    """The arguments that differ from their defaults."""
+    """Yield the source lines of the arguments that differ from their defaults."""
     yield f"{spec.workload!r},".replace("'", '"')
     for name, value in settings_of(spec, system).items():
         if value != ARGUMENTS[name]:
@@ -92,10 +103,10 @@ def _arguments(spec: TestSpec, system: System, *, width: int) -> Iterable[str]:
             yield f"{name}={_literal(value[0] if is_single else value)},"
     yield f"seed={spec.seed},"
     if spec.schedule:
-        yield "# from, to (seconds), fault, nodes, parameters"
+        yield "# start (seconds), end (seconds), fault, nodes, parameters"
         yield from _table("faults", _fault_rows(spec.schedule), width)
     if spec.operations:
-        columns = "at (seconds), worker, operation, key, value"
+        columns = "time (seconds), worker, operation, key, value"
         if any(operation.index >= 0 for operation in spec.operations):
             columns += ", index"
         yield f"# {columns}"
@@ -103,9 +114,11 @@ def _arguments(spec: TestSpec, system: System, *, width: int) -> Iterable[str]:
 
 
 def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
-    """The arguments of a test in Python that make this spec, except its script and its seed."""
+    """Return the ``splitbrain.run`` arguments for a spec, except its script and seed."""
     added_nodes = system.further_nodes(spec)
-    default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
+    default_options = standard_options(
+        with_checks(msgspec.structs.replace(spec, options={}), system)
+    )
     return {
         "system": spec.system,
         "on": spec.substrate,
@@ -119,7 +132,7 @@ def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
         "bugs": spec.bugs,
         "options": {
             name: value
-            for name, value in spec.options.items()
+            for name, value in standard_options(spec).items()
             if name not in default_options or default_options[name] != value
         },
         "load": tuple(str(Path(path).resolve()) for path in spec.load),
@@ -127,7 +140,7 @@ def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
 
 
 def _fault_rows(schedule: Sequence[ScheduledFault]) -> Iterable[Any]:
-    """A row for each fault; if rows cannot express them, the lines of a schedule's file."""
+    """Return one row per fault, or schedule file entries if rows cannot express the faults."""
     rows = []
     for start, *stops in faults_of(schedule):
         row: list[Any] = [_seconds(start.time_ns), None, start.f.partition("-")[2]]
@@ -164,7 +177,7 @@ def _table(name: str, rows: Iterable[Any], width: int) -> Iterable[str]:
 
 
 def _literal(value: Any) -> str:
-    """A value as Python source, with the quotes that formatters use.
+    """Format a value as Python source, preferring double quotes as formatters do.
 
     >>> print(_literal({"a": (1, None, "it's")}))
     {"a": (1, None, "it's")}

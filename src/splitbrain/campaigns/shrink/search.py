@@ -1,9 +1,10 @@
-"""The steps by which ``splitbrain shrink`` searches for a smaller test.
+"""The search that ``splitbrain shrink`` uses to find a smaller test.
 
-In simulation, the random faults are first replaced by the recorded schedule, and the random operations
-by a script.  Then parts of the test are left out as long as the anomaly still occurs: first those that
-save the most time in all further runs (the time after the anomaly, unrelated operations), then faults,
-waits, nodes, options, clients and the remaining operations.
+In simulation, the random faults are first replaced by the recorded schedule, and the random
+operations by a script. Parts of the test are then removed for as long as the anomaly still occurs.
+The removals that speed up later runs the most come first: the time after the anomaly, and unrelated
+operations. They are followed by faults, waits, nodes, options, clients and the remaining
+operations.
 """
 
 from __future__ import annotations
@@ -55,23 +56,23 @@ _SECOND = 1_000_000_000
 _AFTER_S = 0.5
 """The main phase ends this long after the last operation of the anomaly."""
 _SHORT_WAIT_NS = 100_000_000
-"""The length of waits that can be shortened."""
+"""The duration to which unnecessary waits are shortened."""
 _TIME_LIMIT_S = 20.0
-"""The default of a test in Python; a script ends with its last operation."""
+"""The default time limit of ``splitbrain.run``. A script ends at its last operation anyway."""
 _FEW_NODES = (1, 3)
-_BRIEF_SHARE = 0.15
-"""The share of the time limit that a brief step may take."""
+_BRIEF_FRACTION = 0.15
+"""The fraction of the time limit that ``run_briefly`` allows a step."""
 _DEFAULT = TestSpec(workload="")
 _KEPT_OPTIONS = tuple(RunOptions.named(check=None))
-"""Without the option that names checkers, the anomaly may not be found."""
+"""Options that are never removed. Without ``check``, the anomaly might go undetected."""
 _RETRY_S = 3.0
-"""How long other seeds are tried after a change that affects every message."""
+"""How long to try other seeds after a change that affects every message."""
 _SEEDS_MAX = 60
-"""The most seeds that are tried then."""
+"""The maximum number of seeds to try after such a change."""
 
 
 class Search:
-    """The smallest test so far, and the steps that look for a smaller one."""
+    """Tracks the smallest failing test so far, and implements the steps that reduce it."""
 
     spec: TestSpec
     run: RunResult
@@ -92,9 +93,9 @@ class Search:
         self._limit_s = seconds
         self._progress = progress
         self._failed_specs: set[bytes] = set()
-        self._tries = 0
-        self._was_refused = False
-        """Whether the last test cannot be run at all, whatever its seed."""
+        self._attempt_count = 0
+        self._was_rejected = False
+        """Whether the last candidate was rejected as unrunnable, so other seeds cannot help."""
 
     @property
     def best(self) -> Shrunk:
@@ -104,12 +105,12 @@ class Search:
             faults=sum(fault.f.startswith("start-") for fault in run.faults),
             nodes=len(run.spec.nodes),
             operations=sum(op.type == "invoke" and op.process != NEMESIS for op in run.history),
-            tries=self._tries,
+            tries=self._attempt_count,
             seconds=self.elapsed_s,
         )
 
     def shrink(self, spec: TestSpec) -> Shrunk:
-        """The smallest test that is found in time."""
+        """Return the smallest test found within the time limit."""
         self.repeat(spec)
         if not self.use_script():
             self.shrink_random_test()
@@ -131,47 +132,46 @@ class Search:
     # --- runs -------------------------------------------------------------------------------------
 
     def repeat(self, spec: TestSpec) -> None:
-        """Run the test that is to be shrunk.
+        """Rerun the original test to confirm that it reproduces the anomaly.
 
         Raises:
-            CannotError: it does not have the anomaly.
+            CannotError: the anomaly did not occur.
         """
         run = self.failing_run(spec)
         if run is None:
             raise CannotError(
-                f"the run does not show {self._kind} when it is repeated, so that it cannot be shrunk"
+                f"cannot shrink the run: the {self._kind} anomaly did not occur when the run "
+                "was repeated"
             )
         self.spec, self.run = spec, run
 
     def failing_run(self, spec: TestSpec) -> RunResult | None:
-        """A run of the test with the anomaly; None: it does not have it."""
-        self._tries += 1
+        """Run the test, and return the result if it has the anomaly, or None otherwise."""
+        self._attempt_count += 1
         run = self._run_test(spec)
-        return run if self.shows(run) else None
+        return run if self.has_anomaly(run) else None
 
-    def shows(self, run: RunResult) -> bool:
-        """Whether a run has the anomaly."""
+    def has_anomaly(self, run: RunResult) -> bool:
         return run.invalid and self._kind in run.kinds
 
     @property
     def elapsed_s(self) -> float:
-        """The time that the search has taken so far."""
         return self._clock() - self._begin_s
 
     def time_is_over(self) -> bool:
-        """Whether the time limit is reached, so that no further test begins."""
+        """Whether the time limit has been reached, so that no new candidate may start."""
         return self.elapsed_s > self._limit_s
 
     def try_spec(self, spec: TestSpec, *, retry_s: float = 0.0) -> bool:
-        """Whether a test still has the anomaly; if so, it becomes the smallest test so far.
+        """Run a candidate, and make it the smallest test so far if it still has the anomaly.
 
-        ``retry_s``: how long to try other seeds, with which other messages are late or lost.
+        ``retry_s`` is how long to keep trying other seeds, which delay or drop different messages.
         """
         until_s = self._clock() + retry_s
         for number in range(_SEEDS_MAX):
             if self._try_once(replace(spec, seed=spec.seed + number)):
                 return True
-            if self._was_refused or self._clock() >= until_s or self.time_is_over():
+            if self._was_rejected or self._clock() >= until_s or self.time_is_over():
                 break
         return False
 
@@ -181,11 +181,11 @@ class Search:
         key = msgspec.json.encode(spec)
         if key in self._failed_specs or self.time_is_over():
             return False
-        self._was_refused = False
+        self._was_rejected = False
         try:
             run = self.failing_run(spec)
-        except SplitbrainError:  # such as a fault that needs more nodes
-            run, self._was_refused = None, True
+        except SplitbrainError:  # for example, a fault needs more nodes
+            run, self._was_rejected = None, True
         except KeyboardInterrupt:
             run, self._limit_s = None, 0.0
         if run is None:
@@ -199,26 +199,26 @@ class Search:
     # --- steps ------------------------------------------------------------------------------------
 
     def use_script(self, *, retry_s: float = 0.0) -> bool:
-        """Replace random faults and operations by those that were recorded."""
+        """Replace the random faults and operations with the recorded ones."""
         scripted = scripted_spec(self.spec, self.run.history)
         if not scripted.operations:
             return False
-        # There are none if the anomaly names no operation.
+        # The shorter spec has no operations if the anomaly does not refer to any.
         shorter_spec = only_until(scripted, self.anomaly_end_ns())
         if shorter_spec.operations and self.try_spec(shorter_spec, retry_s=retry_s):
             return True
         return self.try_spec(scripted, retry_s=retry_s)
 
     def name_nodes(self) -> None:
-        """Replace roles and shapes in the targets of faults by the nodes that they struck."""
+        """Replace the roles and shapes in fault targets with the nodes they resolved to."""
         heal_ns = phase_marks(self.run.history)["heal"]
         faults = [fault for fault in self.run.faults if fault.time_ns < heal_ns]
         self.try_spec(with_faults(self.spec, [tuple(faults)]))
 
     def shrink_random_test(self) -> None:
-        """Shrink a test whose anomaly does not occur when its faults and operations are scripted.
+        """Shrink a test whose anomaly disappears when its faults and operations are scripted.
 
-        Scripting is tried again whenever the test has become smaller.
+        Scripting is retried whenever the test has become smaller.
         """
         main_ns = phase_marks(self.run.history)["main"]
         needed_s = (self.anomaly_end_ns() - main_ns) / 1e9 + _AFTER_S
@@ -239,11 +239,11 @@ class Search:
             self.use_script(retry_s=_RETRY_S)
 
     def anomaly_end_ns(self) -> int:
-        """The time at which the last operation of the anomaly ended."""
+        """Return the time at which the last operation of the anomaly completed."""
         return max((self.run.history[index].time_ns for index in self.evidence()), default=0)
 
     def evidence(self) -> tuple[int, ...]:
-        """Indexes of the events of the anomaly."""
+        """Return the history indexes of the anomaly's events."""
         anomalies = self.run.result.evidence
         return next(anomaly.ops for anomaly in anomalies if anomaly.kind == self._kind)
 
@@ -251,15 +251,15 @@ class Search:
         return replace(self.spec, operations=tuple(operations))
 
     def run_briefly(self, step: Callable[[], None]) -> None:
-        """Limit this step to a share of the time: runs may be faster later, with fewer nodes."""
+        """Limit a step to a fraction of the time, since runs get faster once nodes are removed."""
         limit_s = self._limit_s
-        self._limit_s = min(limit_s, self.elapsed_s + _BRIEF_SHARE * limit_s)
+        self._limit_s = min(limit_s, self.elapsed_s + _BRIEF_FRACTION * limit_s)
         step()
-        if self._limit_s:  # else the user has ended the search
+        if self._limit_s:  # zero means that the user interrupted the search
             self._limit_s = limit_s
 
     def drop_operations(self) -> None:
-        """Leave out keys, workers and single operations."""
+        """Remove keys, workers and individual operations."""
         self._drop_groups(keys_of)
         self._drop_groups(attrgetter("worker"))
         minimize(
@@ -269,7 +269,7 @@ class Search:
         )
 
     def guess_operations(self) -> None:
-        """Keep only the operations of the anomaly, or those on its keys; else halve their number."""
+        """Try only the anomaly's operations, then those on its keys, then repeated halving."""
         operations = self.spec.operations
         anomaly_operations = self._anomaly_operations()
         keys = frozenset().union(*map(keys_of, anomaly_operations))
@@ -285,10 +285,10 @@ class Search:
             self._halve_operations()
 
     def _halve_operations(self) -> None:
-        """Leave out half of all operations, as long as the anomaly still occurs with some seed.
+        """Repeatedly remove half of the operations while some seed still produces the anomaly.
 
-        If the anomaly depends on random delays, each omitted operation changes everything after it, so
-        few can be left out one by one.
+        If the anomaly depends on random delays, removing one operation changes everything after it,
+        so few operations can be removed individually.
         """
         while len(self.spec.operations) > 1:
             operations = self.spec.operations
@@ -300,7 +300,7 @@ class Search:
                 return
 
     def _anomaly_operations(self) -> list[ScriptedOperation]:
-        """The operations of the script that belong to the anomaly."""
+        """Return the scripted operations that are part of the anomaly."""
         concurrency = self.spec.concurrency
         queues: dict[int, list[ScriptedOperation]] = {}
         for operation in self.spec.operations:
@@ -333,7 +333,7 @@ class Search:
         minimize(faults, lambda kept: self.try_spec(with_faults(self.spec, kept)))
 
     def drop_links(self) -> None:
-        """Let partitions cut fewer links."""
+        """Reduce the number of links that each partition cuts."""
         for fault_index, fault in enumerate(faults_of(self.spec.schedule)):
             cut = fault[0].parameters.get("cut") or ()
             minimize(cut, partial(self._try_cut, fault_index), min_count=1)
@@ -342,7 +342,7 @@ class Search:
         return self.try_spec(with_cut(self.spec, fault_index, cut))
 
     def shorten_waits(self) -> None:
-        """Shorten waits that are not needed."""
+        """Shorten the waits that the anomaly does not depend on."""
         spec = self.spec
         begin_ns = phase_marks(self.run.history)["main"]
         gaps = range(len(step_times(spec)))
@@ -354,7 +354,7 @@ class Search:
         minimize(gaps, keeps)
 
     def simplify_cluster(self) -> None:
-        """Leave out options and nodes, repeatedly: some nodes are only needed for an option."""
+        """Remove options and nodes repeatedly, since some nodes exist only for an option."""
         nodes = 0
         while len(self.spec.nodes) != nodes:
             nodes = len(self.spec.nodes)
@@ -362,7 +362,7 @@ class Search:
             self.drop_nodes()
 
     def drop_nodes(self) -> None:
-        """Leave out nodes: first all but a few at once, which is faster than one by one."""
+        """Remove nodes. Try removing all but a few first, which is faster than one at a time."""
         for node_count in _FEW_NODES:
             excess_nodes = self.spec.nodes[node_count:]
             if excess_nodes and self._try_without(excess_nodes):
@@ -376,20 +376,20 @@ class Search:
         if self.try_spec(smaller_spec, retry_s=_RETRY_S):
             return True
         names = smaller_spec.options.keys()
-        return self._was_refused and any(  # an option may need so many nodes
+        return self._was_rejected and any(  # an option may require more nodes
             self.try_spec(with_options(smaller_spec, names - {option}), retry_s=_RETRY_S)
             for option in _droppable_options(smaller_spec)
         )
 
     def drop_options(self) -> None:
-        """Leave out options, which then have their defaults."""
+        """Reset options to their defaults."""
         minimize(
             _droppable_options(self.spec),
             lambda kept: self.try_spec(with_options(self.spec, _KEPT_OPTIONS + kept)),
         )
 
     def simplify(self) -> None:
-        """Make the small test easier to read."""
+        """Make the shrunk test easier to read."""
         self.try_spec(without_indexes(self.spec))
         if not self.try_spec(renumber_workers(self.spec, bound=False)):
             self.try_spec(renumber_workers(self.spec, bound=True))
@@ -405,30 +405,31 @@ class Search:
 
 
 def _droppable_options(spec: TestSpec) -> Sequence[str]:
-    """The options that can have their defaults."""
+    """Return the options that may be reset to their defaults."""
     return [name for name in spec.options if name not in _KEPT_OPTIONS]
 
 
 # --- on real nodes ------------------------------------------------------------------------------
 
 _BEFORE_NS = 5_000_000_000
-"""Faults that ended up to this long before the anomaly may have caused it: a failover takes seconds."""
+"""A fault that ended up to this long before the anomaly may be its cause: failover is slow."""
 
 
 class SearchOnNodes(Search):
-    """The search on real nodes, where a run takes many seconds and may not fail.
+    """The search on real nodes, where a run takes many seconds and may not fail every time.
 
-    There is time for a few dozen runs, so the steps that shorten all later runs come first: only the
-    faults and operations around the anomaly are kept, then only its own operations.  Faults and nodes
-    come next, and single operations last.  A smaller test may need one more run to fail than the first
-    test did, because a test that seldom fails is of little use.  Only the directory of the smallest
-    test's run is kept.
+    There is only time for a few dozen runs, so the steps that shorten all later runs come first.
+    The search keeps only the faults and operations around the anomaly, and then only the anomaly's
+    own operations. It then removes faults and nodes, and finally individual operations. A candidate
+    gets at most one more attempt than the original test needed, because a test that rarely fails is
+    of little use. Only the run directory of the smallest test is kept.
 
     Args:
-        store: where runs have their directories.
-        seconds: the limit in wall-clock time, including the runs of ``count``.
-        progress: called some times a second with the smallest test so far; None until one has failed.
-        attempts: the maximum number of runs of one test.
+        store: the results directory.
+        seconds: the wall-clock time limit, which includes the runs of ``count``.
+        progress: called several times per second with the smallest test so far, or with None until
+            the anomaly has been reproduced.
+        attempts: the maximum number of runs of each candidate.
 
     Attributes:
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs of the smallest test.
@@ -455,7 +456,7 @@ class SearchOnNodes(Search):
         self.failed = self.tried = 0
 
     def shrink(self, spec: TestSpec) -> Shrunk:
-        """The smallest test that is found in time."""
+        """Return the smallest test found within the time limit."""
         self.repeat(spec)
         self._is_repeated = True
         self._runs_max = min(self._attempts, self.tried + 1)
@@ -473,26 +474,26 @@ class SearchOnNodes(Search):
         return self.best
 
     def try_spec(self, spec: TestSpec, *, retry_s: float = 0.0) -> bool:
-        """Whether a test still has the anomaly; other seeds are not tried: they change nothing here."""
+        """Try a candidate with its own seed only, since the seed has no effect on real nodes."""
         return super().try_spec(spec)
 
     def drop_nodes(self) -> None:
-        """Leave out the last node until it is needed; then the others are usually needed, too."""
+        """Remove nodes from the end until one is needed. The rest are then usually needed too."""
         while len(self.spec.nodes) > 1:
             if not self.try_spec(without_node(self.spec, self.spec.nodes[-1])):
                 return
 
     def time_is_over(self) -> bool:
-        """Whether the remaining time is needed to count how often the smallest test fails."""
+        """Whether the remaining time must be reserved for ``count``."""
         return self.elapsed_s + (self._attempts - 1) * self._run_s > self._limit_s
 
     def failing_run(self, spec: TestSpec) -> RunResult | None:
-        """The first run with the anomaly, of up to ``_runs_max`` runs."""
+        """Run the test up to ``_runs_max`` times, and return the first run with the anomaly."""
         self.remove_other_runs()
         for number in range(1, self._runs_max + 1):
-            self._tries += 1
+            self._attempt_count += 1
             result = self._run_on_nodes(spec)
-            if self.shows(result):
+            if self.has_anomaly(result):
                 self.failed, self.tried = 1, number
                 return result
             if self.elapsed_s > self._limit_s:
@@ -500,15 +501,15 @@ class SearchOnNodes(Search):
         return None
 
     def count(self) -> None:
-        """Run the smallest test up to its maximum number of runs, to count how often it fails."""
+        """Use the remaining attempts to measure how often the smallest test fails."""
         with contextlib.suppress(KeyboardInterrupt, SplitbrainError):
             while self.tried < self._attempts and self.elapsed_s < self._limit_s:
-                self.failed += self.shows(self._run_on_nodes(self.spec))
+                self.failed += self.has_anomaly(self._run_on_nodes(self.spec))
                 self.tried += 1
         self.remove_other_runs()
 
     def remove_other_runs(self) -> None:
-        """Remove the directories of all runs except that of the smallest test."""
+        """Delete all run directories except that of the smallest test."""
         if not self._is_repeated:
             return
         smallest_run = self.run.directory
@@ -520,7 +521,7 @@ class SearchOnNodes(Search):
         point_latest(self._store, smallest_run)
 
     def _run_on_nodes(self, spec: TestSpec) -> RunResult:
-        """Run a test; raises KeyboardInterrupt if the user ends the run."""
+        """Run a test. Raise KeyboardInterrupt if the user interrupts it."""
         began_s = time.monotonic()
         try:
             finished = run(
@@ -548,18 +549,19 @@ T = TypeVar("T")
 def minimize(
     items: Sequence[T], holds: Callable[[tuple[T, ...]], bool], *, min_count: int = 0
 ) -> tuple[T, ...]:
-    """A minimal subsequence of the items for which ``holds`` is still true.
+    """Return a minimal subsequence of ``items`` for which ``holds`` is still true.
 
-    No single item of the result can be left out, unless ``holds`` depends on more than its argument,
-    or returns False because its time is over.  Zeller and Hildebrandt, "Simplifying and Isolating
-    Failure-Inducing Input" (2002), without the tests of single chunks, for which the property seldom
-    holds: here chunks are left out from the end of the list, after a first test of the empty list.
+    No single item can be removed from the result, unless ``holds`` is nondeterministic or returns
+    False because it has run out of time. The algorithm follows Zeller and Hildebrandt, "Simplifying
+    and Isolating Failure-Inducing Input" (2002), but does not test single chunks, for which the
+    property rarely holds. It tests the empty list first, and then removes chunks starting from the
+    end.
 
     >>> minimize(range(100), lambda part: 17 in part and 60 in part)
     (17, 60)
 
     Args:
-        items: ``holds`` is true for all of them together; that is not tested.
+        items: the initial sequence. ``holds`` is assumed to be true for it.
         min_count: the minimum number of items in the result.
     """
     kept = tuple(items)

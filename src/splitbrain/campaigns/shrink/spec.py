@@ -1,7 +1,7 @@
-"""Makes smaller specs from larger ones, for ``shrink``, by pure functions that ignore verdicts.
+"""Pure functions that derive smaller specs from larger ones, for ``shrink``.
 
-In simulation the fate of a message depends on the seed, its link and its sequence number.  So when a
-part of a test is left out, the rest behaves much as before.
+In simulation, the fate of a message depends only on the seed, its link and its sequence number.
+When part of a test is removed, the rest therefore behaves much as before.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from splitbrain.runner.script import operations_of
 _TIDY_NS = 10_000_000
 
 Fault = tuple[ScheduledFault, ...]
-"""A start with its stop, or one of them alone."""
+"""A start and its stop, or either one alone."""
 
 
 def requested_faults(history: History) -> tuple[ScheduledFault, ...]:
-    """The faults of the main phase as they were requested from the nemesis, with roles as targets.
+    """Return the faults of the main phase as they were requested, with roles as targets.
 
-    The schedule that a run records has nodes as targets.  But finding the leader takes a moment, so a
-    fault of a named node strikes earlier than the same fault of the leader.
+    The schedule that a run records has nodes as targets instead. Finding the leader takes time, so
+    a fault on a named node takes effect earlier than the same fault on ``leader``.
     """
     end_ns = phase_marks(history).get("heal")
     events: dict[tuple[str, str], ScheduledFault] = {}
@@ -53,7 +53,7 @@ def requested_faults(history: History) -> tuple[ScheduledFault, ...]:
 
 
 def scripted_spec(spec: TestSpec, history: History) -> TestSpec:
-    """The spec that repeats the faults and operations of a run at their times."""
+    """Return a spec that repeats a run's faults and operations at their recorded times."""
     return replace(
         spec,
         nemesis=(),
@@ -64,10 +64,10 @@ def scripted_spec(spec: TestSpec, history: History) -> TestSpec:
 
 
 def repeated_spec(spec: TestSpec, history: History) -> TestSpec:
-    """Like ``scripted_spec``, for a run on real nodes: faults last until the time of their healing.
+    """Return a scripted spec for real nodes, in which faults last until their recorded healing.
 
-    The main phase may have waited long for the last replies, during a failover.  In a repetition these
-    may arrive earlier, so the recorded length of the main phase is kept.
+    During a failover, the main phase may have waited a long time for its last responses. They may
+    arrive sooner in a rerun, so the recorded length of the main phase is preserved.
     """
     scripted = scripted_spec(spec, history)
     marks = phase_marks(history)
@@ -92,7 +92,7 @@ def repeated_spec(spec: TestSpec, history: History) -> TestSpec:
 
 
 def faults_of(schedule: Iterable[ScheduledFault]) -> tuple[Fault, ...]:
-    """The faults of a schedule, each with its stop."""
+    """Pair each start in a schedule with its stop."""
     faults: list[list[ScheduledFault]] = []
     open_faults: dict[tuple[str, str], list[ScheduledFault]] = {}
     for event in schedule:
@@ -108,7 +108,7 @@ def faults_of(schedule: Iterable[ScheduledFault]) -> tuple[Fault, ...]:
 
 
 def only_until(spec: TestSpec, time_ns: int) -> TestSpec:
-    """The spec with only the faults and operations up to a time."""
+    """Remove the faults and operations after ``time_ns``."""
     return replace(
         spec,
         schedule=tuple(fault for fault in spec.schedule if fault.time_ns <= time_ns),
@@ -119,9 +119,9 @@ def only_until(spec: TestSpec, time_ns: int) -> TestSpec:
 
 
 def only_around(spec: TestSpec, begin_ns: int, end_ns: int) -> TestSpec:
-    """The spec with only the faults that are open between two times.
+    """Keep only the faults that are active between two times.
 
-    Of the operations it keeps those since the first of these faults began.
+    Operations are kept from the start of the first such fault until ``end_ns``.
     """
     faults = [
         fault
@@ -136,9 +136,9 @@ def only_around(spec: TestSpec, begin_ns: int, end_ns: int) -> TestSpec:
 
 
 def tidy_spec(spec: TestSpec) -> TestSpec:
-    """The spec as a person would write it: it begins at 0 s, and its numbers are small.
+    """Make a spec readable: start it at 0 s, and use small numbers.
 
-    If nodes are not ready at 0 s, everything is delayed.
+    If the nodes are not ready at 0 s, the whole script is delayed.
     """
     first_ns = min(step_times(spec), default=0)
     spec = without_indexes(spec)
@@ -147,19 +147,19 @@ def tidy_spec(spec: TestSpec) -> TestSpec:
 
 
 def without_indexes(spec: TestSpec) -> TestSpec:
-    """The spec whose operations do not have their indexes in the original history."""
+    """Remove the original history indexes from the operations."""
     operations = tuple(replace(operation, index=-1) for operation in spec.operations)
     return replace(spec, operations=operations)
 
 
 def with_faults(spec: TestSpec, faults: Iterable[Fault]) -> TestSpec:
-    """The spec with only these faults."""
+    """Replace the schedule with the given faults."""
     schedule = sorted((event for fault in faults for event in fault), key=lambda e: e.time_ns)
     return replace(spec, schedule=tuple(schedule))
 
 
 def with_plain_faults(spec: TestSpec) -> TestSpec:
-    """The spec with faults as a person would write them: numbered, and with only needed parameters."""
+    """Number the faults consecutively, and remove the parameters that are not needed."""
     schedule = []
     for number, fault in enumerate(faults_of(spec.schedule), start=1):
         start = fault[0]
@@ -176,7 +176,7 @@ def with_plain_faults(spec: TestSpec) -> TestSpec:
 
 
 def with_cut(spec: TestSpec, fault_index: int, cut: Sequence[Sequence[str]]) -> TestSpec:
-    """The spec in which the fault at an index cuts other links."""
+    """Replace the links that the fault at ``fault_index`` cuts."""
     faults = list(faults_of(spec.schedule))
     faults[fault_index] = tuple(
         replace(event, parameters={**event.parameters, "cut": list(cut)})
@@ -186,25 +186,25 @@ def with_cut(spec: TestSpec, fault_index: int, cut: Sequence[Sequence[str]]) -> 
 
 
 def with_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
-    """The spec with only these options; the others have their defaults."""
+    """Keep only the named options, so that all others take their defaults."""
     kept_names = set(names)
     options = {name: value for name, value in spec.options.items() if name in kept_names}
     return replace(spec, options=options)
 
 
 def step_times(spec: TestSpec) -> tuple[int, ...]:
-    """The distinct times of faults and operations, in order."""
+    """Return the distinct times of faults and operations, in order."""
     steps: list[ScheduledFault | ScriptedOperation] = [*spec.schedule, *spec.operations]
     return tuple(sorted({step.time_ns for step in steps}))
 
 
 def with_rounded_times(spec: TestSpec, unit_ns: int) -> TestSpec:
-    """The spec with times rounded to a unit."""
+    """Round all times to a multiple of ``unit_ns``."""
     return map_times(spec, lambda time_ns: round(time_ns / unit_ns) * unit_ns)
 
 
 def map_times(spec: TestSpec, new_time: Callable[[int], int]) -> TestSpec:
-    """The spec with all times of faults and operations mapped by a function."""
+    """Apply a function to the time of every fault and operation."""
     schedule = tuple(replace(fault, time_ns=new_time(fault.time_ns)) for fault in spec.schedule)
     operations = tuple(
         replace(operation, time_ns=new_time(operation.time_ns)) for operation in spec.operations
@@ -215,13 +215,13 @@ def map_times(spec: TestSpec, new_time: Callable[[int], int]) -> TestSpec:
 def with_short_waits(
     spec: TestSpec, gaps: Sequence[int], gap_ns: int, begin_ns: int
 ) -> TestSpec:
-    """The spec with shorter waits.
+    """Shorten some of the waits between steps.
 
     Args:
-        spec: with a schedule or operations.
-        gaps: indexes in ``step_times`` of the steps whose wait since the previous step is shortened.
-        gap_ns: the maximum of a shortened wait.
-        begin_ns: the start of the main phase, from which the first step waits.
+        spec: a spec with a schedule or scripted operations.
+        gaps: indexes into ``step_times``. The wait before each of these steps is shortened.
+        gap_ns: the maximum length of a shortened wait.
+        begin_ns: the start of the main phase, from which the first wait is measured.
     """
     times = {}
     old_ns, new_ns = begin_ns, begin_ns
@@ -234,9 +234,9 @@ def with_short_waits(
 
 
 def without_node(spec: TestSpec, node: str) -> TestSpec:
-    """The spec without a node; those after it take the previous name, with their clients and faults.
+    """Remove a node, and renumber the later nodes along with their clients and faults.
 
-    Clients of the next node do the operations of the clients of the removed node.
+    The operations of the removed node's clients move to clients of the next node.
     """
     removed_index = spec.nodes.index(node)
     remaining_nodes = spec.nodes[: len(spec.nodes) - 1]
@@ -274,7 +274,7 @@ def without_node(spec: TestSpec, node: str) -> TestSpec:
 def _rename_in_options(
     options: Mapping[str, Scalar], new_names: Mapping[str, str], removed_node: str
 ) -> dict[str, Scalar]:
-    """Options such as slow-disks=n1=5,n3=9 without one node, and with the new names of the others.
+    """Remove one node from options such as slow-disks=n1=5,n3=9, and rename the others.
 
     >>> options = {"slow-disks": "n1=5,n3=9", "slow-appliers": "n2=7"}
     >>> _rename_in_options(options, {"n1": "n1", "n3": "n2"}, "n2")
@@ -299,7 +299,7 @@ def _rename_in_options(
 
 
 class _WorkerNumbers:
-    """New numbers of workers, by which each is still bound to its node."""
+    """Assigns new worker numbers so that each worker stays bound to its node."""
 
     def __init__(self, nodes: int) -> None:
         self._nodes = nodes
@@ -315,12 +315,12 @@ class _WorkerNumbers:
 
     @property
     def count(self) -> int:
-        """The concurrency that they need."""
+        """The concurrency that the assigned numbers require."""
         return 1 + max(self._numbers.values(), default=-1)
 
 
 def _rename_nodes(value: Any, removed_node: str, new_names: Mapping[str, str]) -> Any:
-    """A fault's parameters without a node, and with the new names of the others.
+    """Remove one node from a fault's parameters, and rename the others.
 
     >>> parameters = {"cut": [["n1", "n2"], ["n2", "n3"]], "leader": "n2"}
     >>> _rename_nodes(parameters, "n1", {"n2": "n1", "n3": "n2"})
@@ -347,9 +347,9 @@ def _is_link(value: Any) -> bool:
 
 
 def renumber_workers(spec: TestSpec, *, bound: bool) -> TestSpec:
-    """The spec with workers numbered with as few gaps as possible.
+    """Renumber the workers with as few gaps as possible.
 
-    ``bound``: whether each stays bound to its node; if not, there are no gaps.
+    If ``bound`` is true, each worker stays bound to its node. Otherwise there are no gaps.
     """
     nodes = len(spec.nodes) if bound else 1
     worker_numbers = _WorkerNumbers(nodes)
@@ -361,9 +361,9 @@ def renumber_workers(spec: TestSpec, *, bound: bool) -> TestSpec:
 
 
 def with_small_numbers(spec: TestSpec) -> TestSpec:
-    """The spec with keys from 0 and written values from 1, in the order of their first use.
+    """Renumber keys from 0 and written values from 1, in order of first use.
 
-    The final phase reads all keys up to the highest, so small keys make it short.
+    The final phase reads every key up to the highest, so small keys keep it short.
     """
     keys, values = _Renumbering(0), _Renumbering(1)
 
@@ -385,7 +385,7 @@ def with_small_numbers(spec: TestSpec) -> TestSpec:
 
 
 class _Renumbering:
-    """Replaces integers by consecutive ones, in the order of their first use; keeps other values."""
+    """Maps integers to consecutive integers in order of first use. Other values are unchanged."""
 
     def __init__(self, first: int) -> None:
         self._first = first
@@ -398,7 +398,7 @@ class _Renumbering:
 
 
 def keys_of(operation: ScriptedOperation) -> frozenset[str]:
-    """The keys of an operation, including those inside a transaction.
+    """Return the keys of an operation, including those inside a transaction.
 
     >>> sorted(keys_of(ScriptedOperation(time_ns=0, f="txn", value=[["r", 3, None], ["w", 4, 1]])))
     ['3', '4']

@@ -1,12 +1,13 @@
-"""Generators: immutable values that yield the operations of a test.
+"""Generators: immutable values that produce the operations of a test.
 
     reads = lambda: {"f": "read"}
     writes = ({"f": "write", "value": n} for n in itertools.count())
     clients(time_limit(60, stagger(1 / 100, mix(reads, writes))))
 
-Plain values lift into generators: None (done), a mapping (ONE operation), a callable of () or
-(test, ctx) (called for ever), an iterable (one after the other).  Every draw comes from
-``ctx.random``.  ``simulate`` and ``invocations`` run one without a cluster:
+Plain values are converted to generators automatically. None is exhausted, a mapping is a single
+operation, a callable that takes () or (test, ctx) is called repeatedly, and an iterable yields its
+elements in order. All randomness comes from ``ctx.random``. ``simulate`` and ``invocations`` run a
+generator without a cluster:
 
     >>> ops = invocations(limit(4, mix(repeat({"f": "read"}), repeat({"f": "write"}))), seed=1)
     >>> len(ops)
@@ -14,11 +15,11 @@ Plain values lift into generators: None (done), a mapping (ONE operation), a cal
 
 - threads: on_threads, clients, nemesis, each_thread, each_process, reserve
 - choice: any_of, shortest_any, mix, flip_flop
-- number and span: limit, once, repeat, cycle, time_limit, process_limit, concurrency_limit, until_ok
-- pace: stagger, delay, sleep, cycle_times, cache
+- limits: limit, once, repeat, cycle, time_limit, process_limit, concurrency_limit, until_ok
+- timing: stagger, delay, sleep, cycle_times, cache
 - order: concat, synchronize, phases, then
-- later: Promise, lazily
-- change: map, f_map, filter, on_update, trace, log
+- deferred generators: Promise, lazily
+- transformation: map, f_map, filter, on_update, trace, log
 - keys: concurrent_keys, sequential_keys
 """
 

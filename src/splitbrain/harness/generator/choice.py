@@ -1,4 +1,4 @@
-"""Combinators of several generators: the earliest operation, a random generator, or alternation."""
+"""Combinators that choose among several generators: by time, at random, or in alternation."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def lift_arms(generators: tuple[Any, ...]) -> tuple[Generator, ...]:
 def replace_at(
     generators: Sequence[Generator], index: int, replacement: Generator
 ) -> tuple[Generator, ...]:
-    """The tuple with the element at ``index`` replaced."""
+    """Return a tuple with the element at ``index`` replaced."""
     return (*generators[:index], replacement, *generators[index + 1 :])
 
 
@@ -39,7 +39,7 @@ class Layout(msgspec.Struct, frozen=True, eq=False):
 
 @lru_cache(maxsize=1024)
 def layout(mask: int, sizes: tuple[int, ...]) -> Layout:
-    """Divide the threads of ``mask``, in ascending order, into groups of these sizes and a last group.
+    """Divide the threads in ``mask`` into groups of the given sizes, plus one for the rest.
 
     >>> [bits(group) for group in layout(0b1111110, (2, 1)).masks]
     [(1, 2), (3,), (4, 5, 6)]
@@ -57,13 +57,13 @@ def layout(mask: int, sizes: tuple[int, ...]) -> Layout:
 
 
 class AnyOf(msgspec.Struct, frozen=True):
-    """The earliest operation of several generators; ``shortest``: exhausted when one of them is."""
+    """Takes the earliest operation of several generators. See ``any_of``, ``shortest_any``."""
 
     generators: tuple[Generator, ...]
     shortest: bool = False
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The offer with the earliest time; one of them at random if several have that time."""
+        """Return the earliest offer, breaking ties at random."""
         best: Emit | None = None
         best_index = _NONE
         ties = 0
@@ -96,7 +96,7 @@ class AnyOf(msgspec.Struct, frozen=True):
 
 
 def any_of(*generators: Any) -> Generator:
-    """Whichever operation comes soonest; exhausted when all are.
+    """Interleave generators by always taking the earliest operation, until all are exhausted.
 
     >>> from splitbrain.harness.generator import delay, invocations
     >>> ops = invocations(any_of(delay(2, [{"f": "a"}] * 2), delay(3, [{"f": "b"}] * 2)))
@@ -107,7 +107,7 @@ def any_of(*generators: Any) -> Generator:
 
 
 def shortest_any(*generators: Any) -> Generator:
-    """Whichever operation comes soonest; exhausted as soon as one of them is.
+    """Interleave generators like ``any_of``, but stop as soon as any one is exhausted.
 
     >>> from splitbrain.harness.generator import delay, invocations, repeat
     >>> gen = shortest_any(delay(2, repeat({"f": "a"}, times=2)), delay(3, repeat({"f": "b"})))
@@ -118,13 +118,13 @@ def shortest_any(*generators: Any) -> Generator:
 
 
 class Mix(msgspec.Struct, frozen=True):
-    """A random generator for each operation; ``next_index`` was drawn for the next one, or is -1."""
+    """Picks a random generator for each operation. ``next_index`` is the next pick, or -1."""
 
     next_index: int
     generators: tuple[Generator, ...]
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The operation of the drawn generator, or of another one while that is pending."""
+        """Return the chosen generator's operation, or another's if that one is pending."""
         generators = self.generators
         random = ctx.random.random
         first_index = self.next_index
@@ -153,7 +153,9 @@ class Mix(msgspec.Struct, frozen=True):
 
 
 def mix(*generators: Any) -> Generator:
-    """A uniformly random one for each operation; one that is exhausted drops out.
+    """Take each operation from a generator chosen uniformly at random.
+
+    Exhausted generators are dropped. The generators do not receive events.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(mix(repeat({"f": "r"}), repeat({"f": "w"})), max_ops=1000)
@@ -164,13 +166,12 @@ def mix(*generators: Any) -> Generator:
 
 
 class FlipFlop(msgspec.Struct, frozen=True):
-    """Alternates between generators, one operation of each."""
+    """Alternates between generators, taking one operation from each."""
 
     generators: tuple[Generator, ...]
     next_index: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next operation of the generator at ``next_index``."""
         offer = self.generators[self.next_index].op(test, ctx)
         if offer is None or offer is PENDING:
             return offer
@@ -185,7 +186,7 @@ class FlipFlop(msgspec.Struct, frozen=True):
 
 
 def flip_flop(first: Any, second: Any) -> Generator:
-    """a, b, a, b ... until the one whose turn it is has no more.
+    """Alternate between two generators, and stop when the next one in turn is exhausted.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(flip_flop(repeat({"f": "start"}), [{"f": "stop"}] * 2))

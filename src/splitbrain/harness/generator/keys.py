@@ -1,7 +1,7 @@
-"""Generators for independent keys, one after the other or several at a time.
+"""Generators that work on independent keys, either in sequence or concurrently.
 
-Linearizability is checked for each key separately, and the cost grows with the length of a key's
-history.  So a long test uses many keys, each for a few hundred operations.
+Linearizability is checked separately for each key, and the cost grows with the length of the key's
+history. A long test therefore uses many keys, each for a few hundred operations.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MakeGenerator = Callable[[Any], Any]
 
 
 class Keyed(Wrapper, frozen=True):
-    """A generator whose operations all have the same key, and which receives only that key's events."""
+    """Sets the key on every operation, and passes on only the events for that key."""
 
     key: Any
 
@@ -41,7 +41,7 @@ class Keyed(Wrapper, frozen=True):
 
 
 def sequential_keys(keys: Iterable[Any], make: MakeGenerator) -> Generator:
-    """``make(key)`` for one key after the other, all threads on the same key.
+    """Run the generator ``make(key)`` for each key in turn, with all threads on the same key.
 
     >>> from splitbrain.harness.generator import invocations
     >>> ops = invocations(sequential_keys(["x", "y"], lambda key: [{"f": "r"}, {"f": "w"}]))
@@ -61,7 +61,7 @@ def sequential_keys(keys: Iterable[Any], make: MakeGenerator) -> Generator:
 
 
 class ConcurrentKeys(msgspec.Struct, frozen=True):
-    """Groups of ``size`` threads, each with its own key; ``active`` has the generator of each group."""
+    """Groups of ``size`` threads with one key each. ``active`` holds each group's generator."""
 
     size: int
     keys: Lazy
@@ -69,7 +69,7 @@ class ConcurrentKeys(msgspec.Struct, frozen=True):
     active: tuple[Generator | None, ...] = ()
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earliest operation of the groups that have a free thread; on a tie, of a random one."""
+        """Return the earliest operation of any group with a free thread, with random ties."""
         process = ctx.some_free_process()
         if process is None:
             return PENDING
@@ -98,14 +98,14 @@ class ConcurrentKeys(msgspec.Struct, frozen=True):
                 any_pending = True
         if best is None:
             return PENDING if any_pending else None
-        # Other groups keep the keys that they have just taken, although their offers are not used.
+        # Other groups keep the keys that they have just taken, even though their offers are unused.
         active[best_group] = best.next
         return Emit(best.op, ConcurrentKeys(self.size, keys, self.make, tuple(active)))
 
     def _group_offer(
         self, test: Mapping[str, Any], ctx: Context, generator: Generator | None, keys: Lazy
     ) -> tuple[Offer, Lazy, Generator | None]:
-        """The offer of one group, which takes the next key when its generator is exhausted."""
+        """Return one group's offer, moving to the next key if its generator is exhausted."""
         for _ in range(_KEY_LIMIT):
             if generator is None:
                 head_and_tail = keys.split()
@@ -118,15 +118,16 @@ class ConcurrentKeys(msgspec.Struct, frozen=True):
                 return offer, keys, generator
             generator = None
         raise HarnessError(
-            f"concurrent_keys: {_KEY_LIMIT} keys in a row gave a generator that yields nothing"
+            f"concurrent_keys: the generators of {_KEY_LIMIT} consecutive keys produced no "
+            "operations"
         )
 
     def _groups(self, ctx: Context) -> Layout:
         threads = ctx.mask.bit_count()
         if threads % self.size or not threads:
             raise HarnessError(
-                f"concurrent_keys: {threads} threads cannot be divided into groups of {self.size}; "
-                f"make the concurrency a multiple of {self.size}"
+                f"concurrent_keys: {threads} threads cannot be divided into groups of "
+                f"{self.size}. Set the concurrency to a multiple of {self.size}"
             )
         return layout(ctx.mask, (self.size,) * (threads // self.size))
 
@@ -149,10 +150,11 @@ class ConcurrentKeys(msgspec.Struct, frozen=True):
 def concurrent_keys(
     threads_per_key: int, keys: Iterable[Any], make: MakeGenerator
 ) -> Generator:
-    """Groups of threads, each on its own key, which takes the next key when one is exhausted.
+    """Divide the threads into groups that work on different keys concurrently.
 
-    ``make(key)`` gives the generator of one key; ``op.key`` is set.  The number of threads must be
-    a multiple of ``threads_per_key``; put it under ``clients``, so that the nemesis is not counted.
+    Each group runs the generator ``make(key)``, with ``op.key`` set on its operations, and moves to
+    the next key when that generator is exhausted. The number of threads must be a multiple of
+    ``threads_per_key``. Wrap the result in ``clients`` so that the nemesis is not counted.
 
     >>> from splitbrain.harness.generator import clients, invocations, limit
     >>> gen = concurrent_keys(2, ["x", "y", "z"], lambda key: limit(3, lambda: {"f": "r"}))
@@ -162,6 +164,6 @@ def concurrent_keys(
     """
     if threads_per_key < 1:
         raise HarnessError(
-            f"concurrent_keys: {threads_per_key} threads per key; give at least 1"
+            f"concurrent_keys: threads_per_key must be at least 1, not {threads_per_key}"
         )
     return ConcurrentKeys(threads_per_key, elements_of(keys), make)

@@ -1,15 +1,14 @@
-"""Plain Python values as generators.
+"""Converts ("lifts") plain Python values to generators.
 
 - ``None`` yields nothing.
-- A mapping yields ONE operation, whose missing fields are filled in from the context.
-- A callable of ``()`` or ``(test, ctx)`` is called for ever.  Each result is lifted, and exhausted
-  before the next call.
-- An iterable yields its elements, lifted, one after the other.  A list is copied; an iterator is read
-  on demand and its elements are remembered.  So the generator stays a value: it always returns the
-  same operation.
+- A mapping yields a single operation, whose missing fields are filled in from the context.
+- A callable that takes ``()`` or ``(test, ctx)`` is called repeatedly. Each result is lifted and
+  exhausted before the next call.
+- An iterable yields its lifted elements in order. A list is copied, and an iterator is read on
+  demand and cached. The generator thus remains a value that always returns the same operation.
 
-A generator that is known only later is a :class:`Promise`, pending until it is kept, or made by
-:func:`lazily`, which calls a function once, when the generator is first used.
+There are two ways to define a generator later. A :class:`Promise` is pending until its generator is
+set, and :func:`lazily` calls a function when the generator is first used.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from splitbrain.history.op import Op
 _FIELDS = frozenset(Op.__struct_fields__) - {"index"}
 _TupleIterator = type(iter(()))
 _EMPTY_LIMIT = 10_000
-"""After so many exhausted elements in a row, a sequence is assumed never to yield an operation."""
+"""After this many consecutive exhausted elements, a sequence is assumed to be an infinite loop."""
 
 
 class Done(msgspec.Struct, frozen=True):
@@ -46,9 +45,10 @@ DONE: Final = Done()
 
 
 class One(msgspec.Struct, frozen=True):
-    """One operation, whose missing fields are filled in from the context.
+    """A single operation, whose missing fields are filled in from the context.
 
-    If it has a process, it waits until that process is free; if it has a time, it waits until then.
+    If a process is given, the operation waits until that process is free. If a time is given, it
+    waits until that time.
     """
 
     f: str
@@ -61,7 +61,7 @@ class One(msgspec.Struct, frozen=True):
     ext: Mapping[str, Any] | None = None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The operation, for a free process drawn at random."""
+        """Return the operation, on a random free process unless one is given."""
         process = self.process
         if process is None:
             process = ctx.some_free_process()
@@ -89,7 +89,7 @@ class One(msgspec.Struct, frozen=True):
 
 
 class Wrapper(msgspec.Struct, frozen=True):
-    """Base class of generators that transform another one's offers and pass events on to it."""
+    """The base class of generators that transform another's offers and forward events to it."""
 
     generator: Generator
 
@@ -98,7 +98,7 @@ class Wrapper(msgspec.Struct, frozen=True):
         return offer if offer is None or offer is PENDING else self._transform(offer, ctx)
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
-        """The offer to return in place of the wrapped generator's offer."""
+        """Return the offer to use in place of the wrapped generator's."""
         raise NotImplementedError
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
@@ -109,15 +109,16 @@ class Wrapper(msgspec.Struct, frozen=True):
 
 
 class Calls(msgspec.Struct, frozen=True):
-    """A callable that is called again whenever its last result is exhausted, until it returns None."""
+    """Calls a function whenever its last result is exhausted, until it returns None."""
 
     function: Callable[..., Any]
     takes_context: bool
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The first operation of a new result.
+        """Call the function, and return the first operation of its result.
 
-        The function is not called while no thread is free, because its side effects would be lost.
+        The function is not called while all threads are busy, because its result would be
+        discarded.
         """
         if not ctx.free_mask:
             return PENDING
@@ -133,22 +134,24 @@ class Calls(msgspec.Struct, frozen=True):
                     return Emit(offer.op, self)
                 return Emit(offer.op, Concat(offer.next, Lazy(iter((self,)))))
         raise HarnessError(
-            f"{describe_origin(self.function)} gave {_EMPTY_LIMIT} generators in a row that yield nothing; "
-            f"return None to end"
+            f"{describe_origin(self.function)} returned {_EMPTY_LIMIT} empty generators in a "
+            "row. Return None to stop"
         )
 
     def _lift(self, value: Any) -> Generator:
         try:
             return lift(value)
         except HarnessError as exc:
-            raise HarnessError(f"what {describe_origin(self.function)} gave: {exc}") from exc
+            raise HarnessError(
+                f"{describe_origin(self.function)} returned an invalid value: {exc}"
+            ) from exc
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         return self
 
 
 class Lazy:
-    """An immutable sequence whose elements are read from an iterator on demand and remembered."""
+    """An immutable sequence whose elements are read from an iterator on demand and cached."""
 
     __slots__ = ("_head", "_iterator", "_tail")
 
@@ -159,14 +162,14 @@ class Lazy:
 
     @property
     def is_known_empty(self) -> bool:
-        """True if it is empty, and that is known without reading from the iterator."""
+        """Whether the sequence is known to be empty without reading from the iterator."""
         iterator = self._iterator
         if iterator is None:
             return self._tail is None
         return type(iterator) is _TupleIterator and length_hint(iterator) == 0
 
     def split(self) -> tuple[Any, Lazy] | None:
-        """The first element and the remaining sequence; None if it is empty."""
+        """Return the first element and the rest of the sequence, or None if it is empty."""
         iterator = self._iterator
         if iterator is not None:
             self._iterator = None
@@ -179,20 +182,21 @@ class Lazy:
 
 
 class Concat(msgspec.Struct, frozen=True):
-    """A generator, followed by those in a sequence."""
+    """Runs ``first``, and then each generator in ``rest``."""
 
     first: Generator
     rest: Lazy
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next operation of the first generator that still has one."""
+        """Return the next operation of the first generator that is not exhausted."""
         first, rest = self.first, self.rest
         for _ in range(_EMPTY_LIMIT):
             offer = first.op(test, ctx)
             if offer is PENDING:
                 return PENDING
             if offer is not None:
-                # Dropping an empty rest keeps callables that return several operations from nesting.
+                # Dropping an empty rest prevents unbounded nesting when a callable returns several
+                # operations.
                 if rest.is_known_empty:
                     return offer
                 return Emit(offer.op, Concat(offer.next, rest))
@@ -201,7 +205,8 @@ class Concat(msgspec.Struct, frozen=True):
                 return None
             first, rest = lift(head_and_tail[0]), head_and_tail[1]
         raise HarnessError(
-            f"a sequence gave {_EMPTY_LIMIT} generators in a row that yield nothing; end it instead"
+            f"a sequence contains {_EMPTY_LIMIT} empty generators in a row. End the sequence "
+            "when it has no more operations"
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
@@ -211,15 +216,15 @@ class Concat(msgspec.Struct, frozen=True):
 
 
 class Promise:
-    """A generator that is pending until ``keep`` says what it is.
+    """A placeholder that is pending until ``keep(generator)`` supplies the generator to run.
 
-    For what another part of the test finds out, such as the keys that were written: the final reads
-    wait for it, and nothing else has to know of them.
+    Use it when operations depend on something that another part of the test discovers, such as
+    final reads of the keys that were written.
 
     >>> from splitbrain.harness.generator import any_of, invocations, map
-    >>> keys = Promise()
-    >>> tell = lambda op: keys.keep({"f": "read", "key": op.key}) or op
-    >>> [op.f for op in invocations(any_of(keys, map(tell, {"f": "write", "key": "x"})))]
+    >>> reads = Promise()
+    >>> read_back = lambda op: reads.keep({"f": "read", "key": op.key}) or op
+    >>> [op.f for op in invocations(any_of(reads, map(read_back, {"f": "write", "key": "x"})))]
     ['write', 'read']
     """
 
@@ -232,25 +237,27 @@ class Promise:
         """Set the generator.
 
         Raises:
-            HarnessError: it is already set; another one would contradict operations yielded since.
+            HarnessError: the generator is already set. Replacing it would contradict the operations
+                that it has yielded.
         """
         if self._generator is not None:
             raise HarnessError(
-                "a promise is kept once; make another Promise for what comes next"
+                "Promise.keep() can be called only once. Create a new Promise for another "
+                "generator"
             )
         self._generator = lift(generator)
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation; pending until there is a generator."""
+        """Return the generator's next operation, or PENDING if it has not been set."""
         return PENDING if self._generator is None else self._generator.op(test, ctx)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event to the generator, if there is one; its successor replaces this object."""
+        """Pass the event to the generator, if it is set. Its successor replaces this object."""
         return self if self._generator is None else self._generator.update(test, ctx, event)
 
 
 class Lazily:
-    """A generator that a function makes when its first operation is requested."""
+    """A generator that is created by a function when its first operation is requested."""
 
     __slots__ = ("_function", "_generator")
 
@@ -259,24 +266,23 @@ class Lazily:
         self._generator: Generator | None = None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The operation of the function's result."""
         if self._generator is None:
             self._generator = lift(self._function())
         return self._generator.op(test, ctx)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event to the generator, if there is one; its successor replaces this object."""
+        """Pass the event to the generator, if it exists. Its successor replaces this object."""
         return self if self._generator is None else self._generator.update(test, ctx, event)
 
 
 def lazily(function: Callable[[], Any]) -> Generator:
-    """What ``function()`` gives, called once, when its turn has come; played to its end.
+    """Call ``function()`` once, when the first operation is needed, and run its result.
 
     >>> from splitbrain.harness.generator import invocations, map, phases
-    >>> seen = []
-    >>> note = lambda op: seen.append(op.key) or op
-    >>> final = lazily(lambda: [{"f": "read", "key": key} for key in seen])
-    >>> gen = phases(map(note, [{"f": "write", "key": key} for key in "ab"]), final)
+    >>> written = []
+    >>> record = lambda op: written.append(op.key) or op
+    >>> final = lazily(lambda: [{"f": "read", "key": key} for key in written])
+    >>> gen = phases(map(record, [{"f": "write", "key": key} for key in "ab"]), final)
     >>> [(op.f, op.key) for op in invocations(gen)]
     [('write', 'a'), ('write', 'b'), ('read', 'a'), ('read', 'b')]
     """
@@ -284,23 +290,23 @@ def lazily(function: Callable[[], Any]) -> Generator:
 
 
 def _with_check(generator: Generator) -> Generator:
-    """The generator itself if it is part of splitbrain, else wrapped in a check."""
+    """Wrap a generator in ``Checked``, unless it is part of splitbrain."""
     is_builtin = type(generator).__module__.startswith("splitbrain.")
     return generator if is_builtin else Checked(generator)
 
 
 class Checked(msgspec.Struct, frozen=True):
-    """Checks that a user's generator offers an Emit of an Op and a generator, or PENDING, or None.
+    """Checks that a custom generator returns a well-formed Emit, PENDING or None.
 
-    Without this check an invalid offer would fail one step later, as an AttributeError inside the
-    combinator that uses it.  The operation itself is checked only after all combinators, because one
-    of them may fill in missing fields.
+    Without this check, an invalid offer would fail one step later, as an AttributeError inside the
+    combinator that uses it. The operation itself is checked only after all combinators have run,
+    because one of them may fill in missing fields.
     """
 
     generator: Generator
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's offer, with the next generator wrapped in a check, too."""
+        """Return the generator's offer, with its successor also wrapped in ``Checked``."""
         offer = self.generator.op(test, ctx)
         if offer is None or offer is PENDING:
             return offer
@@ -312,7 +318,7 @@ class Checked(msgspec.Struct, frozen=True):
         ):
             return Emit(offer.op, _with_check(offer.next))
         check_offer(offer, self.generator, ctx)
-        raise AssertionError(f"check_offer let {offer!r} pass")
+        raise AssertionError(f"check_offer accepted the invalid offer {offer!r}")
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         next_generator = self.generator.update(test, ctx, event)
@@ -322,11 +328,11 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 def elements_of(elements: Iterable[Any]) -> Lazy:
-    """The elements as an immutable sequence: a list is copied, other iterables are read on demand."""
+    """Return an immutable sequence. A list is copied, and other iterables are read on demand."""
     if isinstance(elements, Set):
         raise HarnessError(
-            f"a set has no fixed order, so a run could not be repeated; give sorted(...) of "
-            f"{elements!r}"
+            f"the set {elements!r} has no fixed order, so the run would not be reproducible. "
+            "Use sorted(...) instead"
         )
     if isinstance(elements, MutableSequence):
         elements = tuple(elements)
@@ -339,7 +345,7 @@ def _from_elements(elements: Iterable[Any]) -> Generator:
 
 
 def concat(*generators: Any) -> Generator:
-    """All operations of the first generator, then all of the second, and so on.
+    """Run the generators in sequence, starting each one when the previous one is exhausted.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(concat({"f": "a"}, [{"f": "b"}, {"f": "c"}]))]
@@ -352,12 +358,13 @@ def _single_operation(fields: Mapping[str, Any]) -> One:
     unknown_fields = sorted(str(name) for name in fields if name not in _FIELDS)
     if unknown_fields or not isinstance(fields.get("f"), str):
         problem = (
-            f"unknown field {unknown_fields[0]!r}"
+            f"the unknown field {unknown_fields[0]!r}"
             if unknown_fields
-            else "no field 'f' that is a string"
+            else "no string field 'f'"
         )
         raise HarnessError(
-            f"operation {dict(fields)!r} has {problem}; fields are {', '.join(sorted(_FIELDS))}"
+            f"operation {dict(fields)!r} has {problem}. Valid fields: "
+            f"{', '.join(sorted(_FIELDS))}"
         )
     return One(**fields)
 
@@ -375,14 +382,16 @@ def _from_callable(function: Callable[..., Any]) -> Calls:
     ]
     if len(required_parameters) not in (0, 2):
         raise HarnessError(
-            f"{describe_origin(function)} takes {len(required_parameters)} arguments; "
-            f"as a generator it must take none, or (test, ctx)"
+            f"{describe_origin(function)} takes {len(required_parameters)} arguments, but a "
+            "generator function must take either no arguments or (test, ctx)"
         )
     return Calls(function, len(required_parameters) == 2)
 
 
 def lift(source: Any) -> Generator:
-    """Make a generator of a plain value (see the module's text); a generator stays itself.
+    """Convert None, a mapping, a callable or an iterable to a generator.
+
+    An existing generator keeps its behavior. All combinators apply ``lift`` to their arguments.
 
     >>> from splitbrain.harness.generator import invocations
     >>> ops = invocations([{"f": "write", "value": 1}, None, {"f": "read"}])
@@ -390,7 +399,7 @@ def lift(source: Any) -> Generator:
     [('write', 1), ('read', None)]
 
     Raises:
-        HarnessError: it cannot be made a generator.
+        HarnessError: the value cannot be converted.
     """
     if source is None:
         return DONE
@@ -408,6 +417,6 @@ def lift(source: Any) -> Generator:
     if isinstance(source, Iterable) and not isinstance(source, str | bytes):
         return _from_elements(source)
     raise HarnessError(
-        f"{source!r} cannot be made a generator; "
-        f"give None, a mapping, a callable, an iterable or a generator"
+        f"cannot convert {source!r} to a generator: expected None, a mapping, a callable, an "
+        "iterable or a generator"
     )

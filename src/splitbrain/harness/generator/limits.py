@@ -1,4 +1,4 @@
-"""How often, how long, how many: limit, repeat, cycle, time_limit, concurrency_limit, until_ok ..."""
+"""Combinators that repeat a generator, or limit its operations, duration or concurrency."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SECOND = 1_000_000_000
 
 
 class Limit(Wrapper, frozen=True):
-    """At most ``remaining`` more operations."""
+    """Yields at most ``remaining`` more operations."""
 
     remaining: int
 
@@ -28,7 +28,7 @@ class Limit(Wrapper, frozen=True):
 
 
 def limit(count: int, generator: Any) -> Generator:
-    """At most ``count`` operations.
+    """Yield at most ``count`` operations from the generator.
 
     >>> from splitbrain.harness.generator import invocations
     >>> len(invocations(limit(3, lambda: {"f": "read"})))
@@ -38,7 +38,7 @@ def limit(count: int, generator: Any) -> Generator:
 
 
 def once(generator: Any) -> Generator:
-    """The first operation only.
+    """Yield only the generator's first operation.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(once([{"f": "a"}, {"f": "b"}]))]
@@ -48,7 +48,7 @@ def once(generator: Any) -> Generator:
 
 
 class Repeat(Wrapper, frozen=True):
-    """Repeats the first operation: the generator itself never advances."""
+    """Repeats the first operation by never advancing the wrapped generator."""
 
     remaining: int | None
 
@@ -63,7 +63,7 @@ class Repeat(Wrapper, frozen=True):
 
 
 def repeat(generator: Any, *, times: int | None = None) -> Generator:
-    """The generator's first operation again and again: for ever, or so many times.
+    """Repeat the generator's first operation forever, or ``times`` times if that is given.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(repeat([{"f": "a"}, {"f": "b"}], times=3))]
@@ -80,11 +80,11 @@ class Cycle(msgspec.Struct, frozen=True):
     remaining: int | None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next operation of the current round, or the first one of the next round."""
+        """Return the current round's next operation, or the next round's first."""
         offer = self.current.op(test, ctx)
         remaining = self.remaining
         if offer is None and (remaining is None or remaining > 0):
-            # A round that yields nothing ends the cycle, which would otherwise loop for ever.
+            # An empty round ends the cycle, which would otherwise loop forever.
             offer = self.original.op(test, ctx)
             remaining = None if remaining is None else remaining - 1
         if offer is None or offer is PENDING:
@@ -100,7 +100,7 @@ class Cycle(msgspec.Struct, frozen=True):
 
 
 def cycle(generator: Any, *, times: int | None = None) -> Generator:
-    """From the beginning again whenever it is exhausted: for ever, or so many rounds in all.
+    """Restart the generator whenever it is exhausted, forever or for ``times`` rounds in total.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(cycle([{"f": "a"}, {"f": "b"}], times=2))]
@@ -128,7 +128,9 @@ class TimeLimit(Wrapper, frozen=True):
 
 
 def time_limit(seconds: float, generator: Any) -> Generator:
-    """Ends so many seconds after its first operation; one that is in flight then is not cut off.
+    """Stop yielding operations ``seconds`` after the first one.
+
+    Operations that are still in flight at that time are not interrupted.
 
     >>> from splitbrain.harness.generator import delay, invocations, repeat
     >>> ops = invocations(time_limit(3, delay(1, repeat({"f": "read"}))))
@@ -152,10 +154,11 @@ class ProcessLimit(Wrapper, frozen=True):
 
 
 def process_limit(count: int, generator: Any) -> Generator:
-    """Ends once ``count`` distinct processes have been used.
+    """Stop before the operations would use more than ``count`` distinct processes.
 
-    Each operation whose outcome is unknown makes a new process and stays concurrent for ever; a
-    checker's work grows exponentially with their number, and this bounds it.
+    Each operation with an unknown outcome retires its process and stays concurrent with all later
+    operations. A checker's work grows exponentially with the number of such operations, and this
+    limit bounds that number.
 
     >>> from splitbrain.harness.generator import clients, invocations, perfect_info, repeat
     >>> gen = clients(process_limit(5, repeat({"f": "read"})))
@@ -174,8 +177,9 @@ class ConcurrencyLimit(msgspec.Struct, frozen=True):
     in_flight: frozenset[int] = frozenset()
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation; pending while the limit is reached."""
-        # ``in_flight`` may be outdated: some combinators (mix) do not pass events on.
+        """Return the generator's next operation, or PENDING while the limit is reached."""
+        # ``in_flight`` may be out of date, because some combinators (such as mix) do not forward
+        # events.
         in_flight = frozenset(process for process in self.in_flight if _busy(ctx, process))
         if len(in_flight) >= self.count:
             return PENDING
@@ -188,7 +192,7 @@ class ConcurrencyLimit(msgspec.Struct, frozen=True):
         return Emit(offer.op, next_generator)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Remove the operation from ``in_flight`` when it has ended."""
+        """Remove a completed operation from ``in_flight``."""
         next_generator = self.generator.update(test, ctx, event)
         in_flight = self.in_flight
         if event.process in in_flight and not _busy(ctx, event.process):
@@ -204,9 +208,9 @@ def _busy(ctx: Context, process: int) -> bool:
 
 
 def concurrency_limit(count: int, generator: Any) -> Generator:
-    """At most ``count`` of its operations in flight at once, whatever the concurrency of the test.
+    """Keep at most ``count`` of the generator's operations in flight at the same time.
 
-    For what is costly or must not meet itself, such as a scan or a change of the schema.
+    Use it for operations that are expensive or must not overlap, such as scans or schema changes.
 
     >>> from splitbrain.harness.generator import clients, repeat, simulate
     >>> gen = clients(concurrency_limit(2, repeat({"f": "scan"}, times=4)))
@@ -214,19 +218,19 @@ def concurrency_limit(count: int, generator: Any) -> Generator:
     ['i', 'i', 'o', 'o', 'i', 'i', 'o', 'o']
     """
     if count < 1:
-        raise HarnessError(f"concurrency_limit: {count} operations at once; give at least 1")
+        raise HarnessError(f"concurrency_limit: count must be at least 1, not {count}")
     return ConcurrencyLimit(count, lift(generator))
 
 
 class UntilOk(msgspec.Struct, frozen=True):
-    """Ends as soon as one of the operations that it yielded is ok."""
+    """Ends as soon as one of its operations completes with ok."""
 
     generator: Generator
     in_flight: frozenset[int] = frozenset()
     has_succeeded: bool = False
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation, unless one has succeeded."""
+        """Return the generator's next operation, or None once one has succeeded."""
         if self.has_succeeded:
             return None
         offer = self.generator.op(test, ctx)
@@ -247,7 +251,7 @@ class UntilOk(msgspec.Struct, frozen=True):
 
 
 def until_ok(generator: Any) -> Generator:
-    """Operations until one of them is ok.
+    """Yield the generator's operations until one of them completes with ``ok``.
 
     >>> from splitbrain.harness.generator import imperfect, on_threads, repeat, simulate
     >>> gen = on_threads({0}, until_ok(repeat({"f": "read"})))

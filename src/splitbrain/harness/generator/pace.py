@@ -1,7 +1,7 @@
-"""When operations happen: stagger, delay, sleep, cycle_times, cache, synchronize, phases, then.
+"""Combinators that control when operations happen.
 
-To delay an operation, a generator offers it with a time in the future.  The interpreter waits until
-then, and asks again if an event comes first.
+To delay an operation, a generator offers it with a time in the future. The interpreter waits until
+that time, and polls the generator again if an event occurs first.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _SECOND = 1_000_000_000
 
 
 def at_time(op: Op, time_ns: int) -> Op:
-    """The operation at another time."""
+    """Return a copy of the operation with a different time."""
     return Op(
         time_ns=time_ns, process=op.process, type=op.type, f=op.f, key=op.key,
         value=op.value, node=op.node, error=op.error, ext=op.ext,
@@ -29,13 +29,13 @@ def at_time(op: Op, time_ns: int) -> Op:
 
 
 class Stagger(Wrapper, frozen=True):
-    """Random gaps between operations, uniform in [0, 2 x mean), over all threads together."""
+    """Spaces operations by random gaps, uniform in [0, 2 x mean), across all threads."""
 
     mean_ns: float
     next_ns: int | None = None
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
-        """The operation, at the drawn time or later."""
+        """Delay the operation until the next drawn time."""
         op = offer.op
         due_ns = self.next_ns
         if due_ns is None or due_ns <= op.time_ns:
@@ -47,10 +47,11 @@ class Stagger(Wrapper, frozen=True):
 
 
 def stagger(seconds: float, generator: Any) -> Generator:
-    """Operations about ``seconds`` apart: gaps are uniform in 0 .. 2 x seconds.
+    """Space operations at random intervals that average ``seconds``.
 
-    The rate holds for all threads together: ``stagger(1 / 100, g)`` makes some 100 operations a
-    second whatever the concurrency.  Time lost while no thread was free is not made up.
+    Each interval is uniform between 0 and 2 x ``seconds``. The rate applies to all threads
+    together, so ``stagger(1 / 100, g)`` yields about 100 operations per second at any concurrency.
+    The generator does not catch up after a period in which all threads were busy.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(stagger(0.1, repeat({"f": "read"})), max_ops=1000)
@@ -61,13 +62,13 @@ def stagger(seconds: float, generator: Any) -> Generator:
 
 
 class Delay(Wrapper, frozen=True):
-    """Operations exactly ``gap_ns`` apart; a late operation does not shift the next ones."""
+    """Spaces operations exactly ``gap_ns`` apart. A late operation does not shift later ones."""
 
     gap_ns: int
     next_ns: int | None = None
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
-        """The operation, at its regular time or later."""
+        """Delay the operation until its regular time."""
         op = offer.op
         due_ns = op.time_ns if self.next_ns is None else self.next_ns
         if due_ns > op.time_ns:
@@ -76,7 +77,9 @@ class Delay(Wrapper, frozen=True):
 
 
 def delay(seconds: float, generator: Any) -> Generator:
-    """Operations as close to ``seconds`` apart as possible; a late one does not shift the others.
+    """Schedule operations at fixed intervals of ``seconds``.
+
+    If one operation is late, the following ones keep their original times.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.time_ns / 10**9 for op in invocations(delay(0.5, [{"f": "read"}] * 4))]
@@ -86,7 +89,7 @@ def delay(seconds: float, generator: Any) -> Generator:
 
 
 def sleep(seconds: float) -> Generator:
-    """One free thread sleeps; nothing is recorded.
+    """Make one free thread sleep for ``seconds``. Nothing is recorded in the history.
 
     >>> from splitbrain.harness.generator import concat, invocations, on_threads
     >>> gen = on_threads({0}, [{"f": "a"}, sleep(3), {"f": "b"}])
@@ -97,7 +100,7 @@ def sleep(seconds: float) -> Generator:
 
 
 def log(text: str) -> Generator:
-    """One line for the log of the test; nothing is recorded.
+    """Write a message to the test's event log. Nothing is recorded in the history.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations([log("begin"), {"f": "read"}])]
@@ -107,14 +110,14 @@ def log(text: str) -> Generator:
 
 
 class CycleTimes(msgspec.Struct, frozen=True):
-    """Generators in turn, each in a time window of its own; ``start_ns`` is the start of the first."""
+    """Gives each generator a recurring time window. The first starts at ``start_ns``."""
 
     spans_ns: tuple[int, ...]
     generators: tuple[Generator, ...]
     start_ns: int | None = None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The operation of the current window, or of the next one that has any."""
+        """Return the next operation from the current window or the first non-empty one after it."""
         start_ns = ctx.time_ns if self.start_ns is None else self.start_ns
         count = len(self.spans_ns)
         first_window, window_end_ns = self._window(ctx.time_ns - start_ns)
@@ -134,8 +137,9 @@ class CycleTimes(msgspec.Struct, frozen=True):
 
     def _emit(self, offer: Emit, window: int, start_ns: int, ctx: Context) -> Emit:
         if self.start_ns is None and offer.op.time_ns > ctx.time_ns:
-            # If an event comes before the offered time, the generator is asked again, and would forget
-            # when it started.  A sleep of 0 s is accepted at once, and fixes the start.
+            # If an event occurs before the offered time, the offer is discarded, and the start time
+            # would be lost with it. A sleep of 0 s is accepted immediately, which fixes the start
+            # time.
             pause = One("sleep", value=0.0).op({}, ctx)
             if isinstance(pause, Emit):
                 return Emit(pause.op, CycleTimes(self.spans_ns, self.generators, start_ns))
@@ -143,14 +147,14 @@ class CycleTimes(msgspec.Struct, frozen=True):
         return Emit(offer.op, CycleTimes(self.spans_ns, next_generators, start_ns))
 
     def _window(self, passed_ns: int) -> tuple[int, int]:
-        """The index of the current window, and when it ends, counted from the start."""
+        """Return the index of the current window, and its end time relative to the start."""
         period_ns = sum(self.spans_ns)
         end_ns = passed_ns // period_ns * period_ns
         for window, span_ns in enumerate(self.spans_ns):
             end_ns += span_ns
             if passed_ns < end_ns:
                 return window, end_ns
-        raise AssertionError("the windows of a period cover it")
+        raise AssertionError("the windows must cover the whole period")
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         next_generators = tuple(
@@ -160,9 +164,11 @@ class CycleTimes(msgspec.Struct, frozen=True):
 
 
 def cycle_times(*turns: Any) -> Generator:
-    """``cycle_times(5, a, 10, b)``: a for 5 seconds, then b for 10, then a again where it stood.
+    """Rotate among generators, running each for a fixed number of seconds.
 
-    A generator that is exhausted (or None) makes its span quiet; all of them exhausted end it.
+    ``cycle_times(5, a, 10, b)`` runs ``a`` for 5 seconds and ``b`` for 10 seconds, and then resumes
+    ``a`` where it left off. The window of an exhausted generator (or None) is idle. The rotation
+    ends when all generators are exhausted.
 
     >>> from splitbrain.harness.generator import invocations
     >>> gen = cycle_times(2, {"f": "a"}, 3, None, 5, [{"f": "b"}] * 2)
@@ -172,14 +178,14 @@ def cycle_times(*turns: Any) -> Generator:
     spans = tuple(round(seconds * _SECOND) for seconds in turns[0::2])
     if not turns or len(turns) % 2 or min(spans) <= 0:
         raise HarnessError(
-            f"cycle_times takes pairs of seconds (over 0) and a generator; got {turns[0::2]!r} "
-            f"in {len(turns)} arguments"
+            "cycle_times takes pairs of a positive duration and a generator, but got "
+            f"{len(turns)} arguments with the durations {turns[0::2]!r}"
         )
     return CycleTimes(spans, tuple(lift(generator) for generator in turns[1::2]))
 
 
 class Cache(msgspec.Struct, frozen=True):
-    """Keeps an offer until ``until_ns``, so that the generator is not asked after each event."""
+    """Keeps an offer until ``until_ns``, so that the generator is not polled after every event."""
 
     keep_ns: int
     generator: Generator
@@ -187,7 +193,7 @@ class Cache(msgspec.Struct, frozen=True):
     until_ns: int = -1
 
     def _cached_offer(self, ctx: Context) -> Emit | None:
-        """The cached offer if it has not expired, with the process that its thread runs now."""
+        """Return the unexpired cached offer, updated to its thread's current process."""
         offer = self.offer
         if offer is None or ctx.time_ns >= self.until_ns:
             return None
@@ -197,7 +203,7 @@ class Cache(msgspec.Struct, frozen=True):
         return Emit(msgspec.structs.replace(offer.op, process=process), offer.next)
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The cached offer once its thread is free; a new offer if there is none."""
+        """Return the cached offer once its thread is free, or a new offer if none is cached."""
         cached_offer = self._cached_offer(ctx)
         if cached_offer is None:
             offer = self.generator.op(test, ctx)
@@ -211,7 +217,7 @@ class Cache(msgspec.Struct, frozen=True):
         return Emit(op, Cache(self.keep_ns, offer.next))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event on, also to the generator after the cached offer; fill the cache if empty."""
+        """Pass the event to the generator and the cached successor, and refill the cache."""
         next_generator = self.generator.update(test, ctx, event)
         cached_offer, until_ns = self._cached_offer(ctx), self.until_ns
         if cached_offer is not None:
@@ -224,16 +230,17 @@ class Cache(msgspec.Struct, frozen=True):
 
 
 def cache(seconds: float, generator: Any) -> Generator:
-    """Keeps what the generator offers for so many seconds instead of asking anew at each event.
+    """Cache the generator's next operation for up to ``seconds``.
 
-    An offer for later is asked for again after every event of the test.  Where asking is costly (a
-    draw over many keys, say), keep the offer; events of the meantime do not change it.
+    Normally, an operation that is due in the future is recomputed after every event in the test.
+    Use ``cache`` if that is expensive, for example because it draws from many keys. Events do not
+    change an operation while it is cached.
 
     >>> from splitbrain.harness.generator import any_of, delay, invocations, repeat
-    >>> asked = []
-    >>> costly = lambda: asked.append("once more") or {"f": "scan", "time_ns": 3 * 10**9}
+    >>> calls = []
+    >>> costly = lambda: calls.append(1) or {"f": "scan", "time_ns": 3 * 10**9}
     >>> ops = invocations(any_of(cache(9, costly), delay(0.01, repeat({"f": "r"}))), max_ops=99)
-    >>> len(ops), len(asked) < 5
+    >>> len(ops), len(calls) < 5
     (99, True)
     """
     return Cache(round(seconds * _SECOND), lift(generator))
@@ -243,12 +250,12 @@ class Synchronize(Wrapper, frozen=True):
     """A barrier before ``generator``."""
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """Pending until all threads of the context are free; then the generator itself."""
+        """Return PENDING until all threads are free, and then delegate to the generator."""
         return PENDING if ctx.free_mask != ctx.mask else self.generator.op(test, ctx)
 
 
 def synchronize(generator: Any) -> Generator:
-    """Waits until no operation is in flight, then goes on with the generator.
+    """Wait until no operation is in flight, and then run the generator.
 
     >>> from splitbrain.harness.generator import clients, concat, each_thread, simulate
     >>> gen = clients(concat(each_thread({"f": "a"}), synchronize({"f": "b"})))
@@ -259,7 +266,7 @@ def synchronize(generator: Any) -> Generator:
 
 
 def phases(*generators: Any) -> Generator:
-    """One generator after the other, each only when all operations of the one before are done.
+    """Run the generators in sequence, waiting for all operations to complete between them.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(phases([{"f": "write"}] * 2, {"f": "read"}))]
@@ -269,7 +276,7 @@ def phases(*generators: Any) -> Generator:
 
 
 def then(first: Any, second: Any) -> Generator:
-    """The first generator, a barrier, then the second.
+    """Run ``first``, wait for its operations to complete, and then run ``second``.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(then({"f": "write"}, {"f": "read"}))]

@@ -1,7 +1,8 @@
-"""Runs a generator without a cluster, to see its operations and the history.
+"""Runs a generator without a cluster, to preview its operations and history.
 
-It uses the interpreter of real tests with simulated time.  A *completion* function says how each
-operation ends and how long it takes.  All randomness comes from one seed, so runs are repeatable.
+It uses the same interpreter as real tests, with simulated time. A *completion* function decides how
+each operation ends and how long it takes. All randomness comes from one seed, so the results are
+reproducible.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ Completion = Callable[[Op, Stream], tuple[int, Op]]
 
 _LATENCY_NS = 10
 _IDLE_POLLS_MAX = 100_000
-"""A simulation ends after so many polls in a row that yield no operation."""
+"""A simulation ends after this many consecutive polls that yield no operation."""
 
 
 def instant(op: Op, random: Stream) -> tuple[int, Op]:
-    """Everything succeeds at once.
+    """A completion function for ``simulate`` in which every operation succeeds instantly.
 
     >>> [op.time_ns for op in simulate([{"f": "a"}, {"f": "b"}], completion=instant)]
     [0, 0, 0, 0]
@@ -35,7 +36,7 @@ def instant(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def perfect(op: Op, random: Stream) -> tuple[int, Op]:
-    """Everything succeeds in 10 ns.
+    """A completion function for ``simulate`` in which every operation succeeds after 10 ns.
 
     >>> [(op.time_ns, op.type) for op in simulate({"f": "a"}, completion=perfect)]
     [(0, 'invoke'), (10, 'ok')]
@@ -44,7 +45,7 @@ def perfect(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def perfect_info(op: Op, random: Stream) -> tuple[int, Op]:
-    """Every operation's outcome is unknown, after 10 ns.
+    """A completion function for ``simulate`` in which every outcome is unknown after 10 ns.
 
     >>> [(op.time_ns, op.type) for op in simulate({"f": "a"}, completion=perfect_info, seed=3)]
     [(0, 'invoke'), (10, 'info')]
@@ -53,7 +54,7 @@ def perfect_info(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def imperfect(op: Op, random: Stream) -> tuple[int, Op]:
-    """Each operation is ok, fails or stays unknown, with equal chance, after 10 ns.
+    """A completion function for ``simulate`` that picks ok, fail or info at random after 10 ns.
 
     >>> history = simulate([{"f": "a"} for _ in range(99)], completion=imperfect)
     >>> sorted({op.type for op in history})
@@ -71,9 +72,10 @@ def simulate(
     max_ops: int = 10_000,
     test: Mapping[str, Any] | None = None,
 ) -> list[Op]:
-    """The history that a generator makes with imaginary clients: invocations and completions.
+    """Run a generator against simulated clients, and return the resulting history.
 
-    Ends when the generator is exhausted, or after ``max_ops`` invocations.
+    The history contains both invocations and completions. The simulation ends when the generator is
+    exhausted, or after ``max_ops`` invocations.
 
     >>> [(op.time_ns, op.process, op.type, op.f) for op in simulate({"f": "read"}, seed=3)]
     [(0, 0, 'invoke', 'read'), (10, 0, 'ok', 'read')]
@@ -126,7 +128,7 @@ def simulate(
 
 
 def invocations(generator: Any, **options: Any) -> list[Op]:
-    """Only the operations that begin, of ``simulate`` with the same options.
+    """Run ``simulate`` with the given options, and return only the invocations.
 
     >>> [op.f for op in invocations([{"f": "a"}, {"f": "b"}])]
     ['a', 'b']

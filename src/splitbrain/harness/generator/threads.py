@@ -1,4 +1,4 @@
-"""Which threads a generator uses: a subset, a copy for each thread, or groups of fixed sizes."""
+"""Combinators that assign generators to threads: to a subset, to each one, or to groups."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _matching_mask(predicate: Predicate, mask: int) -> int:
 
 
 class OnThreads(msgspec.Struct, frozen=True):
-    """A generator that sees only the threads that match ``predicate``, or those of ``mask``."""
+    """Restricts a generator to the threads that match ``predicate`` or are in ``mask``."""
 
     generator: Generator
     mask: int
@@ -35,7 +35,7 @@ class OnThreads(msgspec.Struct, frozen=True):
         return ctx.restrict(mask)
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation; pending while none of its threads is free."""
+        """Return the generator's next operation, or PENDING while all its threads are busy."""
         own_ctx = self._restrict(ctx)
         if not own_ctx.free_mask:
             return PENDING
@@ -45,7 +45,7 @@ class OnThreads(msgspec.Struct, frozen=True):
         return Emit(offer.op, OnThreads(offer.next, self.mask, self.predicate))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event on if it belongs to one of the generator's threads."""
+        """Forward the event if it belongs to one of the generator's threads."""
         own_ctx = self._restrict(ctx)
         if not own_ctx.mask & thread_bit(ctx.thread(event.process)):
             return self
@@ -56,7 +56,7 @@ class OnThreads(msgspec.Struct, frozen=True):
 
 
 def on_threads(threads: Predicate | Collection[int], generator: Any) -> Generator:
-    """Restrict a generator to a set of threads, or to those for which a predicate holds.
+    """Restrict a generator to a set of threads, or to the threads that satisfy a predicate.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(on_threads({1, 2}, repeat({"f": "r"}, times=9)), concurrency=4)
@@ -72,7 +72,9 @@ def on_threads(threads: Predicate | Collection[int], generator: Any) -> Generato
 
 
 def clients(generator: Any, nemesis_generator: Any = None) -> Generator:
-    """Restrict a generator to the clients; with a second one, that one runs on the nemesis beside it.
+    """Restrict a generator to the client threads.
+
+    If ``nemesis_generator`` is given, it runs concurrently on the nemesis thread.
 
     >>> from splitbrain.harness.generator import invocations, limit
     >>> ops = invocations(clients([{"f": "r"}] * 3, {"f": "start-kill"}), concurrency=2)
@@ -86,7 +88,9 @@ def clients(generator: Any, nemesis_generator: Any = None) -> Generator:
 
 
 def nemesis(generator: Any, client_generator: Any = None) -> Generator:
-    """Restrict a generator to the nemesis; with a second one, that one runs on the clients beside it.
+    """Restrict a generator to the nemesis thread.
+
+    If ``client_generator`` is given, it runs concurrently on the client threads.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [(op.process, op.type) for op in invocations(nemesis({"f": "start-kill"}))]
@@ -99,7 +103,7 @@ def nemesis(generator: Any, client_generator: Any = None) -> Generator:
 
 
 def _free_positions(ctx: Context) -> tuple[int, ...]:
-    """Positions of the free threads, rotated to start with a random one, so that none is favoured."""
+    """Return the free threads' positions, starting from a random one for fairness."""
     free = ctx.free_mask
     process = ctx.some_free_process()
     assert process is not None
@@ -109,7 +113,7 @@ def _free_positions(ctx: Context) -> tuple[int, ...]:
 
 
 class EachThread(msgspec.Struct, frozen=True):
-    """A copy of ``original`` for each thread, by position; ``copies`` is empty before the first use."""
+    """Keeps a copy of ``original`` per thread position. ``copies`` is empty until first use."""
 
     original: Generator
     copies: tuple[Generator, ...] = ()
@@ -118,7 +122,7 @@ class EachThread(msgspec.Struct, frozen=True):
         return self.copies or (self.original,) * ctx.mask.bit_length()
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earliest operation of the free threads' copies."""
+        """Return the earliest operation among the copies of the free threads."""
         if not ctx.free_mask:
             return PENDING
         copies = self._copies(ctx)
@@ -139,7 +143,7 @@ class EachThread(msgspec.Struct, frozen=True):
         return PENDING if pending_copies or ctx.free_mask != ctx.mask else None
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event to the copy of its thread."""
+        """Pass the event to its thread's copy."""
         position = ctx.thread(event.process) + 1
         copies = self._copies(ctx)
         if position >= len(copies):
@@ -151,7 +155,7 @@ class EachThread(msgspec.Struct, frozen=True):
 
 
 def each_thread(generator: Any) -> Generator:
-    """An independent copy of the generator for each thread, which sees that thread alone.
+    """Run an independent copy of the generator on each thread.
 
     >>> from splitbrain.harness.generator import clients, invocations
     >>> ops = invocations(clients(each_thread([{"f": "a"}, {"f": "b"}])), concurrency=3)
@@ -162,14 +166,14 @@ def each_thread(generator: Any) -> Generator:
 
 
 class EachProcess(msgspec.Struct, frozen=True):
-    """A copy of ``original`` for each process: ``copies`` and ``owners``, by the thread's position."""
+    """Keeps a copy of ``original`` per process, indexed by the position of its thread."""
 
     original: Generator
     copies: tuple[Generator, ...] = ()
     owners: tuple[int | None, ...] = ()
 
     def _with_current_owners(self, ctx: Context) -> EachProcess:
-        """The generator with a new copy for each thread that has gone on as another process."""
+        """Reset the copy of each thread whose process has changed."""
         width = ctx.mask.bit_length()
         owners = self.owners or (None,) * width
         copies = list(self.copies or (self.original,) * width)
@@ -185,7 +189,7 @@ class EachProcess(msgspec.Struct, frozen=True):
         return EachProcess(self.original, tuple(copies), processes)
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earliest operation of the free processes' copies."""
+        """Return the earliest operation among the copies of the free processes."""
         current = self._with_current_owners(ctx)
         offer = EachThread(self.original, current.copies).op(test, ctx)
         if offer is None or offer is PENDING:
@@ -194,7 +198,7 @@ class EachProcess(msgspec.Struct, frozen=True):
         return Emit(offer.op, EachProcess(self.original, offer.next.copies, current.owners))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Pass the event to the copy of its process."""
+        """Pass the event to its process's copy."""
         current = self._with_current_owners(ctx)
         position = ctx.thread(event.process) + 1
         if position >= len(current.owners) or current.owners[position] != event.process:
@@ -209,10 +213,11 @@ class EachProcess(msgspec.Struct, frozen=True):
 
 
 def each_process(generator: Any) -> Generator:
-    """An independent copy for each process: a thread whose process changed begins anew.
+    """Run an independent copy of the generator on each process.
 
-    A thread goes on as another process after an operation whose outcome is unknown.  What a client
-    must do first, such as to log in, is done again by each process.
+    A thread switches to a new process after an operation whose outcome is unknown, and the new
+    process starts the generator from the beginning. Use this for steps that every new client must
+    repeat, such as logging in.
 
     >>> from splitbrain.harness.generator import clients, invocations, limit, perfect_info
     >>> gen = clients(limit(6, each_process([{"f": "login"}, {"f": "read"}])))
@@ -225,13 +230,13 @@ def each_process(generator: Any) -> Generator:
 
 
 class Reserve(msgspec.Struct, frozen=True):
-    """Generators for groups of threads of fixed sizes; the last one has all remaining threads."""
+    """Assigns generators to fixed-size groups of threads. The last gets the remaining threads."""
 
     sizes: tuple[int, ...]
     generators: tuple[Generator, ...]
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The earliest operation of the groups that have a free thread."""
+        """Return the earliest operation of any group that has a free thread."""
         process = ctx.some_free_process()
         if process is None:
             return PENDING
@@ -273,7 +278,10 @@ class Reserve(msgspec.Struct, frozen=True):
 
 
 def reserve(*shares: Any) -> Generator:
-    """``reserve(2, a, 3, b, rest)``: two threads for a, the next three for b, all others for rest.
+    """Dedicate fixed numbers of threads to different generators.
+
+    ``reserve(2, a, 3, b, rest)`` runs ``a`` on two threads, ``b`` on the next three, and ``rest``
+    on all remaining threads.
 
     >>> from splitbrain.harness.generator import clients, invocations, repeat
     >>> gen = reserve(1, repeat({"f": "w"}, times=5), repeat({"f": "r"}, times=5))
@@ -283,13 +291,13 @@ def reserve(*shares: Any) -> Generator:
     """
     if len(shares) % 2 == 0:
         raise HarnessError(
-            f"reserve takes pairs of a number and a generator, and one generator for the rest; "
-            f"{len(shares)} arguments were given"
+            "reserve takes pairs of a thread count and a generator, followed by one "
+            f"generator for the remaining threads, but got {len(shares)} arguments"
         )
     sizes = shares[0:-1:2]
     for size in sizes:
         if not isinstance(size, int) or size < 1:
             raise HarnessError(
-                f"reserve: {size!r} is not a number of threads; give an integer > 0"
+                f"reserve: invalid thread count {size!r}: expected a positive integer"
             )
     return Reserve(sizes, tuple(lift(share) for share in (*shares[1:-1:2], shares[-1])))

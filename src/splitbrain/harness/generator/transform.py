@@ -1,6 +1,6 @@
-"""Combinators that change, drop or observe operations: map, f_map, filter, on_update, trace.
+"""Combinators that transform, filter or observe operations.
 
-Workloads use ``AdaptiveGenerator`` to change operations depending on the values that were read.
+Workloads use ``AdaptiveGenerator`` to change operations based on the values that were read.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Handler = Callable[[Generator, Mapping[str, Any], Context, Op], Any]
 
 
 class Map(Wrapper, frozen=True):
-    """Changes each operation by a function, except sleeps and log lines."""
+    """Applies a function to each operation, except ``sleep`` and ``log``."""
 
     change: Change
 
@@ -33,8 +33,8 @@ class Map(Wrapper, frozen=True):
         return Emit(op, Map(offer.next, self.change))
 
 
-def map(change: Change, generator: Any) -> Generator:  # noqa: A001 - read as generator.map
-    """Each operation changed by ``change(op) -> op``.
+def map(change: Change, generator: Any) -> Generator:  # noqa: A001  # used as generators.map
+    """Replace each operation with ``change(op)``.
 
     >>> from splitbrain.harness.generator import invocations
     >>> from msgspec.structs import replace
@@ -46,7 +46,7 @@ def map(change: Change, generator: Any) -> Generator:  # noqa: A001 - read as ge
 
 
 def f_map(names: Mapping[str, str], generator: Any) -> Generator:
-    """Operations renamed: ``f`` becomes ``names[f]`` where there is one.
+    """Rename operations by replacing ``f`` with ``names[f]``. Other operations are unchanged.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.f for op in invocations(f_map({"start": "start-kill"}, {"f": "start"}))]
@@ -62,12 +62,12 @@ def f_map(names: Mapping[str, str], generator: Any) -> Generator:
 
 
 class Filter(Wrapper, frozen=True):
-    """Only the operations for which a predicate holds."""
+    """Keeps only the operations that satisfy a predicate."""
 
     keep: Callable[[Op], bool]
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next operation for which the predicate holds."""
+        """Return the next operation that satisfies the predicate."""
         generator = self.generator
         for _ in range(_DROP_LIMIT):
             offer = generator.op(test, ctx)
@@ -77,12 +77,13 @@ class Filter(Wrapper, frozen=True):
                 return Emit(offer.op, Filter(offer.next, self.keep))
             generator = offer.next
         raise HarnessError(
-            f"filter {self.keep!r} dropped {_DROP_LIMIT} operations in a row; let it keep some"
+            f"filter {self.keep!r} dropped {_DROP_LIMIT} operations in a row. Check that its "
+            "predicate accepts some operations"
         )
 
 
-def filter(keep: Callable[[Op], bool], generator: Any) -> Generator:  # noqa: A001 - as map
-    """Only the operations for which ``keep(op)`` is true.
+def filter(keep: Callable[[Op], bool], generator: Any) -> Generator:  # noqa: A001  # used as generators.filter
+    """Yield only the operations for which ``keep(op)`` is true.
 
     >>> from splitbrain.harness.generator import invocations
     >>> gen = filter(lambda op: op.value % 2, [{"f": "w", "value": n} for n in range(5)])
@@ -93,28 +94,28 @@ def filter(keep: Callable[[Op], bool], generator: Any) -> Generator:  # noqa: A0
 
 
 class OnUpdate(msgspec.Struct, frozen=True):
-    """A generator that ``handler`` may replace at each event."""
+    """A generator that ``handler`` can replace on any event."""
 
     handler: Handler
     generator: Generator
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation."""
         offer = self.generator.op(test, ctx)
         if offer is None or offer is PENDING:
             return offer
         return Emit(offer.op, OnUpdate(self.handler, offer.next))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """What the handler returns for this generator, after its own update."""
+        """Update the wrapped generator, and then return the handler's result."""
         next_generator = OnUpdate(self.handler, self.generator.update(test, ctx, event))
         return lift(self.handler(next_generator, test, ctx, event))
 
 
 def on_update(handler: Handler, generator: Any) -> Generator:
-    """Feedback: ``handler(this, test, ctx, event)`` is called at each event, and gives what follows.
+    """Call ``handler(this, test, ctx, event)`` on each event, and continue with its result.
 
-    ``this`` is the generator with its handler, after its own update; give it back to go on.
+    ``this`` is the current generator, already updated with the event and still attached to the
+    handler. Return it to continue unchanged, or return another generator to replace it.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> stop = lambda this, test, ctx, event: None if event.type == "ok" else this
@@ -125,14 +126,14 @@ def on_update(handler: Handler, generator: Any) -> Generator:
 
 
 class Trace(msgspec.Struct, frozen=True):
-    """Logs each call of a generator, with its result."""
+    """Logs each call to a generator, with its result."""
 
     label: str
     generator: Generator
     sink: Callable[[str], None]
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The generator's operation, after logging it."""
+        """Log and return the generator's next offer."""
         offer = self.generator.op(test, ctx)
         free = list(ctx.free_threads)
         if offer is None or offer is PENDING:
@@ -159,7 +160,9 @@ class Trace(msgspec.Struct, frozen=True):
 def trace(
     label: str, generator: Any, *, sink: Callable[[str], None] | None = None
 ) -> Generator:
-    """Tell every question and answer, to ``sink`` or to the logger ``splitbrain.generator``.
+    """Log every call to the generator and its result, for debugging.
+
+    Messages go to ``sink``, or by default to the ``splitbrain.generator`` logger.
 
     >>> from splitbrain.harness.generator import invocations, on_threads
     >>> gen = on_threads({0}, trace("x", {"f": "read"}, sink=print))
@@ -173,12 +176,13 @@ def trace(
 
 
 class AdaptiveGenerator(msgspec.Struct, frozen=True, kw_only=True):
-    """Alters the operations of another generator, depending on earlier events.
+    """Alters another generator's operations based on earlier events.
 
     Attributes:
-        alter: returns the altered operation, or the same object if it is not altered.
+        alter: returns the altered operation, or the same object to leave it unchanged.
         learn: returns the memory after an event, or the same object if nothing has changed.
-        postpones: an altered operation is inserted, and the generator's own one comes later.
+        postpones: whether an altered operation is inserted before the original one instead of
+            replacing it.
     """
 
     generator: Generator

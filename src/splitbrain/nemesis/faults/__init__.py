@@ -1,4 +1,4 @@
-"""The faults that work on any system.  Each module lists them in ``NEMESES``, as a plugin does."""
+"""The faults that work on any system. Like a plugin, each module lists them in ``NEMESES``."""
 
 ALL = ("partition", "kill", "power", "pause", "oom", "cpu", "clock", "network")
-"""The faults of ``--nemesis all``.  The random schedule of a seed depends on their order."""
+"""The faults in ``--nemesis all``. Their order affects the schedule that a seed produces."""

@@ -1,4 +1,4 @@
-"""Any admin action of the system in a schedule, such as a leader transfer or an election."""
+"""Runs a system's admin action, such as a leader transfer or an election, from a schedule."""
 
 from __future__ import annotations
 
@@ -12,9 +12,17 @@ _POLLS = 10
 
 
 class AdminAction(FaultInjector):
-    """Calls ``RunningSystem.admin`` for each target, with the parameters {"action": ..., ...}."""
+    """Runs an admin action of the system on each target.
+
+    The ``action`` parameter names the action, and the other parameters are its arguments. A leader
+    transfer is proven by observing the new leader. Other actions only record the system's response.
+    There is nothing to heal.
+    """
 
     name = "admin"
+    description = (
+        "Runs an admin action of the system, such as a leader transfer (schedules only)."
+    )
     legend = "admin action"
     one_shot = True
     scheduled_only = True
@@ -26,27 +34,27 @@ class AdminAction(FaultInjector):
         proofs = []
         for name in names:
             try:
-                answer = await self.world.running.admin(action, {"node": name, **arguments})
+                response = await self.run.running.admin(action, {"node": name, **arguments})
             except (ConnectionError, TimeoutError, ValueError) as error:
                 proofs.append(self.proof(name, None, f"{action}: {error}"))
                 continue
             if action == "transfer-leader":
                 proofs.append(await self._transferred(name, str(arguments.get("to", ""))))
             else:
-                proofs.append(Proof(target=name, observed=f"{action}: {dict(answer)}"))
+                proofs.append(Proof(target=name, observed=f"{action}: {dict(response)}"))
         return proofs
 
     async def _transferred(self, name: str, to: str) -> Proof:
-        """Wait one election timeout for the new leader; that the old one stays is no failure."""
+        """Wait one election timeout for the new leader. No change does not disprove the fault."""
         leaders: tuple[str, ...] = ()
         for _ in range(_POLLS):
-            leaders = tuple(await self.world.running.primaries())
+            leaders = tuple(await self.run.running.primaries())
             if leaders[:1] == (to,):
                 effective = True if to != name else None
-                return Proof(target=name, effective=effective, observed=f"{to} leads")
-            await asyncio.sleep(self.world.election_s / _POLLS)
-        words = f"{leaders[0]} leads" if leaders else "nobody leads"
-        return Proof(target=name, observed=f"{words}, not {to}")
+                return Proof(target=name, effective=effective, observed=f"{to} is the leader")
+            await asyncio.sleep(self.run.election_s / _POLLS)
+        observed_text = f"the leader is {leaders[0]}" if leaders else "there is no leader"
+        return Proof(target=name, observed=f"{observed_text}; expected {to}")
 
 
 NEMESES = {"admin": AdminAction}

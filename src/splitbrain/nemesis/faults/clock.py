@@ -1,9 +1,9 @@
 """Clock faults: the wall clock jumps or strobes, or both clocks drift.
 
 A jump or a strobe is proven by the difference between a node's wall clock and its monotonic clock.
-Both are read at the same time, so neither a slow reply nor a drift looks like a jump.  A drift is
-proven by comparing the node's monotonic clock with ours, long enough that a slow reply does not
-matter.
+Both are read at the same time, so neither a slow response nor drift can be mistaken for a jump.
+Drift is proven by comparing the node's monotonic clock with the harness's, over a period long
+enough to make response times negligible.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ _TOLERANCE_MS = 5.0
 class DriftOptions(Options, owner="nemesis"):
     drift: float | None = option(
         None,
-        "Largest drift of a clock under the clock fault, as a share of the true speed. By default "
-        "this is the drift that the system tolerates.",
+        "Maximum clock drift under the clock fault, as a fraction of the true speed. The "
+        "default is the drift that the system tolerates.",
         between=(0.001, 0.9),
     )
 
 
 def _wall_offset_ms(observation: Observation) -> float | None:
-    """How far the node's wall clock is ahead of its monotonic clock, compared with our clocks."""
+    """Return the node's wall clock offset from its monotonic clock, relative to the harness."""
     if observation.wall_ns is None or observation.monotonic_ns is None:
         return None
     wall_ns = observation.wall_ns - observation.base_wall_ns
@@ -51,9 +51,10 @@ def _wall_offset_ms(observation: Observation) -> float | None:
 def beyond_size(
     spec: TestSpec, requested_kinds: Iterable[Fault], model: Mapping[Fault, Limit]
 ) -> frozenset[Fault]:
-    """The requested kinds whose size exceeds the fault model.  Only clock drifts have a size limit.
+    """Return the requested faults whose magnitude exceeds the fault model.
 
-    The option ``drift`` sets the size of random faults, the parameter ``rate`` that of scheduled ones.
+    Only clock drift has such a limit. Its magnitude is set by the ``drift`` option for random
+    faults, and by the ``rate`` parameter for scheduled ones.
 
     >>> model = {Fault.CLOCK_DRIFT: Limit(size=0.1)}
     >>> spec = TestSpec(workload="register", options={"drift": 0.5})
@@ -75,12 +76,12 @@ def beyond_size(
 
 
 class _ClockFault(FaultInjector):
-    """Sets the clocks of the targets, and reads them before and after."""
+    """Changes the targets' clocks, and reads them before and after the change."""
 
     is_instant = True
 
     _rival_harm = Harm.WALL_CLOCK
-    """The harm of earlier faults that would have the same effect."""
+    """The harm of other faults that would produce the same observation."""
 
     def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
         raise NotImplementedError
@@ -105,29 +106,33 @@ class _ClockFault(FaultInjector):
     async def _start_on_node(self, name: str, injection: Injection) -> Proof:
         before, _ = await self._read_clocks(name)
         if before.monotonic_ns is None:
-            return self.proof(name, None, "its clock could not be read")
+            return self.proof(name, None, "the node's clock could not be read")
         try:
             await self._apply(injection.parameters, name)
         except (ConnectionError, TimeoutError) as error:
-            return self.proof(name, None, f"could not be asked: {error}")
+            return self.proof(name, None, f"the node's clock could not be set: {error}")
         if masked := self._masked_proof(name, self._rival_harm, injection.id):
             return masked
         return await self._prove(injection.parameters, name, before)
 
     def _masked_proof(self, name: str, harm: Harm, except_id: str = "") -> Proof | None:
-        """The proof if another fault with this harm affects the node's clock."""
+        """Return a masked proof if another fault with this harm affects the node's clock."""
         if other := self.ledger.disturbance((name,), harm, except_id=except_id):
-            return Proof(target=name, masked=other, observed=f"its clock was held by {other}")
+            return Proof(
+                target=name,
+                masked=other,
+                observed=f"the clock was affected by the {other} fault",
+            )
         return None
 
     async def _read_clocks(self, name: str) -> tuple[Observation, float]:
-        """An observation, and the error of its base clock in ns, which is half of its duration."""
-        began_ns = self.world.testbed.time_ns()
-        observation = await self.world.testbed.node(name).observe()
-        return observation, (self.world.testbed.time_ns() - began_ns) / 2
+        """Return an observation and its timing error in ns, which is half of its duration."""
+        began_ns = self.run.testbed.time_ns()
+        observation = await self.run.testbed.node(name).observe()
+        return observation, (self.run.testbed.time_ns() - began_ns) / 2
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Correct the clocks of the targets, and check them."""
+        """Reset the targets' clocks, and verify that they are correct."""
         await self.undo(injection)
         return await gather_in_order(
             [self._correction_proof(name) for name in injection.targets]
@@ -138,18 +143,18 @@ class _ClockFault(FaultInjector):
             return masked
         observation, error_ns = await self._read_clocks(name)
         if observation.wall_ns is None:
-            return self.proof(name, None, "its clock could not be read")
+            return self.proof(name, None, "the node's clock could not be read")
         offset_ms = (observation.wall_ns - observation.base_wall_ns) / 1e6
         is_correct = abs(offset_ms) <= _TOLERANCE_MS + error_ns / 1e6
-        return self.proof(name, is_correct, f"wall clock {offset_ms:.1f} ms off")
+        return self.proof(name, is_correct, f"the wall clock is off by {offset_ms:.1f} ms")
 
     async def _correct_clocks(self, names: tuple[str, ...]) -> None:
         await gather_in_order([self._correct_clock(name) for name in names])
 
     async def _correct_clock(self, name: str) -> None:
-        """Correct the clocks, then repeat other clock faults that are still active on this node."""
+        """Reset the node's clocks, and then reapply its other active clock faults."""
         try:
-            await self.world.testbed.clock.reset(name)
+            await self.run.testbed.clock.reset(name)
             for fault in (ClockStrobe.name, ClockDrift.name):
                 for entry in self.ledger.active_entries(fault):
                     if name in entry.nodes:
@@ -157,37 +162,51 @@ class _ClockFault(FaultInjector):
         except TimeoutError:  # the node is paused
             self.ledger.heal_later(name, partial(self._correct_clock, name))
         except ConnectionError:
-            return  # a dead node starts with correct clocks
+            return  # a dead node restarts with correct clocks
 
 
 class ClockJump(_ClockFault):
+    """Moves the wall clock of each target forward or backward by ``delta_ms``.
+
+    The proof is the change in the offset between the node's wall clock and its monotonic clock. A
+    jump has no stop, so the offset remains until the node's clocks are reset, at the latest in the
+    heal phase.
+    """
+
     name = "clock-jump"
+    description = "Moves the wall clock of some nodes forward or backward."
     legend = "wall clock jumped"
     one_shot = True
     kind = Fault.CLOCK_JUMP
     required_parameters = ("delta_ms",)
 
     def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
-        """From 11 ms to 288 s either way."""
+        """Draw a jump of 11 ms to 288 s, forward or backward."""
         return {"delta_ms": round(stream.choice((-1, 1)) * 1.5 ** stream.uniform(6, 31), 3)}
 
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
-        await self.world.testbed.clock.jump(name, float(sizes["delta_ms"]))
+        await self.run.testbed.clock.jump(name, float(sizes["delta_ms"]))
 
     async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
         delta_ms = float(sizes["delta_ms"])
         after, _ = await self._read_clocks(name)
         old_offset_ms, new_offset_ms = _wall_offset_ms(before), _wall_offset_ms(after)
         if old_offset_ms is None or new_offset_ms is None or before.started != after.started:
-            return self.proof(name, None, "its clock could not be read")
+            return self.proof(name, None, "the node's clock could not be read")
         moved_ms = new_offset_ms - old_offset_ms
         tolerance_ms = min(max(_TOLERANCE_MS, abs(delta_ms) * 0.2), abs(delta_ms) * 0.5)
         effective = abs(moved_ms - delta_ms) <= tolerance_ms
-        return self.proof(name, effective, f"wall clock moved {moved_ms:.1f} ms")
+        return self.proof(name, effective, f"the wall clock moved by {moved_ms:.1f} ms")
 
 
 class ClockStrobe(_ClockFault):
+    """Shifts the wall clock of each target by ``delta_ms`` and back, every ``period_ms``.
+
+    The proof is that repeated readings of the clock show both offsets. Healing resets the clocks.
+    """
+
     name = "clock-strobe"
+    description = "Makes the wall clock of some nodes oscillate between two offsets."
     legend = "wall clock strobes"
     kind = Fault.CLOCK_STROBE
     required_parameters = ("delta_ms", "period_ms")
@@ -200,12 +219,12 @@ class ClockStrobe(_ClockFault):
         }
 
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
-        await self.world.testbed.clock.strobe(
+        await self.run.testbed.clock.strobe(
             name, float(sizes["delta_ms"]), float(sizes["period_ms"])
         )
 
     async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
-        """Read the clock for three periods, or until it was seen in both positions."""
+        """Sample the clock for three periods, or until both offsets have been observed."""
         delta_ms, period_ms = abs(float(sizes["delta_ms"])), float(sizes["period_ms"])
         offsets_ms: list[float] = []
         pause_s = max(_STROBE_PERIODS * period_ms / _STROBE_SAMPLES, 3.0) / 1000
@@ -220,16 +239,23 @@ class ClockStrobe(_ClockFault):
                 break
             await asyncio.sleep(pause_s)
         if len(offsets_ms) < 2:
-            return self.proof(name, None, "its clock could not be read")
-        words = f"wall clock seen {spread_ms:.1f} ms apart"
+            return self.proof(name, None, "the node's clock could not be read")
+        observed_text = f"the wall clock offset varied by {spread_ms:.1f} ms"
         if spread_ms >= delta_ms * 0.5:
-            return self.proof(name, True, words)
+            return self.proof(name, True, observed_text)
         has_enough_samples = len(offsets_ms) >= _STROBE_SAMPLES // 2
-        return self.proof(name, False if has_enough_samples else None, words)
+        return self.proof(name, False if has_enough_samples else None, observed_text)
 
 
 class ClockDrift(_ClockFault):
+    """Runs the wall and monotonic clocks of each target at (1 + ``rate``) times the true speed.
+
+    The proof is the speed of the node's monotonic clock, measured against the harness's clock.
+    Healing resets the clocks.
+    """
+
     name = "clock-drift"
+    description = "Makes the clocks of some nodes run too fast or too slow."
     legend = "clocks drift"
     kind = Fault.CLOCK_DRIFT
     required_parameters = ("rate",)
@@ -239,16 +265,16 @@ class ClockDrift(_ClockFault):
     options: DriftOptions
 
     def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
-        """Between half of the limit and the limit, either way."""
-        tolerated = self.world.limits.get(Fault.CLOCK_DRIFT, Limit()).size
+        """Draw a rate between half of the limit and the limit, fast or slow."""
+        tolerated = self.run.limits.get(Fault.CLOCK_DRIFT, Limit()).size
         limit = self.options.drift or (_DRIFT_MAX if tolerated is None else tolerated)
         return {"rate": round(stream.choice((-1, 1)) * stream.uniform(limit / 2, limit), 4)}
 
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
-        await self.world.testbed.clock.drift(name, float(sizes["rate"]))
+        await self.run.testbed.clock.drift(name, float(sizes["rate"]))
 
     async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
-        """Compare the clocks' speeds for half a second, or longer if the result is uncertain."""
+        """Measure the clock's speed for half a second, or longer if the result is uncertain."""
         rate = float(sizes["rate"])
         first, first_error_ns = await self._read_clocks(name)
         speed, uncertainty = 0.0, 1.0
@@ -256,23 +282,28 @@ class ClockDrift(_ClockFault):
             await asyncio.sleep(_DRIFT_SAMPLE_S)
             last, last_error_ns = await self._read_clocks(name)
             if first.monotonic_ns is None or last.monotonic_ns is None:
-                return self.proof(name, None, "its clock could not be read")
+                return self.proof(name, None, "the node's clock could not be read")
             if first.started != last.started:
-                return self.proof(name, None, "it was started anew")
+                return self.proof(name, None, "the node restarted during the measurement")
             true_ns = max(1, last.base_ns - first.base_ns)
             speed = (last.monotonic_ns - first.monotonic_ns) / true_ns - 1
             uncertainty = (first_error_ns + last_error_ns) / true_ns
             if uncertainty <= abs(rate) * 0.25:
                 break
-        words = f"ran at {1 + speed:.3f} of true speed"
+        observed_text = f"the clock ran at {1 + speed:.3f} times the true speed"
         if uncertainty > abs(rate) * 0.25:
-            return self.proof(name, None, f"{words}, give or take {uncertainty:.3f}")
-        return self.proof(name, abs(speed - rate) <= abs(rate) * 0.5, words)
+            return self.proof(name, None, f"{observed_text} (uncertainty {uncertainty:.3f})")
+        return self.proof(name, abs(speed - rate) <= abs(rate) * 0.5, observed_text)
 
 
 class Clock(FaultInjector):
+    """Injects ``clock-jump``, ``clock-strobe`` or ``clock-drift``, chosen at random each time.
+
+    Each is proven by reading the node's clocks, and healed by resetting them.
+    """
+
     name = "clock"
-    description = "jumps, strobes and drift of clocks"
+    description = "Makes the clocks of some nodes jump, oscillate or drift."
     members = (ClockJump, ClockStrobe, ClockDrift)
 
 

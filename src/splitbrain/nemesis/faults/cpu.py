@@ -1,8 +1,4 @@
-"""A node gets little CPU time, as with a noisy neighbour or a quota that is too low.
-
-The proof is how long the kernel throttled the node while the fault was active.  A node that
-needed less than its quota was not throttled, and no proof is required of it.
-"""
+"""CPU throttling, as caused by a noisy neighbor or by a quota that is too low."""
 
 from __future__ import annotations
 
@@ -20,12 +16,12 @@ from splitbrain.nemesis.ledger import HOLDS, Entry
 
 _PROOF_MIN_NS = 20_000_000
 _PERIOD_NS = 100_000_000
-"""The kernel grants quotas by the period, so one more may fit in at the end."""
+"""The kernel grants quota per period, so a node can get one extra period's worth at the end."""
 _ROLES = ("leader", "leader", "one", "minority", "majority")
 
 
 class _StartState(msgspec.Struct, frozen=True, kw_only=True):
-    """The state when a limit was set."""
+    """The state at the time the limit was set."""
 
     time_ns: int
     cores: float
@@ -33,24 +29,30 @@ class _StartState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CpuLimit(FaultInjector):
+    """Limits each target to the number of CPU cores in the parameter ``cores``.
+
+    The proof is the time for which the kernel throttled the node while the fault was active. No
+    proof is required for a node that used less than its quota. Healing removes the limit.
+    """
+
     name = "cpu"
-    description = "a node gets little CPU time"
-    legend = "node short of CPU time"
+    description = "Throttles some nodes to a small fraction of one CPU core."
+    legend = "node CPU throttled"
     kind = Fault.CPU
 
     def draw(self, stream: Stream) -> Injection:
-        """A role, and 0.02 to 0.05 cores: less than an idle cluster needs."""
+        """Draw a role and a limit of 0.02 to 0.05 cores, which is less than an idle node needs."""
         role, cores = stream.choice(_ROLES), round(stream.uniform(0.02, 0.05), 3)
         return Injection(self.name, targets=(role,), parameters={"cores": cores})
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Limit the targets; the proof comes with the stop."""
+        """Throttle the targets. The proof is collected at the stop."""
         names = await self.resolve_targets(injection)
         cores = float(injection.parameters["cores"])
         entry = self.record(injection, nodes=names, undo=partial(self._limit, names, None))
         await self._limit(names, cores)
-        # Observed once the limit holds: what a node used before does not count.
-        time_ns = self.world.testbed.time_ns()
+        # Observe after the limit is in place, so that earlier CPU usage does not count.
+        time_ns = self.run.testbed.time_ns()
         entry.start_data = _StartState(
             time_ns=time_ns, cores=cores, observations=await self._observe(names)
         )
@@ -62,20 +64,20 @@ class CpuLimit(FaultInjector):
         if entry is None:
             return await super().stop(injection)
         observations = await self._observe(injection.targets)
-        band_ns = self.world.testbed.time_ns() - entry.start_data.time_ns
-        quota_ns = entry.start_data.cores * (band_ns + _PERIOD_NS)
+        duration_ns = self.run.testbed.time_ns() - entry.start_data.time_ns
+        quota_ns = entry.start_data.cores * (duration_ns + _PERIOD_NS)
         await self.undo(injection)
         return [
             self._proof(name, entry, observations[name], quota_ns) for name in injection.targets
         ]
 
     async def _limit(self, names: tuple[str, ...], cores: float | None) -> None:
-        await gather_in_order([self.world.testbed.node(n).throttle(cores) for n in names])
+        await gather_in_order([self.run.testbed.node(n).throttle(cores) for n in names])
 
     async def _observe(self, names: tuple[str, ...]) -> Mapping[str, Observation]:
-        """The CPU time that each node has used, and how long it was throttled."""
+        """Read each node's CPU usage and throttled time."""
         observations = await gather_in_order(
-            [self.world.testbed.node(n).observe() for n in names]
+            [self.run.testbed.node(n).observe() for n in names]
         )
         return dict(zip(names, observations, strict=True))
 
@@ -84,19 +86,21 @@ class CpuLimit(FaultInjector):
         other_fault = self.ledger.disturbance((name,), HOLDS, since_event=entry.start_event)
         if before.started != after.started:
             return Proof(
-                target=name, masked=other_fault, observed="not the same process any more"
+                target=name,
+                masked=other_fault,
+                observed="the node's process exited or restarted",
             )
         if before.throttled_ns is None or after.throttled_ns is None:
-            return self.proof(name, None, "the kernel tells nothing")
+            return self.proof(name, None, "the kernel does not report throttling")
         throttled_ns = after.throttled_ns - before.throttled_ns
-        words = f"held back for {throttled_ns / 1e9:.2f} s"
+        observed_text = f"throttled for {throttled_ns / 1e9:.2f} s"
         if throttled_ns >= _PROOF_MIN_NS:
-            return Proof(target=name, effective=True, observed=words)
+            return Proof(target=name, effective=True, observed=observed_text)
         if other_fault is None and _used_less_than_quota(before, after, quota_ns):
             other_fault = IDLENESS
         if other_fault is not None:
-            return Proof(target=name, masked=other_fault, observed=words)
-        return Proof(target=name, effective=False, observed=words)
+            return Proof(target=name, masked=other_fault, observed=observed_text)
+        return Proof(target=name, effective=False, observed=observed_text)
 
 
 def _used_less_than_quota(before: Observation, after: Observation, quota_ns: float) -> bool:

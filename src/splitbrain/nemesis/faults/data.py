@@ -1,15 +1,17 @@
-"""Damaged data: a flipped bit, or a truncated file.
+"""Data corruption: a flipped bit or a truncated file.
 
-A node is killed, a file with its data is damaged, and the node is restarted.  Most databases refuse to
-start on a flipped bit; that is expected, and not reported as a crash.  But a truncated log looks like
-one with a torn last write.  A node that has lost acknowledged entries must not vote, or there may be a
-majority without a committed entry.
+The node is killed, one of its data files is corrupted, and the node is restarted. Most databases
+fail to start after a bit flip, which is expected and is not reported as a crash. A truncated log,
+however, looks like a torn last write. A node that has lost acknowledged entries must not vote, or a
+majority could form that is missing a committed entry.
 
-So if the system's fault model includes these faults, the damaged node is *alone*: isolated from the
-others until its original data are restored.  Otherwise it takes part as it is.
+If the system's fault model includes these faults, the corrupted node is therefore partitioned from
+the others until its original data is restored. Otherwise it rejoins the cluster with the corrupted
+data.
 
-Parameters: where, the position of the damage as a share of the file, or of what was written to it if
-it was allocated in advance; alone.
+The parameter ``where`` is the position of the corruption, as a fraction of the file's size (or of
+its written part, if it was preallocated). The parameter ``alone`` controls whether the node is
+partitioned.
 """
 
 from __future__ import annotations
@@ -35,17 +37,17 @@ from splitbrain.nemesis.ledger import Harm
 
 _SETTLE_T = 1.0
 _POLLS = 10
-"""How many election timeouts a node has to notice the damage, and how often it is checked."""
+"""How many election timeouts a node gets to detect the corruption, and how often to poll it."""
 _LOG_LINES = 40
 _PAGE = 4096
 _NAMES_MAX = 5
 
 
 class _Damage(msgspec.Struct, frozen=True):
-    """One damaged file, with its content before and after.
+    """One corrupted file, with its contents before and after.
 
     Attributes:
-        position: of the first byte that differs or is missing.
+        position: the offset of the first byte that differs or is missing.
     """
 
     node: str
@@ -54,14 +56,14 @@ class _Damage(msgspec.Struct, frozen=True):
     damaged: bytes
     position: int
 
-    def mend(self, content: bytes) -> bytes | None:
-        """The file's current content with the damage undone; None if the node has written there.
+    def repair(self, content: bytes) -> bytes | None:
+        """Undo the corruption in ``content``, or return None if the node has overwritten it.
 
         >>> damage = _Damage("n1", "log", b"a=1", b"a=5", 2)
-        >>> damage.mend(b"a=5 b=2"), damage.mend(b"a=6"), damage.mend(b"")
+        >>> damage.repair(b"a=5 b=2"), damage.repair(b"a=6"), damage.repair(b"")
         (b'a=1 b=2', None, None)
         >>> cut = _Damage("n1", "log", b"a=1 b=2", b"a=1", 3)
-        >>> cut.mend(b"a=1"), cut.mend(b"a=1 c=3")
+        >>> cut.repair(b"a=1"), cut.repair(b"a=1 c=3")
         (b'a=1 b=2', None)
         """
         if len(self.damaged) < len(self.original):
@@ -74,12 +76,12 @@ class _Damage(msgspec.Struct, frozen=True):
 
 
 class _DataFault(FaultInjector):
-    """The stop restores the data and starts the node."""
+    """Restarts nodes on corrupted data. The stop restores the data and restarts them again."""
 
     harm = Harm.FAILING
 
     _positions: ClassVar[tuple[float, float]]
-    """The part of the file in which a random fault does its damage."""
+    """The range of relative positions at which a random fault corrupts the file."""
 
     def _damaged(self, content: bytes, position: int) -> bytes:
         raise NotImplementedError
@@ -88,40 +90,40 @@ class _DataFault(FaultInjector):
     def missing(cls, spec: TestSpec, system: System) -> str | None:
         if not system.data_files:
             return (
-                f"needs the names of the files with a node's data, which {spec.system} does not give; "
-                'name them in its class: data_files = ("my.log",)'
+                f"needs to know which files hold a node's data, but {spec.system} does not "
+                "list any. Add them to the system's class, as in data_files = ('my.log',)"
             )
         for file in system.data_files:
             if ".." in file.split("/"):
                 return (
-                    f"damages files in a node's data directory, but data_files of {spec.system} names "
-                    f"{file!r}, which may be outside it"
+                    "only corrupts files inside a node's data directory, but the data_files "
+                    f"of {spec.system} include {file!r}, which may be outside it"
                 )
         return None
 
     def draw(self, stream: Stream) -> Injection:
-        """At most a minority, and a random position in the file."""
+        """Draw at most a minority of the nodes, and a random position in the file."""
         position = round(stream.uniform(*self._positions), 3)
         target = stream.choice(("leader", "one", "minority"))
         return Injection(
-            self.name, (target,), {"where": position, "alone": self.kind in self.world.limits}
+            self.name, (target,), {"where": position, "alone": self.kind in self.run.limits}
         )
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Kill the node, damage its data, restart it, and check whether it runs."""
+        """Kill each target, corrupt its data, restart it, and check whether it stays up."""
         names = await self.resolve_targets(injection, record_leader=True)
         proofs = {name: proof for name in names if (proof := self.proof(name, None, "")).masked}
         damaged_nodes = tuple(name for name in names if name not in proofs)
-        isolate = bool(injection.parameters.get("alone", self.kind in self.world.limits))
+        isolate = bool(injection.parameters.get("alone", self.kind in self.run.limits))
         injection.parameters["alone"] = isolate
         damages: list[_Damage] = []
         repair = partial(self._repair, injection.id, isolate, damages)
         self.record(injection, nodes=damaged_nodes, undo=repair)
         if isolate and damaged_nodes:
             id_ = _isolation_id(injection.id)
-            links = tuple(links_of(damaged_nodes, self.world.spec.nodes))
+            links = tuple(links_of(damaged_nodes, self.run.spec.nodes))
             self.ledger.record_start(id_, "partition", Harm.LINKS, links=links)
-            await self.world.testbed.net.cut(id_, links)
+            await self.run.testbed.net.cut(id_, links)
         for proof in await gather_in_order(
             [self._damage(name, injection, damages) for name in damaged_nodes]
         ):
@@ -131,7 +133,7 @@ class _DataFault(FaultInjector):
     # --- damage -----------------------------------------------------------------------------------
 
     async def _damage(self, name: str, injection: Injection, damages: list[_Damage]) -> Proof:
-        node = self.world.testbed.node(name)
+        node = self.run.testbed.node(name)
         files = await self._files(name)
         await node.kill()
         file = await self._choose_file(name, injection, files)
@@ -149,19 +151,21 @@ class _DataFault(FaultInjector):
         file_name = path.rpartition("/")[2]
         if content == original:
             return Proof(
-                target=name, effective=False, observed=f"{file_name} is whole; it {outcome}"
+                target=name,
+                effective=False,
+                observed=f"{file_name} is unchanged; the node {outcome}",
             )
         verb = "differs" if len(content) == len(original) else "ends"
         difference = f"{verb} at byte {position}"
-        observed = f"{file_name} of {len(original)} bytes {difference}; the node {outcome}"
+        observed = f"{file_name} ({len(original)} bytes) {difference}; the node {outcome}"
         return Proof(target=name, effective=True, observed=observed)
 
     async def _files(self, name: str) -> tuple[str, ...]:
-        """The files in the node's data directory; empty if no command can be run there.
+        """List the files in the node's data directory, if commands can be run on the node.
 
-        Links are not followed, so no file outside the directory is listed.
+        Symbolic links are not followed, so no file outside the directory is listed.
         """
-        node = self.world.testbed.node(name)
+        node = self.run.testbed.node(name)
         if not node.data_dir:
             return ()
         find = ("find", node.data_dir, "-type", "f", "-size", "+0")
@@ -177,83 +181,90 @@ class _DataFault(FaultInjector):
     async def _choose_file(
         self, name: str, injection: Injection, files: Sequence[str]
     ) -> tuple[str, bytes] | None:
-        """A random file with the node's data, and its content."""
-        node = self.world.testbed.node(name)
+        """Return the path and contents of a random data file."""
+        node = self.run.testbed.node(name)
         folder = f"{node.data_dir}/" if node.data_dir else ""
         candidates: list[tuple[str, bytes]] = []
-        for file in _expand_patterns(self.world.data_files, files):
+        for file in _expand_patterns(self.run.data_files, files):
             try:
                 content = await node.get(folder + file)
             except (FileNotFoundError, HostError):
                 continue  # not every node has every file
             if content:
                 candidates.append((folder + file, content))
-        stream = self.world.random.stream("damage", injection.id, name)
+        stream = self.run.random.stream("damage", injection.id, name)
         return stream.choice(candidates) if candidates else None
 
     def _no_file_reason(self, files: Sequence[str]) -> str:
         if not files:
-            return "it has written nothing yet"
+            return "the node has not written any data yet"
         ellipsis = ", ..." if len(files) > _NAMES_MAX else ""
         return (
-            f"data_files: nothing that it has written matches {', '.join(self.world.data_files)}; "
-            f"it has {', '.join(files[:_NAMES_MAX])}{ellipsis}"
+            f"no file matches data_files ({', '.join(self.run.data_files)}); the node has "
+            f"{', '.join(files[:_NAMES_MAX])}{ellipsis}"
         )
 
     async def _restart(self, name: str) -> str:
-        node = self.world.testbed.node(name)
+        node = self.run.testbed.node(name)
         try:
             await node.restart()
             for _ in range(_POLLS):
                 if node.state().status != "running":
                     break
-                await asyncio.sleep(_SETTLE_T * self.world.election_s / _POLLS)
+                await asyncio.sleep(_SETTLE_T * self.run.election_s / _POLLS)
         except NodeFailed:
-            pass  # its log is read below
+            pass  # the log is read below
         if node.state().status == "running":
-            return "runs on it"
+            return "kept running"
         tail = lines_since_start(await node.log_tail(_LOG_LINES))
         log = [line for line in tail if line.strip()]
-        return f"ended: {log[-1].strip()[:300]}" if log else "ended"
+        return f"exited: {log[-1].strip()[:300]}" if log else "exited"
 
     # --- repair -----------------------------------------------------------------------------------
 
     async def _repair(self, id_: str, isolated: bool, damages: list[_Damage]) -> None:
-        """Undo the damage, unless the node has written to the damaged page since.
+        """Undo the corruption, unless the node has since written to the corrupted page.
 
-        If the node was isolated, its writes are discarded, because no other node has seen them.
+        If the node was partitioned, its writes are discarded, because no other node has seen them.
         """
         for damage in damages:
-            node = self.world.testbed.node(damage.node)
-            if not isolated and damage.mend(await self._read(damage)) is None:
+            node = self.run.testbed.node(damage.node)
+            if not isolated and damage.repair(await self._read(damage)) is None:
                 continue
             await node.kill()
             repaired_content = (
-                damage.original if isolated else damage.mend(await self._read(damage))
+                damage.original if isolated else damage.repair(await self._read(damage))
             )
             if repaired_content is not None:
                 await node.put(damage.path, repaired_content)
         if isolated:
-            await self.world.testbed.net.heal(_isolation_id(id_))
+            await self.run.testbed.net.heal(_isolation_id(id_))
             await self.ledger.end("partition", _isolation_id(id_))
         for damage in damages:
             await self.restart_if_free(damage.node)
 
     async def _read(self, damage: _Damage) -> bytes:
-        """The current content of the file; empty if there is none."""
+        """Return the current contents of the file, or empty bytes if it does not exist."""
         try:
-            return await self.world.testbed.node(damage.node).get(damage.path)
+            return await self.run.testbed.node(damage.node).get(damage.path)
         except (FileNotFoundError, HostError):
             return b""
 
 
 class BitFlip(_DataFault):
+    """Kills each target, flips one bit in one of its data files, and restarts it.
+
+    The proof is that the file differs when it is read back. If the system's fault model includes
+    this fault, the node is also partitioned from the others. Healing restores the original data and
+    restarts the node, unless an unpartitioned node has overwritten the corrupted page.
+    """
+
     name = "bit-flip"
-    description = "a node is restarted on data with a flipped bit"
-    legend = "data with a flipped bit"
+    description = "Flips one bit in a node's data file and restarts the node."
+    legend = "bit flipped in a data file"
     kind = Fault.BIT_FLIP
 
-    _positions = (0.02, 0.5)  # in old data
+    _positions = (0.02, 0.5)  # in older data
 
     def _damaged(self, content: bytes, position: int) -> bytes:
         flipped = content[position] ^ 1 << position % 8
@@ -261,9 +272,16 @@ class BitFlip(_DataFault):
 
 
 class Truncate(_DataFault):
+    """Kills each target, truncates one of its data files, and restarts it.
+
+    The proof is that the file is shorter when it is read back. If the system's fault model includes
+    this fault, the node is also partitioned from the others. Healing restores the original data and
+    restarts the node, unless an unpartitioned node has since written to the file.
+    """
+
     name = "truncate"
-    description = "a node is restarted on a truncated data file"
-    legend = "data truncated"
+    description = "Truncates one of a node's data files and restarts the node."
+    legend = "data file truncated"
     kind = Fault.TRUNCATE
 
     _positions = (0.3, 0.95)
@@ -273,12 +291,12 @@ class Truncate(_DataFault):
 
 
 def _isolation_id(id_: str) -> str:
-    """The id of the partition that isolates the damaged node."""
+    """Return the id of the partition that isolates the corrupted node."""
     return f"{id_}-alone"
 
 
 def _written_size(content: bytes) -> int:
-    r"""The size of a file without the zeros at its end, if it was allocated in advance.
+    r"""Return the size of a file, excluding trailing zeros if it was preallocated.
 
     >>> _written_size(b"log" + bytes(9000)), _written_size(b"0 and 0\0\0")
     (3, 9)
@@ -288,7 +306,7 @@ def _written_size(content: bytes) -> int:
 
 
 def _expand_patterns(names: Sequence[str], existing_files: Sequence[str]) -> Iterator[str]:
-    """The names, with each pattern replaced by the ``existing_files`` that match it.
+    """Yield the names, expanding each glob pattern against ``existing_files``.
 
     >>> files = ["a.log", "b/c.log", "b/d/e.log", "b/f"]
     >>> names = ("x.log", "*.log", "**/*.log", "b/**", "b/?")

@@ -1,11 +1,12 @@
-"""Disk faults: every write fails, no space is left, or fsyncs are slow.
+"""Disk faults: failing writes, a full disk, and slow fsyncs.
 
-A node may react to a failing disk as it likes.  Most databases exit, because after a failed fsync
-it is unknown which bytes are on the disk.  Such an exit is expected, and no crash (see
-``checkers.node_crash``); the stop repairs the disk and restarts the node.
+A node may react to a failing disk in any way. Most databases exit, because the contents of the disk
+are unknown after a failed fsync. Such an exit is expected and does not count as a crash (see
+``checkers.node_crash``). The stop repairs the disk and restarts the node.
 
-The proof is the error at the end of the node's log, or the statistics of its disk.  minitikv keeps
-these itself; the data of other programs are on a file system that does, see ``substrates.lossy_disk``.
+The proof is either the error at the end of the node's log or the statistics of its disk. minitikv
+keeps these statistics itself. For other programs, the file system in ``substrates.lossy_disk``
+keeps them.
 """
 
 from __future__ import annotations
@@ -27,26 +28,26 @@ from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
 _ROLES = ("leader", "leader", "one", "minority", "majority", "all")
 _POLLS = 20
 _WAIT_T = 2.0
-"""How many election timeouts a start waits for its effect, and how often it polls."""
+"""How many election timeouts a start waits for its effect, and how many times it polls."""
 _EXIT_WAIT_S = 6.0
-"""How long to wait until a node exits by itself; PostgreSQL waits this long for its last client."""
+"""How long to wait for a node to exit. PostgreSQL waits this long for its last client."""
 _LOG_LINES = 40
 _SYNCS_MIN = 3
-"""With fewer fsyncs than this, fast ones do not disprove the fault."""
+"""The minimum number of fast fsyncs that disproves the fault."""
 
 DiskReports = Mapping[str, Mapping[str, Any]]
-"""The fsync statistics of each node that answers, by name."""
+"""The fsync statistics of each node that responded, by name."""
 
 
 class _StartState(msgspec.Struct, kw_only=True):
-    """The state when a fault started.
+    """The state at the start of a fault.
 
     Attributes:
-        extra_ms: how much longer an fsync takes.
+        extra_ms: the delay that is added to each fsync.
         error: the error with which writes fail.
-        masks: for each dead or paused target, the fault that caused it.
+        masks: for each dead or paused target, the fault that is responsible.
         before: the statistics at the start.
-        after: the statistics a little later, once all fsyncs from before the fault had ended.
+        after: the statistics shortly afterward, when all earlier fsyncs have finished.
     """
 
     extra_ms: float
@@ -58,12 +59,12 @@ class _StartState(msgspec.Struct, kw_only=True):
 
 
 class _DiskFault(FaultInjector):
-    """Several disk faults may be active on one node; the worst of them applies."""
+    """The base class of disk faults. If several are active on a node, the worst one applies."""
 
     _error: ClassVar[str | None] = None
 
     async def _apply(self, names: tuple[str, ...]) -> None:
-        """Set the disks according to the active faults."""
+        """Configure the disks to match the active faults."""
         raise NotImplementedError
 
     async def _repair(self, names: tuple[str, ...]) -> None:
@@ -76,7 +77,7 @@ class _DiskFault(FaultInjector):
             error=self._error,
             masks={name: mask for name in names if (mask := self.down(name))},
             incarnations={
-                name: self.world.testbed.node(name).state().incarnation for name in names
+                name: self.run.testbed.node(name).state().incarnation for name in names
             },
         )
         entry = self.record(
@@ -87,48 +88,54 @@ class _DiskFault(FaultInjector):
         return entry
 
     def _active_faults(self, name: str) -> list[_StartState]:
-        """The active disk faults of a node, the newest first."""
+        """Return the active disk faults of a node, newest first."""
         entries = reversed(self.ledger.active_entries())
         states = (entry.start_data for entry in entries if name in entry.nodes)
         return [state for state in states if isinstance(state, _StartState)]
 
     async def _disk_reports(self, names: tuple[str, ...]) -> DiskReports:
-        async def ask(name: str) -> Mapping[str, Any]:
+        async def query(name: str) -> Mapping[str, Any]:
             try:
-                return await self.world.testbed.node(name).control("disk-seen", {})
+                return await self.run.testbed.node(name).control("disk-seen", {})
             except (ConnectionError, TimeoutError):
                 return {}
 
-        answers = await gather_in_order([ask(name) for name in names])
-        return {name: report for name, report in zip(names, answers, strict=True) if report}
+        responses = await gather_in_order([query(name) for name in names])
+        return {name: report for name, report in zip(names, responses, strict=True) if report}
 
     def _hidden_by(self, name: str, entry: Entry) -> tuple[bool, str | None]:
-        """Whether this node's fsyncs prove nothing, and the other fault that causes that, if any."""
+        """Return whether the node's fsyncs are unusable as proof, and the masking fault if any."""
         state: _StartState = entry.start_data
         other_fault = state.masks.get(name) or self.ledger.disturbance(
             (name,), HOLDS, since_event=entry.start_event, except_id=entry.id
         )
-        incarnation = self.world.testbed.node(name).state().incarnation
+        incarnation = self.run.testbed.node(name).state().incarnation
         was_restarted = incarnation != state.incarnations[name]
         return other_fault is not None or was_restarted, other_fault
 
 
 class SlowDisk(_DiskFault):
+    """Adds ``extra_ms`` to every fsync on the targets.
+
+    The proof is the mean fsync duration during the fault, compared with the mean before it. Healing
+    removes the delay.
+    """
+
     name = "disk-slow"
-    description = "fsyncs are slow"
+    description = "Delays every fsync on some nodes."
     legend = "disk slow"
     kind = Fault.DISK_SLOW
     required_parameters = ("extra_ms",)
     is_instant = True
 
     def draw(self, stream: Stream) -> Injection:
-        """An fsync takes 0.1 to 0.5 election timeouts longer."""
+        """Draw an fsync delay of 0.1 to 0.5 election timeouts."""
         target = stream.choice(_ROLES)
-        extra_ms = round(self.world.election_s * 1000 * stream.uniform(0.1, 0.5), 1)
+        extra_ms = round(self.run.election_s * 1000 * stream.uniform(0.1, 0.5), 1)
         return Injection(self.name, (target,), {"extra_ms": extra_ms})
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """The proof comes with the stop."""
+        """Slow down the disks. The proof is collected at the stop."""
         await self._inject(injection)
         return ()
 
@@ -148,23 +155,23 @@ class SlowDisk(_DiskFault):
 
     async def _slow(self, name: str, extra_ms: float) -> None:
         try:
-            await self.world.testbed.slow_disk(name, extra_ms)
+            await self.run.testbed.slow_disk(name, extra_ms)
         except TimeoutError:  # the node is paused
             self.ledger.heal_later(name, partial(self._slow, name, extra_ms))
         except ConnectionError:
-            return  # a dead node starts with a fast disk
+            return  # a dead node restarts with a fast disk
 
     def _slowness_proof(self, name: str, entry: Entry, reports: DiskReports) -> Proof:
-        """Compare the average duration of fsyncs with those before the fault."""
+        """Compare the mean fsync duration with the mean before the fault."""
         before, after = entry.start_data.before.get(name), reports.get(name)
         is_hidden, other_fault = self._hidden_by(name, entry)
         if is_hidden or before is None or after is None:
             return Proof(
-                target=name, masked=other_fault, observed="its syncs could not be timed"
+                target=name, masked=other_fault, observed="the node's syncs could not be timed"
             )
         count = after["syncs"] - before["syncs"]
         if not count:
-            return Proof(target=name, masked=IDLENESS, observed="it synced nothing")
+            return Proof(target=name, masked=IDLENESS, observed="the node performed no syncs")
         extra_ms = entry.start_data.extra_ms
         took_ms = (after["sync_ns"] - before["sync_ns"]) / 1e6 / count
         usual_ms = before["sync_ns"] / 1e6 / max(1, before["syncs"])
@@ -173,14 +180,24 @@ class SlowDisk(_DiskFault):
             effective = True
         elif count >= _SYNCS_MIN and took_ms < extra_ms / 2:
             effective = False
-        words = f"{count} syncs took {took_ms:.1f} ms, and {usual_ms:.1f} before"
-        return Proof(target=name, effective=effective, observed=words)
+        observed_text = (
+            f"{count} syncs took {took_ms:.1f} ms on average, compared with {usual_ms:.1f} "
+            "ms before"
+        )
+        return Proof(target=name, effective=effective, observed=observed_text)
 
 
 class DiskError(_DiskFault):
+    """Makes every write and fsync on the targets fail with EIO.
+
+    The proof is a failed write in the node's log or in the disk's statistics. A node may exit in
+    response, which does not count as a crash. Healing repairs the disk and restarts the nodes that
+    exited.
+    """
+
     name = "disk-error"
-    description = "writes to disk fail (EIO); a node that exits is restarted later"
-    legend = "disk fails"
+    description = "Makes disk writes on some nodes fail with an I/O error (EIO)."
+    legend = "disk I/O errors"
     kind = Fault.DISK_ERROR
     harm = Harm.FAILING
 
@@ -196,9 +213,9 @@ class DiskError(_DiskFault):
             proofs = [await self._failure_proof(name, entry) for name in entry.nodes]
             if all(proof.effective or proof.masked for proof in proofs):
                 return proofs
-            await asyncio.sleep(_WAIT_T * self.world.election_s / _POLLS)
+            await asyncio.sleep(_WAIT_T * self.run.election_s / _POLLS)
         entry.start_data.after = await self._disk_reports(entry.nodes)
-        # If no node has written yet, the proof comes with the stop.
+        # If no node has written yet, the proof is collected at the stop.
         return proofs if any(proof.effective for proof in proofs) else ()
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
@@ -217,25 +234,26 @@ class DiskError(_DiskFault):
 
     async def _fail(self, name: str, error: str | None) -> None:
         try:
-            await self.world.testbed.fail_disk(name, error)
+            await self.run.testbed.fail_disk(name, error)
         except TimeoutError:
             if error is None:
                 self.ledger.heal_later(name, partial(self._fail, name, None))
         except ConnectionError:
-            return  # a dead node starts with a working disk
+            return  # a dead node restarts with a working disk
 
     async def _repair(self, names: tuple[str, ...]) -> None:
         await self._apply(names)
         await gather_in_order([self._revive(name) for name in names])
 
     async def _revive(self, name: str) -> None:
-        """Restart a node that has exited because of its disk, or is about to exit.
+        """Restart a node that has exited, or is about to exit, because of its disk.
 
-        A server with many processes may take seconds to exit.  If it syncs again, it keeps running.
+        A server with many processes can take seconds to exit. If it syncs again, it is assumed to
+        keep running.
         """
         first_report = (await self._disk_reports((name,))).get(name, {})
         for _ in range(_POLLS if first_report.get("error") else 0):
-            if self.world.testbed.node(name).state().status != "running":
+            if self.run.testbed.node(name).state().status != "running":
                 break
             report = (await self._disk_reports((name,))).get(name, first_report)
             if report["syncs"] > first_report["syncs"]:
@@ -244,8 +262,8 @@ class DiskError(_DiskFault):
         await self.restart_if_free(name)
 
     async def _failure_proof(self, name: str, entry: Entry) -> Proof:
-        """Whether a write of the node has failed, according to its log or the disk's statistics."""
-        node = self.world.testbed.node(name)
+        """Check the node's log and the disk's statistics for a failed write."""
+        node = self.run.testbed.node(name)
         start_state: _StartState = entry.start_data
         is_hidden, other_fault = self._hidden_by(name, entry)
         report = (await self._disk_reports((name,))).get(name)
@@ -255,29 +273,40 @@ class DiskError(_DiskFault):
             error_text = DISK_ERROR_TEXTS[str(self.kind)]
             log = lines_since_start(await node.log_tail(_LOG_LINES))
             line = next((line for line in reversed(log) if error_text in line.lower()), error)
-            observed = "ended by itself" + (f": {line.strip()[:200]}" if line else "")
+            observed = "the node exited" + (f": {line.strip()[:200]}" if line else "")
             return Proof(target=name, effective=True if line else None, observed=observed)
         if is_hidden or report is None:
             return Proof(
-                target=name, masked=other_fault, observed="its disk could not be looked at"
+                target=name,
+                masked=other_fault,
+                observed="the node's disk statistics could not be read",
             )
         if error:
             return Proof(target=name, effective=True, observed=f"a write failed: {error}")
         reference = start_state.after.get(name)
         if reference is None:
-            return Proof(target=name, observed="it has written nothing yet")
+            return Proof(target=name, observed="the node has not written any data yet")
         needed_no_space = "growths" in report and report["growths"] == reference["growths"]
         if self.kind is Fault.DISK_FULL and needed_no_space:
-            return Proof(target=name, masked=IDLENESS, observed="it needed no more space")
+            return Proof(
+                target=name, masked=IDLENESS, observed="the node did not need more disk space"
+            )
         sync_count = report["syncs"] - reference["syncs"]
         if not sync_count:
-            return Proof(target=name, masked=IDLENESS, observed="it synced nothing")
+            return Proof(target=name, masked=IDLENESS, observed="the node performed no syncs")
         return Proof(target=name, effective=False, observed=f"{sync_count} syncs succeeded")
 
 
 class FullDisk(DiskError):
+    """Makes writes and fsyncs on the targets fail with ENOSPC.
+
+    The proof is a failed write in the node's log or in the disk's statistics. No proof is required
+    for a node that needed no more space. A node may exit in response, which does not count as a
+    crash. Healing repairs the disk and restarts the nodes that exited.
+    """
+
     name = "disk-full"
-    description = "no space is left on the disk; a node that exits is restarted later"
+    description = "Makes disk writes on some nodes fail because the disk is full (ENOSPC)."
     legend = "disk full"
     kind = Fault.DISK_FULL
 

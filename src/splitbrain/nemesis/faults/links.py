@@ -1,10 +1,10 @@
-"""Link faults other than partitions: delay, low bandwidth, loss, duplication, reordering, corruption.
+"""Link faults other than partitions, such as delay, loss and low bandwidth.
 
-A delay is proven by echoes before and after, and low bandwidth by the time that a burst of bytes
-takes.  The other faults are random, so they are proven by counts: both ends of each link count
-messages at the start and at the stop.  Only links without other faults are used, because a kill or a
-partition loses messages, too.  If few messages were sent, an observed effect proves the fault, but a
-missing one does not disprove it.
+A delay is proven by round-trip times before and after the injection, and low bandwidth by the time
+that a burst of bytes takes. The other faults are probabilistic, so they are proven by message
+counters, which both ends of each link report at the start and at the stop. Only links without other
+faults are counted, because a kill or a partition also loses messages. If few messages were sent, an
+observed effect proves the fault, but its absence does not disprove it.
 """
 
 from __future__ import annotations
@@ -27,9 +27,12 @@ from splitbrain.nemesis.targets import resolve_roles
 
 _TIMED_FAULTS = (Fault.DELAY, Fault.RATE)
 _EXPECTED_MIN = 20
-"""If fewer messages than this are expected to be hit, a missing effect disproves nothing."""
-_PROOF_SHARE = 0.4
-"""The share of the expected hits that proves the fault: by chance 20 give fewer once in 1000 times."""
+"""The minimum expected number of affected messages for the fault to be disproven."""
+_PROOF_FRACTION = 0.4
+"""The fraction of the expected count that proves the fault.
+
+With 20 expected, a lower count occurs by chance about once in 1,000 injections.
+"""
 _ECHOES = 3
 _BURST_BYTES = 1200
 _MESSAGE_BITS_MIN = 240
@@ -43,7 +46,7 @@ Counts = Mapping[Link, LinkCount]
 def links_of(
     targets: Collection[str], nodes: Sequence[str], direction: object = None
 ) -> list[Link]:
-    """The directed links between these nodes and all others.
+    """Return the directed links between the targets and all other nodes.
 
     >>> links_of(("n1",), ("n1", "n2")), links_of(("n1",), ("n1", "n2"), "to")
     ([('n1', 'n2'), ('n2', 'n1')], [('n2', 'n1')])
@@ -54,14 +57,14 @@ def links_of(
 
 
 class _StartState(msgspec.Struct, frozen=True):
-    """The state when a fault started."""
+    """The state at the start of a fault."""
 
     counts: Counts
     incarnations: Mapping[str, int]
 
 
 def _counts_between(before: Counts, after: Counts, links: Iterable[Link]) -> LinkCount:
-    """The total counts of ``links`` between two readings."""
+    """Sum the counts of ``links`` between two readings."""
     total = dict.fromkeys(LinkCount.__struct_fields__, 0)
     for link in links:
         first, last = before.get(link, LinkCount()), after.get(link, LinkCount())
@@ -71,12 +74,12 @@ def _counts_between(before: Counts, after: Counts, links: Iterable[Link]) -> Lin
 
 
 class _LinkFault(FaultInjector):
-    """Shapes all links of the targets.
+    """Applies a ``Shape`` to all links of the targets.
 
-    With the parameter "direction", ``from`` or ``to``, only what the targets send or receive is hit.
-    A schedule may also name directed links: parameters {"links": [["n1", "n3"]], ...}.  In both cases
-    start and stop take no time.  So no echoes are sent, and the counts are the proof of a delay,
-    too, where they can be read at once.
+    If the ``direction`` parameter is ``from`` or ``to``, only outgoing or incoming messages are
+    affected. A schedule can also list directed links, as in {"links": [["n1", "n3"]]}. In both
+    cases the start and the stop must take no time, so no echoes are sent. A delay is then also
+    proven by counters, if they can be read instantly.
     """
 
     harm = Harm.LINKS
@@ -84,12 +87,12 @@ class _LinkFault(FaultInjector):
     is_instant = True
 
     effect: ClassVar[Fault]
-    """What happens to messages."""
+    """The fault's effect on messages."""
 
     def draw(self, stream: Stream) -> Injection:
-        """A moderate size, on the links of some nodes."""
-        election_ms = self.world.election_s * 1000
-        # All of these are always drawn, so that a seed gives the same targets for each of them.
+        """Draw a moderate magnitude and a target role."""
+        election_ms = self.run.election_s * 1000
+        # Always draw all of these, so that a seed gives the same targets for every effect.
         common_sizes: dict[Fault, dict[str, Any]] = {
             Fault.DELAY: {
                 "delay_ms": round(election_ms * stream.uniform(0.02, 0.3), 1),
@@ -108,18 +111,18 @@ class _LinkFault(FaultInjector):
         raise NotImplementedError
 
     def aim(self, injection: Injection, node: str) -> None:
-        """The node has the role ``leader``.  There is no time for echoes, so the links are listed."""
+        """Resolve the links with ``node`` as the leader, since there is no time for echoes."""
         super().aim(injection, node)
         parameters = injection.parameters
         if "links" not in parameters:
-            injection.targets = resolve_roles(self.world, injection, (node,))
+            injection.targets = resolve_roles(self.run, injection, (node,))
             links = links_of(
-                injection.targets, self.world.spec.nodes, parameters.get("direction")
+                injection.targets, self.run.spec.nodes, parameters.get("direction")
             )
             parameters["links"] = [list(link) for link in links]
 
     def _links(self, names: tuple[str, ...], parameters: Mapping[str, Any]) -> Cut:
-        nodes = self.world.spec.nodes
+        nodes = self.run.spec.nodes
         given_links = parameters.get("links")
         if given_links is not None:
             return tuple((str(i), str(j)) for i, j in given_links)
@@ -129,8 +132,8 @@ class _LinkFault(FaultInjector):
         return tuple(links)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Shape the links; the proof of random faults comes with the stop."""
-        parameters, net = injection.parameters, self.world.testbed.net
+        """Shape the links. For probabilistic faults, the proof is collected at the stop."""
+        parameters, net = injection.parameters, self.run.testbed.net
         if "links" not in parameters:
             await self.resolve_targets(injection)
         links = self._links(injection.targets, parameters)
@@ -145,11 +148,11 @@ class _LinkFault(FaultInjector):
         return ()
 
     async def _shape(self, injection: Injection, links: Cut, *, with_counts: bool) -> Shape:
-        """Shape the links; ``with_counts``: the stop compares their counts."""
+        """Shape the links. If ``with_counts`` is true, save their counters for the stop."""
         shape = Shape(
             **{k: v for k, v in injection.parameters.items() if k in Shape.__struct_fields__}
         )
-        net = self.world.testbed.net
+        net = self.run.testbed.net
         entry = self.record(injection, links=links, undo=partial(net.heal, injection.id))
         if with_counts:
             entry.start_data = _StartState(await net.counts(), self._incarnations())
@@ -157,13 +160,13 @@ class _LinkFault(FaultInjector):
         return shape
 
     def _incarnations(self) -> Mapping[str, int]:
-        nodes = self.world.testbed.nodes
+        nodes = self.run.testbed.nodes
         return {name: node.state().incarnation for name, node in nodes.items()}
 
     # --- delay and rate -------------------------------------------------------------------------
 
     async def _start_timed(self, injection: Injection, links: Cut) -> Proof:
-        unused_links = await undialled(self.world.testbed.net, links)
+        unused_links = await undialled(self.run.testbed.net, links)
         used_links = tuple(link for link in links if link not in unused_links)
         reasons = [self._disturbed_by(link) for link in used_links if CLIENT not in link]
         mask = reasons[0] if reasons and None not in reasons else None
@@ -173,12 +176,14 @@ class _LinkFault(FaultInjector):
         if links and not used_links:
             return Proof(target=target, observed=UNDIALLED)
         if pair is None or before_ms is None:
-            return Proof(target=target, masked=mask, observed="no echo came back before")
+            return Proof(
+                target=target, masked=mask, observed="no echo returned before the fault"
+            )
         prove = self._bandwidth_proof if self.effect is Fault.RATE else self._delay_proof
         return await prove(target, pair, before_ms, shape)
 
     def _disturbed_by(self, link: Link) -> str | None:
-        """Another fault that makes an echo over this link meaningless now, or None."""
+        """Return another fault that would distort an echo over this link, or None."""
         for direction in (link, link[::-1]):
             other_fault = self.ledger.disturbance(direction, Harm.LINKS)
             if other_fault is not None:
@@ -186,20 +191,20 @@ class _LinkFault(FaultInjector):
         return next(filter(None, (self.down(end) for end in link if end != CLIENT)), None)
 
     async def _echo_before(self, links: Cut) -> tuple[Link | None, float | None]:
-        """Two nodes whose links have no other fault, and how long an echo or a burst takes."""
+        """Choose a link without other faults, and time an echo or a burst over it."""
         undisturbed_links = [
             link for link in links if CLIENT not in link and self._disturbed_by(link) is None
         ]
         measure = self._burst_ms if self.effect is Fault.RATE else self._echo_ms
         for pair in undisturbed_links[:_PAIRS_MAX]:
-            took_ms = await measure(pair, self.world.election_s)
+            took_ms = await measure(pair, self.run.election_s)
             if took_ms is not None:
                 return pair, took_ms
         return None, None
 
     async def _echo_ms(self, pair: Link, timeout_s: float) -> float | None:
-        """The fastest of a few echoes, because a busy machine can only make them slower."""
-        net = self.world.testbed.net
+        """Return the fastest of several echoes, since load on the machine only adds delay."""
+        net = self.run.testbed.net
         trips_ms: list[float] = []
         for _ in range(_ECHOES):
             trip_ms = await net.round_trip_ms(*pair, timeout_s=timeout_s)
@@ -215,14 +220,17 @@ class _LinkFault(FaultInjector):
         timeout_s = 4 * (shape.delay_ms + shape.jitter_ms) / 1000 + 2.0
         after_ms = await self._echo_ms(pair, timeout_s)
         if after_ms is None:
-            return Proof(target=target, observed="no echo came back")
-        words = f"echo {pair[0]}-{pair[1]} took {before_ms:.1f}, then {after_ms:.1f} ms"
+            return Proof(target=target, observed="no echo returned during the fault")
+        observed_text = (
+            f"an echo between {pair[0]} and {pair[1]} took {before_ms:.1f} ms before and "
+            f"{after_ms:.1f} ms during the fault"
+        )
         effective = _shows_delay(before_ms, after_ms, shape.delay_ms)
-        return Proof(target=target, effective=effective, observed=words)
+        return Proof(target=target, effective=effective, observed=observed_text)
 
     async def _burst_ms(self, pair: Link, timeout_s: float) -> float | None:
-        """The faster of two bursts."""
-        net = self.world.testbed.net
+        """Return the time of the faster of two bursts."""
+        net = self.run.testbed.net
         bursts = [
             await net.carry_ms(*pair, _BURST_BYTES, timeout_s=timeout_s) for _ in range(2)
         ]
@@ -231,29 +239,36 @@ class _LinkFault(FaultInjector):
     async def _bandwidth_proof(
         self, target: str, pair: Link, before_ms: float, shape: Shape
     ) -> Proof:
-        """The proof by a burst; one that is clearly faster than the bandwidth disproves the fault.
+        """Time a burst. One that is clearly faster than the limit allows disproves the fault.
 
-        On a busy machine its clock may start when the first bytes are already on their way.
+        The margin is needed because, on a busy machine, timing may start after the first bytes have
+        been sent.
         """
         min_ms = _BURST_BYTES * 8 / shape.rate_kbps
         timeout_s = 4 * min_ms / 1000 + 2.0
         after_ms = await self._burst_ms(pair, timeout_s)
-        words = f"a burst {pair[0]}-{pair[1]} took {before_ms:.0f}, then"
+        observed_text = (
+            f"a burst from {pair[0]} to {pair[1]} took {before_ms:.0f} ms before and"
+        )
         if after_ms is None:
             both_run = not any(self.down(end) for end in pair)
-            observed = f"{words} more than {timeout_s:.1f} s"
+            observed = f"{observed_text} more than {timeout_s:.1f} s during the fault"
             return Proof(target=target, effective=both_run or None, observed=observed)
         effective: bool | None = None
         if after_ms < 0.75 * min_ms:
             effective = False
         elif after_ms - before_ms >= min_ms / 2:
             effective = True
-        return Proof(target=target, effective=effective, observed=f"{words} {after_ms:.0f} ms")
+        return Proof(
+            target=target,
+            effective=effective,
+            observed=f"{observed_text} {after_ms:.0f} ms during the fault",
+        )
 
-    # --- random faults ----------------------------------------------------------------------------
+    # --- probabilistic faults ---------------------------------------------------------------------
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Heal the links, and compare their counts with those at the start."""
+        """Heal the links, and compare their counters with those at the start."""
         entry = self.entry(injection)
         if entry is None:
             return await super().stop(injection)
@@ -264,18 +279,18 @@ class _LinkFault(FaultInjector):
     async def _closing_counts(
         self, injection: Injection, opening: _StartState
     ) -> tuple[Counts, Counts]:
-        """Two readings; messages that were in flight at the first one have arrived at the second.
+        """Read the counters twice, so that messages in flight have arrived by the second time.
 
-        If the stop must take no time, both are the same.  Otherwise they are as close together as
-        possible, because messages that are sent in between hide lost ones.
+        If the stop must take no time, both readings are the same. Otherwise they are as close
+        together as possible, because messages that are sent in between would hide lost ones.
         """
-        net = self.world.testbed.net
+        net = self.run.testbed.net
         first = await net.counts()
         if "links" in injection.parameters:
             return first, first
-        band_counts = _counts_between(opening.counts, first, links=first.keys())
-        latency_s = band_counts.lateness_ns / 1e9 / max(1, band_counts.received)
-        await asyncio.sleep(min(0.1 * self.world.election_s, 4 * latency_s + 0.002))
+        interval_counts = _counts_between(opening.counts, first, links=first.keys())
+        latency_s = interval_counts.lateness_ns / 1e9 / max(1, interval_counts.received)
+        await asyncio.sleep(min(0.1 * self.run.election_s, 4 * latency_s + 0.002))
         return first, await net.counts()
 
     def _count_proof(
@@ -300,7 +315,9 @@ class _LinkFault(FaultInjector):
                 undisturbed_links.append(link)
         if not undisturbed_links:
             return Proof(
-                target=target, masked=mask, observed="no link was without another fault"
+                target=target,
+                masked=mask,
+                observed="every link was also affected by another fault",
             )
         opening = start_state.counts
         total = _counts_between(opening, first, undisturbed_links)
@@ -319,36 +336,37 @@ class _LinkFault(FaultInjector):
             return _latency_proof(target, total, delay_ms, min_ms, max_ms)
         count, lower_bound, probability_name, outcome = _hit_counts(self.effect, total, settled)
         expected = total.sent * float(injection.parameters.get(probability_name, 0.0))
-        words = f"{count} of {total.sent} {outcome}, {expected:.0f} expected"
+        observed_text = f"{count} of {total.sent} messages {outcome} ({expected:.0f} expected)"
         if self.effect in (Fault.REORDERING, Fault.STALE):
-            expected /= 4  # a message with none behind it is not overtaken
+            expected /= 4  # a message can be overtaken only if another follows it
         effective: bool | None = None
-        may_be_in_flight = first is last and self.effect is Fault.LOSS  # they look lost
-        if lower_bound > 0 and lower_bound >= _PROOF_SHARE * max(
+        # in-flight messages look lost
+        may_be_in_flight = first is last and self.effect is Fault.LOSS
+        if lower_bound > 0 and lower_bound >= _PROOF_FRACTION * max(
             expected, _EXPECTED_MIN if may_be_in_flight else 0
         ):
             effective = True
-        elif expected >= _EXPECTED_MIN and count < _PROOF_SHARE * expected:
+        elif expected >= _EXPECTED_MIN and count < _PROOF_FRACTION * expected:
             effective = False
         if effective is None and mask is not None:
-            return Proof(target=target, masked=mask, observed=words)
-        return Proof(target=target, effective=effective, observed=words)
+            return Proof(target=target, masked=mask, observed=observed_text)
+        return Proof(target=target, effective=effective, observed=observed_text)
 
     def _distance_range_ms(self, link: Link) -> tuple[float, float]:
-        """The shortest and the longest delay between the sites of the link's ends."""
-        spec = self.world.spec
+        """Return the minimum and maximum site-to-site delay of a link."""
+        spec = self.run.spec
         if CLIENT not in link:
             return (distance_ms(spec, *link),) * 2
         node = next(end for end in link if end != CLIENT)
         return 0.0, max(distance_ms(spec, node, other) for other in spec.nodes)
 
     def _has_counts(self, link: Link) -> bool:
-        """Whether the counts of this link can prove the fault; not those of our clients' links."""
+        """Whether this link's counters can prove the fault. Those of client links cannot."""
         return CLIENT not in link
 
 
 def _shows_delay(before_ms: float, after_ms: float, delay_ms: float) -> bool | None:
-    """Whether a round trip, which is delayed twice, proves the fault; under 1.5 delays disproves it."""
+    """Decide whether a round trip, which is delayed twice, proves or disproves the delay."""
     if after_ms < 1.5 * delay_ms:
         return False
     return True if after_ms - before_ms >= delay_ms else None
@@ -357,9 +375,9 @@ def _shows_delay(before_ms: float, after_ms: float, delay_ms: float) -> bool | N
 def _latency_proof(
     target: str, total: LinkCount, delay_ms: float, min_ms: float, max_ms: float
 ) -> Proof:
-    """Prove a delay by the average latency, which may include messages from before the fault.
+    """Prove a delay from the mean latency, which may include messages from before the fault.
 
-    Without the fault a message takes between ``min_ms`` and ``max_ms``.
+    Without the fault, a message takes between ``min_ms`` and ``max_ms``.
     """
     mean_ms = total.lateness_ns / 1e6 / max(1, total.received)
     effective: bool | None = None
@@ -367,12 +385,12 @@ def _latency_proof(
         effective = True
     elif total.received >= _EXPECTED_MIN // 4 and mean_ms - min_ms < delay_ms / 2:
         effective = False
-    words = f"{total.received} messages came {mean_ms:.1f} ms after they were sent"
-    return Proof(target=target, effective=effective, observed=words)
+    observed_text = f"{total.received} messages had a mean latency of {mean_ms:.1f} ms"
+    return Proof(target=target, effective=effective, observed=observed_text)
 
 
 def _min_delay_ms(parameters: Mapping[str, Any]) -> float:
-    """The minimum delay of each message under these parameters."""
+    """Return the minimum delay that these parameters add to each message."""
     rate_kbps = float(parameters.get("rate_kbps", 0.0))
     transmission_ms = _MESSAGE_BITS_MIN / rate_kbps if rate_kbps else 0.0
     return float(parameters.get("delay_ms", 0.0)) + transmission_ms
@@ -381,56 +399,89 @@ def _min_delay_ms(parameters: Mapping[str, Any]) -> float:
 def _hit_counts(
     effect: Fault, total: LinkCount, settled: LinkCount
 ) -> tuple[int, int, str, str]:
-    """The counted hits, their lower bound, the name of the probability's parameter, and a verb.
+    """Return the affected count, its lower bound, the probability parameter and a description.
 
-    Messages in flight look lost.  So the lower bound for losses uses the messages that were
-    received a little later.
+    Messages in flight look lost, so the lower bound for losses uses the later reading.
     """
     if effect is Fault.LOSS:
         count = total.sent - (total.received - total.duplicates)
         lower_bound = total.sent - (settled.received - settled.duplicates)
         return count, lower_bound, "loss", "lost"
     if effect is Fault.DUPLICATION:
-        return total.duplicates, total.duplicates, "duplicate", "doubled"
+        return total.duplicates, total.duplicates, "duplicate", "duplicated"
     if effect is Fault.CORRUPTION:
-        return total.damaged, total.damaged, "corrupt", "arrived damaged"
+        return total.damaged, total.damaged, "corrupt", "corrupted"
     if effect is Fault.STALE:
         stale = total.reordered + total.duplicates
-        return stale, stale, "stale", "arrived late or again"
+        return stale, stale, "stale", "delivered late or twice"
     return total.reordered, total.reordered, "reorder", "overtaken"
 
 
 class Delay(_LinkFault):
+    """Adds ``delay_ms``, plus up to ``jitter_ms``, to each message on the targets' links.
+
+    The proof is the round-trip time of an echo before and during the fault, or the mean message
+    latency if there is no time for echoes. Healing restores the links.
+    """
+
     name = "delay"
-    description = "messages are delayed"
+    description = "Delays the messages between some nodes and the rest of the cluster."
     legend = "messages delayed"
     kind = effect = Fault.DELAY
 
 
 class Loss(_LinkFault):
+    """Drops each message on the targets' links with the probability ``loss``.
+
+    The proof is the number of lost messages, taken from counters at both ends of each link. Healing
+    restores the links.
+    """
+
     name = "loss"
-    description = "messages are lost"
+    description = (
+        "Drops a fraction of the messages between some nodes and the rest of the cluster."
+    )
     legend = "messages lost"
     kind = effect = Fault.LOSS
 
 
 class Duplication(_LinkFault):
+    """Delivers each message on the targets' links twice with the probability ``duplicate``.
+
+    The proof is the number of duplicated messages, taken from counters at both ends of each link.
+    Healing restores the links.
+    """
+
     name = "duplication"
-    description = "messages are duplicated"
+    description = "Delivers a fraction of the messages between nodes twice."
     legend = "messages duplicated"
     kind = effect = Fault.DUPLICATION
 
 
 class Reordering(_LinkFault):
+    """Holds back each message on the targets' links with the probability ``reorder``.
+
+    The proof is the number of overtaken messages, taken from counters at both ends of each link.
+    Healing restores the links.
+    """
+
     name = "reordering"
-    description = "messages are reordered"
+    description = "Delivers a fraction of the messages between nodes out of order."
     legend = "messages reordered"
     kind = effect = Fault.REORDERING
 
 
 class Corruption(_LinkFault):
+    """Corrupts each message on the targets' links with the probability ``corrupt``.
+
+    The proof is the number of messages that receivers rejected because of their checksums. Healing
+    restores the links.
+    """
+
     name = "corruption"
-    description = "messages are corrupted, and rejected because of their checksums"
+    description = (
+        "Corrupts a fraction of the messages between nodes, so that they fail their checksums."
+    )
     legend = "messages corrupted"
     kind = effect = Fault.CORRUPTION
     required_parameters = ("corrupt",)
@@ -440,9 +491,15 @@ class Corruption(_LinkFault):
 
 
 class LowBandwidth(_LinkFault):
+    """Limits each of the targets' links to ``rate_kbps`` kilobits per second.
+
+    The proof is the time that a burst of bytes takes before and during the fault. Healing restores
+    the links.
+    """
+
     name = "rate"
-    description = "links have little bandwidth"
-    legend = "links slow"
+    description = "Limits the bandwidth between some nodes and the rest of the cluster."
+    legend = "bandwidth limited"
     kind = effect = Fault.RATE
     required_parameters = ("rate_kbps",)
 
@@ -451,10 +508,15 @@ class LowBandwidth(_LinkFault):
 
 
 class StaleMessages(_LinkFault):
+    """Delays single messages, or copies of them, by up to ``stale_ms`` while later ones pass.
+
+    Each message on the targets' links is affected with the probability ``stale``. The proof is the
+    number of overtaken or duplicated messages, taken from counters at both ends of each link.
+    Healing restores the links.
+    """
+
     name = "stale-messages"
-    description = (
-        "single messages arrive seconds late, or again, behind later ones (simulation only)"
-    )
+    description = "Delivers some messages, or copies of them, seconds late (simulation only)."
     legend = "stale messages"
     kind = effect = Fault.STALE
     required_parameters = ("stale", "stale_ms")
@@ -462,28 +524,42 @@ class StaleMessages(_LinkFault):
     def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
         return {
             "stale": round(stream.uniform(0.02, 0.3), 3),
-            "stale_ms": round(self.world.election_s * 1000 * stream.uniform(0.5, 5.0), 1),
+            "stale_ms": round(self.run.election_s * 1000 * stream.uniform(0.5, 5.0), 1),
         }
 
     def draw(self, stream: Stream) -> Injection:
         injection = super().draw(stream)
         if stream.choice((False, True)):
-            # A request that arrives after its client has gone on was kept by a connection.
+            # Models a request that sits in a connection's buffer until after its client has moved
+            # on.
             injection.parameters["clients"] = True
         return injection
 
 
 class Network(FaultInjector):
+    """Injects ``delay``, ``loss``, ``duplication`` or ``reordering``, chosen at random each time.
+
+    A delay is proven by round-trip times, and the others by message counters. Healing restores the
+    links.
+    """
+
     name = "network"
-    description = "messages are delayed, lost, duplicated or reordered"
+    description = "Delays, drops, duplicates or reorders the messages between nodes."
     members = (Delay, Loss, Duplication, Reordering)
     first_alone = True
 
 
 class OneWayDelay(FaultInjector):
+    """Injects ``delay`` on only the incoming or only the outgoing links of one node.
+
+    The proof is the mean message latency, on substrates whose counters can be read instantly.
+    Healing restores the links.
+    """
+
     name = "one-way-delay"
     description = (
-        "what a node sends, or what it receives, comes up to two election timeouts late"
+        "Delays either the incoming or the outgoing messages of one node by up to two "
+        "election timeouts."
     )
     members = (Delay,)
     first_alone = True
@@ -491,12 +567,12 @@ class OneWayDelay(FaultInjector):
     def draw(self, stream: Stream) -> Injection:
         parameters = {
             "direction": stream.choice(("from", "to")),
-            "delay_ms": round(self.world.election_s * 1000 * stream.uniform(0.3, 2.0), 1),
+            "delay_ms": round(self.run.election_s * 1000 * stream.uniform(0.3, 2.0), 1),
         }
         return Injection(Delay.name, (stream.choice(("leader", "one")),), parameters)
 
 
-# --- links of clients ------------------------------------------------------------------------------
+# --- client links ---------------------------------------------------------------------------------
 
 _LISTEN_T = 0.25
 _CONNECTIONS = 3
@@ -504,24 +580,26 @@ _PROBE_S = 5.0
 
 
 class _ClientLinkFault(_LinkFault):
-    """Shapes the links between our clients and the targets.
+    """Applies a ``Shape`` to the links between splitbrain's clients and the targets.
 
-    Requests and answers are delayed, lost or duplicated; the links between nodes are not affected.
-    As with TCP, a duplicated request is handled once.  In simulation both ends of these links count
-    messages, and the counts are the proof, as for all link faults.  On real substrates there are no
-    counts, so only the delay is possible, proven by how long a new connection takes before and
-    after.  ``local`` needs ``--option clients=cut``, which puts proxies in front of the nodes.
+    Requests and responses are delayed, lost or duplicated, and the links between nodes are not
+    affected. As with TCP, a duplicated request is handled only once. In simulation, the proof comes
+    from message counters, as for other link faults. Real substrates have no counters on these
+    links, so they support only a delay, which is proven by timing a new connection before and
+    after. The ``local`` substrate needs ``--option clients=cut``, which puts proxies in front of
+    the nodes.
 
-    Clients talk to few nodes at a time, mostly to leaders.  So a role stands for nodes that they do
-    talk to: in simulation by the counts of their links, on real substrates as the system reports.
+    Clients use only a few nodes at a time, mostly leaders, so roles are resolved to nodes that
+    clients are using. In simulation these are found from the counters, and on real substrates the
+    system reports them.
     """
 
     harm = Harm.NONE
     is_instant = False
 
     def draw(self, stream: Stream) -> Injection:
-        """A size at which some requests succeed and some fail."""
-        election_ms = self.world.election_s * 1000
+        """Draw a magnitude at which some requests succeed and some fail."""
+        election_ms = self.run.election_s * 1000
         sizes: dict[Fault, dict[str, Any]] = {
             Fault.DELAY: {
                 "delay_ms": round(election_ms * stream.uniform(0.02, 0.3), 1),
@@ -540,11 +618,11 @@ class _ClientLinkFault(_LinkFault):
         return tuple(link for node in names for link in ((CLIENT, node), (node, CLIENT)))
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Shape the links; if they are counted, the proof comes with the stop."""
+        """Shape the links. If they have counters, the proof is collected at the stop."""
         names = injection.targets = await self._choose_targets(injection)
         links = self._links(names, injection.parameters)
         injection.parameters = {"clients": True, **injection.parameters}
-        if self.world.testbed.net.counts_at_once:
+        if self.run.testbed.net.counts_at_once:
             await self._shape(injection, links, with_counts=True)
             return ()
         before_ms = await self._connection_ms(names[0])
@@ -553,30 +631,30 @@ class _ClientLinkFault(_LinkFault):
         return [self._connection_proof(names[0], shape.delay_ms, before_ms, after_ms)]
 
     async def _choose_targets(self, injection: Injection) -> tuple[str, ...]:
-        """The target nodes; a role is resolved to nodes that clients talk to, if there are enough."""
+        """Resolve the targets, preferring nodes that clients are using for any roles."""
         given = injection.targets
         names = await self.resolve_targets(injection)
-        if given and all(name in self.world.spec.nodes for name in given):
+        if given and all(name in self.run.spec.nodes for name in given):
             return names
         active_nodes = await self._active_nodes()
         active_targets = [name for name in names if name in active_nodes]
         other_active_nodes = [name for name in active_nodes if name not in names]
-        stream = self.world.random.stream("client-net", injection.id)
+        stream = self.run.random.stream("client-net", injection.id)
         missing_count = min(len(names) - len(active_targets), len(other_active_nodes))
         targets = {*active_targets, *stream.sample(other_active_nodes, missing_count)}
-        return tuple(name for name in self.world.spec.nodes if name in targets) or names
+        return tuple(name for name in self.run.spec.nodes if name in targets) or names
 
     async def _active_nodes(self) -> Sequence[str]:
-        """The nodes that clients talk to."""
-        net = self.world.testbed.net
+        """Return the nodes that clients are currently using."""
+        net = self.run.testbed.net
         if not net.counts_at_once:
-            return await self.context.system.nodes_in_use(self.world)
+            return await self.context.system.nodes_in_use(self.run)
         before = await net.counts()
-        await asyncio.sleep(_LISTEN_T * self.world.election_s)
+        await asyncio.sleep(_LISTEN_T * self.run.election_s)
         after = await net.counts()
         return [
             node
-            for node in self.world.spec.nodes
+            for node in self.run.spec.nodes
             if (link := (CLIENT, node)) in after
             and after[link].sent > (before[link].sent if link in before else 0)
         ]
@@ -585,16 +663,18 @@ class _ClientLinkFault(_LinkFault):
         self, node: str, delay_ms: float, before_ms: float | None, after_ms: float | None
     ) -> Proof:
         if before_ms is None or after_ms is None:
-            return self.proof(node, None, "no connection")
-        words = f"a connection took {before_ms:.1f}, then {after_ms:.1f} ms"
-        return self.proof(node, _shows_delay(before_ms, after_ms, delay_ms), words)
+            return self.proof(node, None, "could not connect to the node")
+        observed_text = (
+            f"connecting took {before_ms:.1f} ms before and {after_ms:.1f} ms during the fault"
+        )
+        return self.proof(node, _shows_delay(before_ms, after_ms, delay_ms), observed_text)
 
     async def _connection_ms(self, node: str) -> float | None:
-        """The time until the first reply on a new connection, the fastest of a few."""
+        """Return the fastest of several times to the first response on a new connection."""
         link, fastest_ms = (node, CLIENT), None
         for _ in range(_CONNECTIONS):
             began_ns = time.monotonic_ns()
-            reached = await self.world.testbed.net.reach((link,), timeout_s=_PROBE_S)
+            reached = await self.run.testbed.net.reach((link,), timeout_s=_PROBE_S)
             if reached.get(link):
                 took_ms = (time.monotonic_ns() - began_ns) / 1e6
                 fastest_ms = took_ms if fastest_ms is None else min(fastest_ms, took_ms)
@@ -605,26 +685,55 @@ class _ClientLinkFault(_LinkFault):
 
 
 class ClientDelay(_ClientLinkFault):
+    """Delays the messages between clients and the targets by ``delay_ms`` plus jitter.
+
+    The proof is the mean message latency in simulation, and the time to open a connection on real
+    substrates. Healing restores the links.
+    """
+
     name = "client-delay"
-    legend = "clients' messages delayed"
+    description = "Delays the messages between clients and some nodes."
+    legend = "client messages delayed"
     effect = Fault.DELAY
 
 
 class ClientLoss(_ClientLinkFault):
+    """Drops messages between clients and the targets with the probability ``loss``.
+
+    The proof is the number of lost messages, taken from counters at both ends of each link. Healing
+    restores the links.
+    """
+
     name = "client-loss"
-    legend = "clients' messages lost"
+    description = (
+        "Drops a fraction of the messages between clients and some nodes (simulation only)."
+    )
+    legend = "client messages lost"
     effect = Fault.LOSS
 
 
 class ClientDuplication(_ClientLinkFault):
+    """Duplicates messages between clients and the targets with the probability ``duplicate``.
+
+    The proof is the number of duplicated messages, taken from counters at both ends of each link.
+    Healing restores the links.
+    """
+
     name = "client-duplication"
-    legend = "clients' messages duplicated"
+    description = "Duplicates some of the messages between clients and nodes (simulation only)."
+    legend = "client messages duplicated"
     effect = Fault.DUPLICATION
 
 
 class ClientNetwork(FaultInjector):
+    """Injects ``client-delay``, ``client-loss`` or ``client-duplication``, chosen at random.
+
+    In simulation, the proof comes from message counters. Real substrates support only the delay,
+    which is proven by the time to open a connection. Healing restores the links.
+    """
+
     name = "client-net"
-    description = "clients' messages are delayed, lost or duplicated"
+    description = "Delays, drops or duplicates the messages between clients and nodes."
     members: ClassVar[tuple[type[_ClientLinkFault], ...]] = (
         ClientDelay,
         ClientLoss,
@@ -634,9 +743,9 @@ class ClientNetwork(FaultInjector):
     first_alone = True
 
     def draw(self, stream: Stream) -> Injection:
-        """Without counts only a delay can be proven."""
-        provable = self.members if self.world.testbed.net.counts_at_once else (ClientDelay,)
-        members = [member for member in provable if member.effect in self.world.faults]
+        """Draw a member. Without message counters, only a delay can be proven."""
+        provable = self.members if self.run.testbed.net.counts_at_once else (ClientDelay,)
+        members = [member for member in provable if member.effect in self.run.faults]
         return self.context.instance(stream.choice(members)).draw(stream)
 
 

@@ -1,8 +1,6 @@
-"""Faults of whole nodes: kill, power loss, out of memory, pause.
+"""Faults that affect a whole node: kill, power loss, out of memory and pause.
 
-The proof is that all processes of the node are gone, or stopped.  For a power loss it also says what
-the node's disk lost, if the disk can tell.  A program that had synced everything has correctly lost
-nothing; one that never wrote to the disk proves nothing.
+If several faults keep a node dead or paused, it runs again when the last of them ends.
 """
 
 from __future__ import annotations
@@ -20,17 +18,21 @@ _NAMES_MAX = 3
 
 
 class Kill(FaultInjector):
-    """If two faults keep a node dead or paused, it runs again when the last of them ends."""
+    """Kills every process of the target nodes with SIGKILL. All written data is preserved.
+
+    The proof is that the processes are gone. Healing restarts the nodes, unless another fault is
+    still keeping them down.
+    """
 
     name = "kill"
-    description = "SIGKILL; restarted later"
+    description = "Kills some nodes with SIGKILL, and restarts them later."
     legend = "node killed"
     kind = Fault.KILL
     harm = Harm.DEAD
     is_instant = True
 
     _rival_harm = Harm.DEAD | Harm.FAILING
-    """The harm of other faults that keeps a node down when this one ends."""
+    """The harm of other faults that keep a node down after this one ends."""
 
     async def _take_down(self, node: Node) -> None:
         await node.kill()
@@ -45,16 +47,14 @@ class Kill(FaultInjector):
         names = await self.resolve_targets(injection, record_leader=True)
         masks = {name: self.down(name) for name in names}
         self.record(injection, nodes=names, undo=partial(self._revive_all, names))
-        await gather_in_order(
-            [self._take_down(self.world.testbed.node(name)) for name in names]
-        )
+        await gather_in_order([self._take_down(self.run.testbed.node(name)) for name in names])
         return [await self._proof(name, masks[name]) for name in names]
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
         await self.undo(injection)
         proofs = []
         for name in injection.targets:
-            process = (await self.world.testbed.node(name).observe()).process
+            process = (await self.run.testbed.node(name).observe()).process
             proofs.append(self.proof(name, process == "running", f"process {process}"))
         return proofs
 
@@ -65,7 +65,7 @@ class Kill(FaultInjector):
         await gather_in_order([self._revive(name) for name in free_nodes])
 
     async def _revive(self, name: str) -> None:
-        node = self.world.testbed.node(name)
+        node = self.run.testbed.node(name)
         if node.state().status == "new":  # a spare node, which was never a target
             return
         await self._bring_up(node)
@@ -73,13 +73,17 @@ class Kill(FaultInjector):
             await self.ledger.heal_resumed(name)
 
     async def _proof(self, name: str, mask: str | None) -> Proof:
-        """``mask`` held the node before; that hides the effect, unless a paused node is killed."""
+        """Return the proof. An earlier fault (``mask``) masks it, unless a paused node is killed."""
         if mask is not None and not (mask == "pause" and self.harm is Harm.DEAD):
-            return Proof(target=name, masked=mask, observed=f"was held by {mask} already")
-        node = self.world.testbed.node(name)
+            return Proof(
+                target=name, masked=mask, observed=f"already down because of the {mask} fault"
+            )
+        node = self.run.testbed.node(name)
         observation = await node.observe()
         if node.state().status == "exited":
-            return Proof(target=name, masked="node-crash", observed="ended by itself")
+            return Proof(
+                target=name, masked="node-crash", observed="the node exited on its own"
+            )
         effective = self._is_effective(observation)
         process_text = (
             "process" if observation.processes < 2 else f"{observation.processes} processes"
@@ -87,15 +91,25 @@ class Kill(FaultInjector):
         lost = observation.lost
         lost_text = "" if lost is None else _lost_text(lost)
         parts = (f"{process_text} {observation.process}", observation.ended, lost_text)
-        words = ", ".join(filter(None, parts))
+        observed_text = ", ".join(filter(None, parts))
         if effective and lost is not None and not (lost.files or lost.rest):
-            return Proof(target=name, masked=IDLENESS, observed=words)
-        return Proof(target=name, effective=effective, observed=words)
+            return Proof(target=name, masked=IDLENESS, observed=observed_text)
+        return Proof(target=name, effective=effective, observed=observed_text)
 
 
 class PowerLoss(Kill):
+    """Kills the target nodes and discards the data that they have not synced to disk.
+
+    The proof is that the processes are gone. It also lists the lost data, if the disk tracks that.
+    A program that had synced everything correctly loses nothing, but one that never wrote to the
+    disk proves nothing. Healing restarts the nodes.
+    """
+
     name = "power"
-    description = "kill, and bytes that were not fsynced are lost"
+    description = (
+        "Simulates a power loss on some nodes, discarding unsynced data, and restarts them "
+        "later."
+    )
     legend = "node lost power"
     kind = Fault.POWER
 
@@ -104,8 +118,16 @@ class PowerLoss(Kill):
 
 
 class OutOfMemory(Kill):
+    """Lowers the memory limit of the target nodes until the kernel kills them.
+
+    The proof is that the processes are gone and that the kernel reports an out-of-memory kill.
+    Healing restarts the nodes with their original limit.
+    """
+
     name = "oom"
-    description = "the kernel kills the node, out of memory; restarted later"
+    description = (
+        "Makes the kernel kill some nodes by exhausting their memory, and restarts them later."
+    )
     legend = "node killed: out of memory"
     kind = Fault.OOM
     is_instant = False
@@ -118,8 +140,13 @@ class OutOfMemory(Kill):
 
 
 class Pause(Kill):
+    """Suspends every process of the target nodes with SIGSTOP.
+
+    The proof is that all processes are in the stopped state. Healing resumes them.
+    """
+
     name = "pause"
-    description = "all processes are stopped; resumed later"
+    description = "Suspends every process of some nodes with SIGSTOP, and resumes them later."
     legend = "node paused"
     kind = Fault.PAUSE
     harm = _rival_harm = Harm.PAUSED
@@ -135,17 +162,19 @@ class Pause(Kill):
 
 
 def _lost_text(lost: LostData) -> str:
-    """What a disk lost, as text.
+    """Describe the data that a disk lost.
 
     >>> _lost_text(LostData(files=("wal/1", "a", "b", "c", "d"), size=4096))
-    'lost unsynced changes of 5 files (wal/1, a, b ...), 4,096 bytes'
+    'lost unsynced changes to 5 files (wal/1, a, b ...), 4,096 bytes'
     """
     if not lost.files:
-        return "lost nothing: " + ("all was synced" if lost.rest else "there were no data")
+        return "lost nothing: " + (
+            "all data was synced" if lost.rest else "the disk had no data"
+        )
     files = "1 file" if len(lost.files) == 1 else f"{len(lost.files)} files"
     names = ", ".join(lost.files[:_NAMES_MAX])
     more = " ..." if len(lost.files) > _NAMES_MAX else ""
-    return f"lost unsynced changes of {files} ({names}{more}), {lost.size:,} bytes"
+    return f"lost unsynced changes to {files} ({names}{more}), {lost.size:,} bytes"
 
 
 NEMESES = {fault.name: fault for fault in (Kill, PowerLoss, Pause, OutOfMemory)}

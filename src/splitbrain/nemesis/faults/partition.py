@@ -1,12 +1,12 @@
 """Network partitions.
 
-A *cut* is a set of directed links (from, to).  Only links between nodes are cut.  Clients still reach
-every node, so a deposed leader can still answer them.
+A *cut* is a set of directed links (from, to). The partition shapes cut only links between nodes.
+Clients can still reach every node, so a deposed leader can still respond to them.
 
-A cut link is proven by a probe that arrived before and does not arrive after.  If no probe arrived
-before either, nothing is proven; the proof is masked if another fault explains that.  If there is no
-time for probes, and the counts of both ends can be read at once, the proof comes with the stop:
-messages were sent over the link, and none arrived.
+A cut link is proven by a probe that arrives before the cut but not after it. If the first probe
+does not arrive either, nothing is proven, and the proof is masked if another fault explains the
+loss. If there is no time for probes and the message counters can be read instantly, the proof is
+collected at the stop: messages were sent over the link, and none arrived.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from splitbrain.nemesis.targets import resolve_roles
 
 
 def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool = True) -> Cut:
-    """All links from ``group`` to ``others``, and back unless one-way.
+    """Return all links from ``group`` to ``others``, and their reverses if ``both_ways``.
 
     >>> cut_between(["a"], ["b", "c"], both_ways=False)
     (('a', 'b'), ('a', 'c'))
@@ -38,31 +38,31 @@ def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool 
 
 
 def halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """The first half of the nodes, in order, against the rest: of five, two against three."""
+    """Separate the first half of the nodes from the rest (with five nodes, two from three)."""
     middle = len(nodes) // 2
     return cut_between(nodes[:middle], nodes[middle:])
 
 
 def random_halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """Two random halves."""
+    """Split the nodes into two random halves."""
     shuffled_nodes = stream.shuffled(nodes)
     middle = len(nodes) // 2
     return cut_between(sorted(shuffled_nodes[:middle]), sorted(shuffled_nodes[middle:]))
 
 
 def isolate_one(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """One random node against the rest."""
+    """Isolate one random node."""
     return isolate_leader(nodes, stream, None)
 
 
 def isolate_leader(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """The leader against the rest; a random node if there is no leader."""
+    """Isolate the leader, or a random node if there is no leader."""
     target = leader or stream.choice(list(nodes))
     return cut_between([target], [node for node in nodes if node != target])
 
 
 def leader_in_minority(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """The leader in the largest possible minority."""
+    """Put the leader in the largest possible minority."""
     target = leader or stream.choice(list(nodes))
     other_nodes = [node for node in nodes if node != target]
     companions = stream.sample(other_nodes, max(0, (len(nodes) - 1) // 2 - 1))
@@ -72,16 +72,16 @@ def leader_in_minority(nodes: Sequence[str], stream: Stream, leader: str | None)
 
 
 def bridge(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """Two groups, and one node, the bridge, that can reach both."""
+    """Split the nodes into two groups, leaving one bridge node that can reach both."""
     shuffled_nodes = stream.shuffled(nodes)
     middle = len(nodes) // 2
     return cut_between(sorted(shuffled_nodes[:middle]), sorted(shuffled_nodes[middle + 1 :]))
 
 
 def majorities_ring(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """Each node can reach a majority, but no two nodes reach the same one; for four nodes or more.
+    """Let each node reach a different majority. This needs at least four nodes.
 
-    The nodes form a ring, in which each one reaches enough neighbours on either side for a majority.
+    The nodes form a ring, in which each reaches enough neighbors on either side to make a majority.
     """
     ring = stream.shuffled(nodes)
     size = len(ring)
@@ -99,13 +99,13 @@ def majorities_ring(nodes: Sequence[str], stream: Stream, leader: str | None) ->
 
 
 def one_way_in(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """One node can send, but receives nothing."""
+    """Cut one node's incoming links, so that it can send but not receive."""
     target = leader if leader and stream.random() < 0.5 else stream.choice(list(nodes))
     return cut_between([node for node in nodes if node != target], [target], both_ways=False)
 
 
 def one_way_out(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """One node can receive, but nothing that it sends arrives."""
+    """Cut one node's outgoing links, so that it can receive but not send."""
     target = leader if leader and stream.random() < 0.5 else stream.choice(list(nodes))
     return cut_between([target], [node for node in nodes if node != target], both_ways=False)
 
@@ -114,8 +114,10 @@ Counts = Mapping[tuple[str, str], LinkCount]
 Shaper = Callable[[Sequence[str], Stream, "str | None"], Cut]
 
 _NEXT_LEADER = "next-leader"
-"""Isolates the leader after healing every earlier partition.  So one leader after the other is
-isolated, and each returns with entries that the others are missing."""
+"""The shape that heals all earlier partitions and then isolates the leader.
+
+Successive leaders are isolated in turn, and each returns with entries that the others are missing.
+"""
 SHAPES: Mapping[str, Shaper] = {
     "random-halves": random_halves,
     "isolate-one": isolate_one,
@@ -128,23 +130,23 @@ SHAPES: Mapping[str, Shaper] = {
     "one-way-out": one_way_out,
     "halves": halves,
 }
-"""Named shapes; the parameter ``cut`` gives any other by its links, ``grudge`` by the receivers."""
+"""The named shapes. Use the ``cut`` or ``grudge`` parameter to specify any other partition."""
 
 ONE_WAY_SHAPES = frozenset({"one-way-in", "one-way-out"})
 FOUR_NODE_SHAPES = frozenset({"bridge", "majorities-ring"})
-"""Shapes that need four nodes."""
+"""The shapes that need at least four nodes."""
 
 
 class PartitionOptions(Options, owner="nemesis"):
     shapes: tuple[str, ...] | None = option(
         None,
-        "Shapes that random partitions take in turn, separated by commas: "
+        "Comma-separated shapes that random partitions use in rotation: "
         f"{', '.join(sorted(SHAPES))}, or a shape that the system defines.",
     )
 
 
 _PROBE_TIMEOUT_FACTOR = 4
-"""The timeout of the probe after the cut, as a multiple of the time that the one before took."""
+"""The timeout of the probe after the cut, as a multiple of the first probe's duration."""
 
 _WEIGHTS = {
     "isolate-leader": 3,
@@ -153,33 +155,33 @@ _WEIGHTS = {
     "halves": 0,
     _NEXT_LEADER: 0,
 }
-"""Weights of random shapes, by default 1; shapes with 0 are used only if the user requests them."""
+"""The weights of random shapes (default 1). Shapes with weight 0 are used only on request."""
 
 _PROBE_TEXTS = {True: "a probe arrived", False: "no probe arrived", None: "not probed"}
 
 CLIENT = "client"
-"""The name of our clients as an end of a link."""
+"""The name of splitbrain's clients as one end of a link."""
 
-UNDIALLED = "neither end ever dialled the other by its `links`"
-"""Why a fault of a link has no effect."""
+UNDIALLED = "neither node ever connected to the other through its `links` address"
+"""The reason why a fault on an unused link has no effect."""
 
 
 async def undialled(net: Net, links: Cut) -> Collection[tuple[str, str]]:
-    """The links that no program uses; only substrates with proxies report any."""
+    """Return the links that no program uses. Only substrates with proxies report any."""
     find_undialled = getattr(net, "undialled", None)
     return () if find_undialled is None else await find_undialled(links)
 
 
 def _undialled_proof(link: tuple[str, str], arrived_after: bool | None) -> Proof:
-    """The proof for a link that no program uses: cutting it has no effect, even if no probe arrives."""
+    """Return the proof for an unused link. Cutting it has no effect, even if probes fail."""
     effective = False if arrived_after else None
     return Proof(target=f"{link[0]}->{link[1]}", effective=effective, observed=UNDIALLED)
 
 
 def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | None:
-    """The links of the parameters ``cut`` and ``grudge``; None if there is neither.
+    """Return the links in the ``cut`` and ``grudge`` parameters, or None if neither is given.
 
-    A grudge is {receiver: senders whose messages do not arrive}.
+    A grudge maps each receiver to the senders whose messages it does not receive.
 
     >>> explicit_cut({"grudge": {"n1": ["n2", "n3"]}}, ["n1", "n2", "n3"])
     (('n2', 'n1'), ('n3', 'n1'))
@@ -194,7 +196,8 @@ def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | N
             links = _links_of_parameter(key, parameters[key])
         except (AttributeError, TypeError, ValueError) as error:
             raise HarnessError(
-                f"partition: {key} is {parameters[key]!r}; write it as {_SYNTAX[key]}"
+                f"partition: invalid value {parameters[key]!r} for {key}: expected "
+                f"{_SYNTAX[key]}"
             ) from error
         for source, target in links:
             for end in (source, target):
@@ -211,25 +214,28 @@ _SYNTAX = {"cut": '[["n1", "n2"], ...]', "grudge": '{"n1": ["n2", ...], ...}'}
 
 
 def _links_of_parameter(key: str, value: Any) -> list[tuple[str, str]]:
-    """The links of one parameter; raises Python's own exceptions if it is malformed."""
+    """Parse one parameter into links. Malformed input raises a built-in exception."""
     if key == "cut":
         return [(i, j) for i, j in value]
     for senders in value.values():
         if isinstance(senders, str):
-            raise TypeError("a name stands where a list of names is needed")
+            raise TypeError("expected a list of names, not a single name")
     return [(i, j) for j, senders in value.items() for i in senders]
 
 
 class Partition(FaultInjector):
-    """Cuts the links of a shape or a list, or isolates the targets.
+    """Partitions the network according to a shape, a list of links, or a group of targets.
 
-    Probes take time.  If the next step of a schedule is urgent, the parameter {"proof": false}
-    leaves them out; then the cut can be proven only where the counts of links can be read at once.
+    Each cut link is proven by a probe that arrives before the cut but not after it. Healing
+    restores the links and probes them again. Probes take time, so a tight schedule can disable them
+    with the parameter ``{"proof": false}``. The cut can then be proven only on substrates whose
+    message counters can be read instantly.
     """
 
     name = "partition"
     description = (
-        "network partitions: halves, isolated leader, bridge, ring, one-way (--option shapes)"
+        "Partitions the network between nodes, for example into two halves or by isolating "
+        "the leader (see the shapes option)."
     )
     legend = "network partitioned"
     kind = Fault.PARTITION
@@ -238,44 +244,44 @@ class Partition(FaultInjector):
     is_instant = True
 
     def draw(self, stream: Stream) -> Injection:
-        """A random shape, most often one that deposes the leader."""
+        """Draw a random shape, most often one that deposes the leader."""
         shapes = [
             name
             for name in SHAPES
-            if (Fault.ONE_WAY in self.world.faults or name not in ONE_WAY_SHAPES)
-            and (len(self.world.spec.nodes) > 3 or name not in FOUR_NODE_SHAPES)
+            if (Fault.ONE_WAY in self.run.faults or name not in ONE_WAY_SHAPES)
+            and (len(self.run.spec.nodes) > 3 or name not in FOUR_NODE_SHAPES)
             for _ in range(_WEIGHTS.get(name, 1))
         ]
         return Injection(self.name, parameters={"shape": stream.choice(shapes)})
 
     def aim(self, injection: Injection, node: str) -> None:
-        """The node is the leader of the shape.  There is no time for probes."""
+        """Build the shape with ``node`` as the leader, and skip the probes to save time."""
         parameters = injection.parameters
         parameters["proof"] = False
         shape = SHAPES.get(str(parameters.get("shape")))
         if shape and not (injection.targets or "cut" in parameters or "grudge" in parameters):
-            stream = self.world.random.stream("partition", injection.id)
-            parameters["cut"] = shape(self.world.spec.nodes, stream, node)
+            stream = self.run.random.stream("partition", injection.id)
+            parameters["cut"] = shape(self.run.spec.nodes, stream, node)
         super().aim(injection, node)
 
     def _choose_cut(self, injection: Injection, primaries: Sequence[str]) -> Cut:
-        nodes = self.world.spec.nodes
+        nodes = self.run.spec.nodes
         given_cut = explicit_cut(injection.parameters, nodes)
         if given_cut is not None:
             return given_cut
         if injection.targets:
-            names = resolve_roles(self.world, injection, primaries)
+            names = resolve_roles(self.run, injection, primaries)
             group = [node for node in nodes if node in names]
             return cut_between(group, [node for node in nodes if node not in group])
         shape = injection.parameters.get("shape", "random-halves")
         if shape not in SHAPES:
             raise HarnessError(str(UnknownName("partition shape", str(shape), SHAPES)))
         leader = primaries[0] if primaries else None
-        return SHAPES[shape](nodes, self.world.random.stream("partition", injection.id), leader)
+        return SHAPES[shape](nodes, self.run.random.stream("partition", injection.id), leader)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
         """Probe the links, cut them, and probe them again."""
-        primaries = await self.world.running.primaries()
+        primaries = await self.run.running.primaries()
         cut = self._choose_cut(injection, primaries)
         injection.targets = ()
         injection.parameters.pop("grudge", None)
@@ -283,7 +289,7 @@ class Partition(FaultInjector):
         if injection.parameters.get("shape") == _NEXT_LEADER:
             for earlier in self.ledger.active_entries(self.name):
                 await self.ledger.end(self.name, earlier.id)
-        net = self.world.testbed.net
+        net = self.run.testbed.net
         heal = partial(net.heal, injection.id)
         if not injection.parameters.get("proof", True):
             entry = self.record(injection, links=cut, undo=heal)
@@ -292,16 +298,16 @@ class Partition(FaultInjector):
                 entry.start_data = await net.counts()
             return ()
         live_links = tuple(link for link in cut if not self._has_dead_end(link))
-        began_ns = self.world.testbed.time_ns()
-        before = await net.reach(live_links, timeout_s=self.world.election_s)
-        took_s = (self.world.testbed.time_ns() - began_ns) / 1e9
+        began_ns = self.run.testbed.time_ns()
+        before = await net.reach(live_links, timeout_s=self.run.election_s)
+        took_s = (self.run.testbed.time_ns() - began_ns) / 1e9
         self.record(injection, links=cut, undo=heal)
         await net.cut(injection.id, cut)
         working_links = tuple(link for link in live_links if before.get(link))
         probe_s = _PROBE_TIMEOUT_FACTOR * took_s if working_links else 0.0
-        timeout_s = max(0.35 * self.world.election_s, probe_s)
+        timeout_s = max(0.35 * self.run.election_s, probe_s)
         after = await net.reach(
-            working_links, timeout_s=min(timeout_s, 2 * self.world.election_s)
+            working_links, timeout_s=min(timeout_s, 2 * self.run.election_s)
         )
         unused_links = await undialled(net, working_links)
         if primaries:
@@ -317,8 +323,8 @@ class Partition(FaultInjector):
         return any(self.down(end) is not None for end in self._end_nodes(link))
 
     def _end_nodes(self, link: tuple[str, str]) -> tuple[str, ...]:
-        """The ends of a link that are nodes, not our clients."""
-        return tuple(end for end in link if end in self.world.testbed.nodes)
+        """Return the ends of a link that are nodes rather than clients."""
+        return tuple(end for end in link if end in self.run.testbed.nodes)
 
     def _cut_proof(
         self,
@@ -329,22 +335,26 @@ class Partition(FaultInjector):
     ) -> Proof:
         target = f"{link[0]}->{link[1]}"
         if arrived_before is not True:
-            words = "no probe arrived before" if arrived_before is False else "not probed"
-            proof = self.proof(target, None, words, nodes=self._end_nodes(link))
+            observed_text = (
+                "no probe arrived even before the partition"
+                if arrived_before is False
+                else "not probed"
+            )
+            proof = self.proof(target, None, observed_text, nodes=self._end_nodes(link))
             if proof.masked:
                 return proof
             other_fault = self.ledger.disturbance(link, Harm.LINKS, except_id=id_)
-            return Proof(target=target, masked=other_fault, observed=words)
+            return Proof(target=target, masked=other_fault, observed=observed_text)
         effective = None if arrived_after is None else not arrived_after
         return self.proof(
             target, effective, _PROBE_TEXTS[arrived_after], nodes=self._end_nodes(link)
         )
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Heal the partition, and check by probes that the links work again."""
+        """Heal the partition, and probe the links to verify that they work again."""
         injection.targets = ()
         entry = self.entry(injection)
-        counts = await self.world.testbed.net.counts() if entry is not None else {}
+        counts = await self.run.testbed.net.counts() if entry is not None else {}
         await self.undo(injection)
         cut = tuple((str(i), str(j)) for i, j in injection.parameters.get("cut", ()))
         if entry is not None:
@@ -352,25 +362,23 @@ class Partition(FaultInjector):
         if not injection.parameters.get("proof", True):
             return ()
         live_links = tuple(link for link in cut if not self._has_dead_end(link))
-        reached = await self.world.testbed.net.reach(
-            live_links, timeout_s=self.world.election_s
-        )
+        reached = await self.run.testbed.net.reach(live_links, timeout_s=self.run.election_s)
         return [self._heal_proof(link, reached.get(link)) for link in cut]
 
     def _count_proof(self, entry: Entry, link: tuple[str, str], counts: Counts) -> Proof:
-        """The proof by counts: no message that was sent while the link was cut arrived."""
+        """Prove from the counters that no message sent during the cut was delivered."""
         first, last = entry.start_data.get(link, LinkCount()), counts.get(link, LinkCount())
         sent, received = last.sent - first.sent, last.received - first.received
         other_fault = self.ledger.disturbance(
             link, Harm.LINKS | HOLDS, since_event=entry.start_event, except_id=entry.id
         )
-        words = f"{sent} sent, {received} arrived"
+        observed_text = f"{sent} messages sent, {received} arrived"
         target = f"{link[0]}->{link[1]}"
         if received:
-            return Proof(target=target, effective=False, observed=words)
+            return Proof(target=target, effective=False, observed=observed_text)
         if other_fault is not None:
-            return Proof(target=target, masked=other_fault, observed=words)
-        return Proof(target=target, effective=True if sent else None, observed=words)
+            return Proof(target=target, masked=other_fault, observed=observed_text)
+        return Proof(target=target, effective=True if sent else None, observed=observed_text)
 
     def _heal_proof(self, link: tuple[str, str], has_arrived: bool | None) -> Proof:
         target = f"{link[0]}->{link[1]}"

@@ -1,4 +1,4 @@
-"""A rolling restart: one node after the other is shut down cleanly and restarted."""
+"""The rolling restart fault."""
 
 from __future__ import annotations
 
@@ -11,14 +11,18 @@ from splitbrain.nemesis.base import FaultInjector
 
 _POLLS = 30
 _RECOVERY_T = 3.0
-"""How many election timeouts a node has to recover before the next one is restarted."""
+"""How many election timeouts a node gets to recover before the next one is restarted."""
 
 
 class RollingRestart(FaultInjector):
-    """Nodes that another fault keeps dead or paused are skipped."""
+    """Shuts down each target cleanly and restarts it, one node at a time.
+
+    Nodes that another fault has killed or paused are skipped. The proof is that the node's process
+    was first gone and then running. There is nothing to heal.
+    """
 
     name = "restart"
-    description = "one node after the other is shut down and restarted"
+    description = "Performs a rolling restart, shutting down and restarting one node at a time."
     legend = "rolling restart"
     one_shot = True
 
@@ -26,7 +30,7 @@ class RollingRestart(FaultInjector):
         return Injection(self.name, targets=("all",), aimed=True)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Restart the targets in turn, each once the last one has recovered."""
+        """Restart the targets in turn, waiting for each to recover before the next."""
         names = await self.resolve_targets(injection)
         return [await self._restart(name) for name in names]
 
@@ -34,7 +38,7 @@ class RollingRestart(FaultInjector):
         masked_proof = self.proof(name, None, "")
         if masked_proof.masked is not None:
             return masked_proof
-        node = self.world.testbed.node(name)
+        node = self.run.testbed.node(name)
         await node.stop()
         process_between = (await node.observe()).process
         await node.restart()
@@ -42,21 +46,21 @@ class RollingRestart(FaultInjector):
             await self.ledger.heal_resumed(name)
         has_recovered = await self._wait_for_recovery(name)
         process_after = (await node.observe()).process
-        words = f"process {process_between}, then {process_after}"
+        observed_text = f"process {process_between}, then {process_after}"
         if not has_recovered:
-            words += ", and not back in time"
+            observed_text += "; the node did not recover in time"
         effective = process_between == "absent" and process_after == "running"
-        return Proof(target=name, effective=effective, observed=words)
+        return Proof(target=name, effective=effective, observed=observed_text)
 
     async def _wait_for_recovery(self, name: str) -> bool:
-        """Wait until the node has had a leader, or led, for a third of an election timeout."""
+        """Wait until the node has reported a leader for a third of an election timeout."""
         steady_polls = 0
         for _ in range(_POLLS):
             status = (await self.ask_all("status")).get(name, {})
             steady_polls = steady_polls + 1 if status.get("leader") else 0
             if steady_polls > _POLLS / _RECOVERY_T / 3:
                 return True
-            await asyncio.sleep(_RECOVERY_T * self.world.election_s / _POLLS)
+            await asyncio.sleep(_RECOVERY_T * self.run.election_s / _POLLS)
         return False
 
 

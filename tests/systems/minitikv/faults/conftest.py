@@ -1,3 +1,3 @@
-"""These tests run on the simulated cluster of the nemesis's tests."""
+"""These tests reuse the simulated cluster from the nemesis tests."""
 
 from tests.nemesis.conftest import local, pytest_pyfunc_call, sim, stand  # noqa: F401

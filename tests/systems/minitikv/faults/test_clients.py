@@ -1,4 +1,4 @@
-"""Clients that pause or end within transactions: these stay atomic, and their outcomes are correct."""
+"""Transactions stay atomic, with correct outcomes, when their clients pause or disappear."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from splitbrain.history.history import History
 from splitbrain.runner import catalog
 from splitbrain.runner.resolve import resolve
 from tests.nemesis.conftest import (
-    Deaf,
+    Inert,
     Stand,
     effects,
     nemesis_of,
@@ -24,14 +24,14 @@ from tests.nemesis.conftest import (
 
 CATALOG = catalog.builtin()
 STEPS = [step for step in ALL_STEPS if "expel" not in step]
-"""All steps except those of groups."""
+"""All steps except those of group commits."""
 
 STEP_S = 1.2
-"""The time for the faults at one step."""
+"""The time allotted to the fault at each step."""
 
 
 def faults_at_steps(fault: str) -> tuple[ScheduledFault, ...]:
-    """Faults at one step after the other, each of which strikes three transactions."""
+    """Return a schedule with one fault per step, each affecting three transactions."""
     faults: list[ScheduledFault] = []
     for number, step in enumerate(STEPS):
         at_ns = int((1.0 + STEP_S * number) * 1e9)
@@ -44,7 +44,7 @@ def faults_at_steps(fault: str) -> tuple[ScheduledFault, ...]:
 
 
 def at_every_step(fault: str, path: str, seed: int) -> History:
-    """Run with faults at each step; the run must be valid by the replay of its timestamps."""
+    """Run with a fault at each step, and assert that the timestamp replay finds the run valid."""
     history, result = run_small_cluster(
         schedule=faults_at_steps(fault),
         seed=seed,
@@ -61,9 +61,7 @@ def at_every_step(fault: str, path: str, seed: int) -> History:
         op for op in history.nemesis_ops() if op.f == f"stop-{fault}" and "proof" in op.value
     ]
     effects_by_step = {op.value["id"]: effects(op.value) for op in stops}
-    rare_steps = {
-        "before-rollback"
-    }  # a transaction in one region has only the commit of its primary
+    rare_steps = {"before-rollback"}  # a single-region transaction commits only its primary
     if path != "2pc":
         rare_steps |= {step for step in STEPS if "commit" in step}
     assert {step for step in STEPS if effects_by_step[step] != [True]} <= rare_steps, (
@@ -72,11 +70,11 @@ def at_every_step(fault: str, path: str, seed: int) -> History:
     return history
 
 
-def test_transactions_outlive_pauses_longer_than_their_locks() -> None:
+def test_pauses_longer_than_the_lock_ttl_are_safe() -> None:
     at_every_step("client-pause", "async", 1)
 
 
-def test_a_dropped_client_is_told_as_unknown() -> None:
+def test_dropped_transaction_has_an_unknown_outcome() -> None:
     history = at_every_step("client-drop", "2pc", 1)
     dropped = [op for op in history if (op.error or "").startswith("client-dropped")]
     assert dropped
@@ -86,12 +84,12 @@ def test_a_dropped_client_is_told_as_unknown() -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("path", ["2pc", "parallel", "async", "1pc"])
 @pytest.mark.parametrize("fault", ["client-pause", "client-drop"])
-def test_over_seeds(fault: str, path: str) -> None:
+def test_client_faults_are_safe_for_many_seeds(fault: str, path: str) -> None:
     for seed in range(2, 12):
         at_every_step(fault, path, seed)
 
 
-def test_links_of_clients_are_late_lose_and_double() -> None:
+def test_client_links_can_delay_lose_and_duplicate_messages() -> None:
     sizes: dict[str, dict[str, Any]] = {
         "client-delay": {"delay_ms": 50.0},
         "client-loss": {"loss": 0.2},
@@ -122,18 +120,18 @@ def test_links_of_clients_are_late_lose_and_double() -> None:
 
 
 @on(vocabulary="txn")
-async def test_what_does_nothing_is_denied(stand: Stand) -> None:
-    """Clients reach the steps, and nothing happens to them there."""
+async def test_client_fault_without_effect_is_disproven(stand: Stand) -> None:
+    """Clients reach the steps, but the steps were never armed."""
 
-    class DeafToClients(Deaf):
+    class InertClients(Inert):
         async def admin(self, action: str, arguments: Any) -> Any:
             return await stand.running.admin(
                 "client-steps" if action == "client-arm" else action, arguments
             )
 
-    running = DeafToClients(stand.running, (), {})
-    world = msgspec.structs.replace(stand.world, running=running)
-    stand.nemesis = nemesis_of(world)
+    running = InertClients(stand.running, (), {})
+    run = msgspec.structs.replace(stand.run, running=running)
+    stand.nemesis = nemesis_of(run)
     session: Any = await stand.running.txn("n1")  # type: ignore[attr-defined]
     for fault in ("client-pause", "client-drop"):
         await stand.start(fault, steps=["after-begin"])
@@ -143,7 +141,7 @@ async def test_what_does_nothing_is_denied(stand: Stand) -> None:
         assert effects(await stand.stop(fault)) == [None]
 
 
-def test_only_transactions_have_steps() -> None:
+def test_client_faults_need_a_transactional_workload() -> None:
     spec = TestSpec(workload="register", substrate="sim", nemesis=("client-pause",))
-    with pytest.raises(Unsupported, match="'client-pause' needs transactions"):
+    with pytest.raises(Unsupported, match="'client-pause' needs a transactional workload"):
         resolve(spec, CATALOG)

@@ -1,4 +1,4 @@
-"""Nodes that end at their fail points: no acknowledged write is lost, and they recover."""
+"""Nodes that exit at fail points recover, and lose no acknowledged write."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.errors import UnknownName
 from tests.nemesis.conftest import (
-    Deaf,
+    Inert,
     Stand,
     effects,
     nemesis_of,
@@ -20,18 +20,18 @@ from tests.nemesis.conftest import (
 )
 
 STEP_S = 3.5
-"""The time for the fault at one step; a start waits for two election timeouts."""
+"""The time allotted to the fault at each step. A start waits for two election timeouts."""
 
 RARE = tuple(point for point in STORE_POINTS if "snapshot-" in point or "conf-" in point)
-"""Steps that stores reach only if peers move or lag behind."""
+"""Steps that stores reach only if peers move or lag."""
 TXN_ONLY = ("prewrite-decided", "prewrite-applied", "commit-decided", "commit-applied")
-"""Steps that only transactions have."""
+"""Steps that only transactions reach."""
 RAW = tuple(p for p in STORE_POINTS if p not in (*RARE, *TXN_ONLY) and "split" not in p)
 TXN = (*TXN_ONLY, *(point for point in PD_POINTS if point != "pd-before-step"))
 
 
 def faults_at_steps(points: tuple[str, ...]) -> tuple[ScheduledFault, ...]:
-    """Faults at one step after the other, on the leader; on all nodes if the step needs an election."""
+    """Return a schedule with one fault per step, on the leader or, for elections, all nodes."""
     faults: list[ScheduledFault] = []
     for number, point in enumerate(points):
         at_ns = int((1.0 + STEP_S * number) * 1e9)
@@ -63,11 +63,11 @@ def at_every_step(workload: str, points: tuple[str, ...], seed: int) -> None:
     }
 
 
-def test_a_store_ends_at_every_step_of_raw_writes() -> None:
+def test_store_can_exit_at_every_step_of_a_raw_write() -> None:
     at_every_step("register", RAW, 1)
 
 
-def test_a_step_of_stores_is_armed_only_on_stores() -> None:
+def test_store_steps_are_armed_only_on_stores() -> None:
     history, result = run_small_cluster(
         "register",
         nodes=("n1", "n2", "n3", "pd1", "pd2", "pd3"),
@@ -84,7 +84,7 @@ def test_a_step_of_stores_is_armed_only_on_stores() -> None:
     assert result.verdict == "valid", result.summary
 
 
-def test_a_node_without_the_step_proves_nothing_and_does_not_break_the_heal() -> None:
+def test_node_without_the_step_proves_nothing_and_heals_cleanly() -> None:
     step = {"point": "pd-before-apply"}
     history, result = run_small_cluster(
         nodes=("n1", "n2", "n3", "n4"),
@@ -98,29 +98,31 @@ def test_a_node_without_the_step_proves_nothing_and_does_not_break_the_heal() ->
     )
     assert [op.error for op in history.nemesis_ops() if op.error] == []
     (proof,) = [op for op in history if op.f == "stop-failpoint"][-1].value["proof"]
-    assert "no member of the placement driver" in proof["observed"]
+    assert "not a member of the placement driver" in proof["observed"]
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
 
 
-def test_stores_and_members_end_at_every_step_of_transactions() -> None:
+def test_stores_and_pd_members_can_exit_at_every_step_of_a_transaction() -> None:
     at_every_step("append", TXN, 1)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize(("workload", "points"), [("register", RAW), ("bank", TXN)])
-def test_over_seeds(workload: str, points: tuple[str, ...]) -> None:
+def test_fail_points_are_safe_for_many_seeds(workload: str, points: tuple[str, ...]) -> None:
     for seed in range(2, 8):
         at_every_step(workload, points, seed)
 
 
 @on(vocabulary="kv")
-async def test_what_does_nothing_is_denied_and_unknown_steps_are_refused(stand: Stand) -> None:
-    class DeafToArms(Deaf):
+async def test_fail_point_without_effect_is_disproven_and_unknown_steps_are_rejected(
+    stand: Stand,
+) -> None:
+    class InertFailPoints(Inert):
         async def admin(self, action: str, arguments: Any) -> Any:
             return await stand.running.admin(action.replace("-arm", "-list"), arguments)
 
-    world = msgspec.structs.replace(stand.world, running=DeafToArms(stand.running, (), {}))
-    stand.nemesis = nemesis_of(world)
+    run = msgspec.structs.replace(stand.run, running=InertFailPoints(stand.running, (), {}))
+    stand.nemesis = nemesis_of(run)
     leader = await stand.leader()
     await stand.start("failpoint", leader, point="before-append")
     assert effects(await stand.stop("failpoint")) == [False]
@@ -129,7 +131,7 @@ async def test_what_does_nothing_is_denied_and_unknown_steps_are_refused(stand: 
 
 
 @on(vocabulary="kv")
-async def test_an_armed_step_is_left_alone_when_it_is_healed(stand: Stand) -> None:
+async def test_healing_disarms_an_unreached_step(stand: Stand) -> None:
     leader = await stand.leader()
     value = await stand.start("failpoint", leader, point="before-split-apply")
     assert effects(value) == []
@@ -138,11 +140,11 @@ async def test_an_armed_step_is_left_alone_when_it_is_healed(stand: Stand) -> No
     await stand.heal()
     assert (await stand.running.admin("failpoint-list", {"node": leader}))["armed"] == {}
     await stand.start("failpoint", leader, id="again", point="before-answer")
-    assert effects(await stand.stop("failpoint", id="again")) == [None]  # nobody writes
+    assert effects(await stand.stop("failpoint", id="again")) == [None]  # there are no writes
 
 
 @on(vocabulary="kv")
-async def test_a_step_of_a_paused_node_is_disarmed_when_it_goes_on(stand: Stand) -> None:
+async def test_step_on_a_paused_node_is_disarmed_when_it_resumes(stand: Stand) -> None:
     leader = await stand.leader()
     await stand.start("failpoint", leader, point="before-split-apply")
     await stand.start("pause", leader)

@@ -1,4 +1,4 @@
-"""Stores are added, removed and replaced; members of the placement driver may have their own nodes."""
+"""Adding, removing and replacing stores, with the placement driver on separate nodes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.runner import catalog
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.node_roles import MEMBERS
-from tests.nemesis.conftest import Deaf, Stand, effects, nemesis_of, on
+from tests.nemesis.conftest import Inert, Stand, effects, nemesis_of, on
 
 NODES = ("n1", "n2", "n3", "n4", "n5", *MEMBERS)
 APART = {
@@ -25,21 +25,21 @@ APART = {
 
 
 async def states(stand: Stand) -> dict[str, str]:
-    members = await cluster_view.members(stand.world)
+    members = await cluster_view.members(stand.run)
     stores = members[cluster_view.pd_leader(members) or ""]["cluster"]["stores"]
     return {store["node"]: store["state"] for store in stores.values()}
 
 
 async def nodes_with_peers(stand: Stand) -> set[str]:
     return {
-        n for region in (await cluster_view.regions(stand.world)).values() for n in region.peers
+        n for region in (await cluster_view.regions(stand.run)).values() for n in region.peers
     }
 
 
-async def come_and_go(stand: Stand) -> None:
+async def add_remove_and_replace(stand: Stand) -> None:
     assert "n5" not in await states(stand)
     paused = await stand.start("pause", "stores", id="p")
-    assert paused["targets"] == list(NODES[:4]), "what does not run cannot be hurt"
+    assert paused["targets"] == list(NODES[:4]), "a spare that has not started is not a target"
     await stand.stop("pause", id="p")
     assert effects(await stand.start("add-store", id="a")) == [True]
     second_proofs = (await stand.start("add-store", id="b"))["proof"]
@@ -58,35 +58,35 @@ async def come_and_go(stand: Stand) -> None:
 
     refused_proofs = (await stand.start("remove-store", "n3", id="e"))["proof"]
     assert "2 stores would be left for 3 replicas" in refused_proofs[0]["observed"]
-    await stand.heal()  # the dead one's process runs again, and is not counted in
+    await stand.heal()  # restarts the dead store, which remains a tombstone
     assert stand.testbed.node("n1").state().status == "running"
     assert (await states(stand))["n1"] == "tombstone"
     assert await nodes_with_peers(stand) == {"n3", "n4", "n5"}
 
 
-def test_stores_come_and_go_and_die(sim) -> None:
-    sim(come_and_go, **APART)
+def test_stores_are_added_removed_and_replaced_in_simulation(sim) -> None:
+    sim(add_remove_and_replace, **APART)
 
 
 @pytest.mark.deep
 @pytest.mark.processes
-def test_processes_come_and_go_and_die(local) -> None:
-    local(come_and_go, **APART)
+def test_stores_are_added_removed_and_replaced_on_real_processes(local) -> None:
+    local(add_remove_and_replace, **APART)
 
 
 @pytest.mark.parametrize("fault", ["add-store", "remove-store"])
 @on(**APART)
-async def test_a_lever_that_does_nothing_is_denied(stand: Stand, fault: str) -> None:
-    world = msgspec.structs.replace(
-        stand.world,
-        running=Deaf(stand.running, ("admin",), {}),  # type: ignore[arg-type]
+async def test_store_change_without_effect_is_disproven(stand: Stand, fault: str) -> None:
+    run = msgspec.structs.replace(
+        stand.run,
+        running=Inert(stand.running, ("admin",), {}),  # type: ignore[arg-type]
     )
-    stand.nemesis = nemesis_of(world)
+    stand.nemesis = nemesis_of(run)
     assert effects(await stand.start(fault)) == [False]
 
 
 @on(**APART | {"spares": 0})
-async def test_members_apart_are_targets_of_their_own(stand: Stand) -> None:
+async def test_dedicated_pd_nodes_have_their_own_roles(stand: Stand) -> None:
     for role, nodes in (("pds", MEMBERS), ("stores", NODES[:5])):
         value = await stand.start("pause", role, id=role)
         assert value["targets"] == list(nodes)
@@ -109,7 +109,7 @@ def resolve_test(
     resolve(spec, catalog.builtin())
 
 
-def test_what_cannot_be_is_refused() -> None:
+def test_invalid_store_configurations_are_rejected() -> None:
     with pytest.raises(Unsupported, match=r"spares=1: .* give it one by --option pd=beside"):
         resolve_test("register", spares=1)
     resolve_test(

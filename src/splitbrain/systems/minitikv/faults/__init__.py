@@ -1,4 +1,4 @@
-"""The faults that only minitikv has.  Each module lists its faults in ``NEMESES``, as a plugin does.
+"""The faults that are specific to minitikv. Each module lists its faults in ``NEMESES``.
 
-``cluster_view`` also has the roles and partition shapes of the placement driver.
+``cluster_view`` also defines the roles and partition shapes of the placement driver.
 """

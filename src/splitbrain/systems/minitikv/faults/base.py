@@ -31,21 +31,23 @@ SPLIT: Final = ("store-split",)
 
 _POLLS, _STORM_POLLS = 20, 4
 _ROUND_T = 2.0
-"""After each attempt the effect is polled this often, within this many election timeouts; less often in
-a storm, where other faults hide it anyway."""
+"""How many times, and over how many election timeouts, to poll for the effect of an attempt.
+
+A storm polls less often, because other faults mask the effect anyway.
+"""
 
 Action = Callable[[], Awaitable[Any]]
 Observe = Callable[[], Awaitable[str | None]]
 
 
 def fills_all_stores(spec: TestSpec, system: System) -> bool:
-    """Whether each region has a peer on every store that is not spare, as with 3 or 5 stores."""
+    """Whether every region has a peer on every non-spare store, as with 3 or 5 stores."""
     running = len(system.client_nodes(spec)) - RoleOptions.of(spec).spares
     return replicas_of(spec, running) >= running
 
 
 class MinitikvFault(FaultInjector):
-    """Adds the requirements that minitikv's faults have in common."""
+    """Checks the requirements that minitikv's faults have in common."""
 
     needs_transactions: ClassVar[bool] = False
     needs_pd: ClassVar[bool] = False
@@ -57,35 +59,36 @@ class MinitikvFault(FaultInjector):
             return reason
         if cls.needs_transactions and spec.vocabulary != "txn":
             return (
-                f"needs transactions, and the workload {spec.workload!r} has none; choose one that "
-                "has, such as append"
+                f"needs a transactional workload, and {spec.workload!r} is not one. Use a "
+                "workload such as append"
             )
         if cls.needs_pd and (reason := cluster_view.missing_pd(spec)):
             return reason
         if (stores := len(system.client_nodes(spec))) < cls.min_stores:
-            return f"needs {cls.min_stores} nodes or more, and this test has {stores}; raise --nodes"
+            return (
+                f"needs at least {cls.min_stores} nodes, but this test has {stores}. "
+                "Increase --nodes"
+            )
         return None
 
 
 class AdminActionFault(MinitikvFault):
-    """Acts through ``RunningSystem.admin`` and observes through ``cluster_view``.
+    """A fault that calls ``RunningSystem.admin`` and observes the result in ``cluster_view``.
 
-    A leader may refuse an action while its peers lag, so actions are repeated.  While another fault
-    affects a node or a link, no effect is required.
+    A leader may reject an action while its peers are lagging, so actions are retried. No effect is
+    required while another fault affects a node or a link.
     """
 
     one_shot = True
 
     def draw(self, stream: Stream) -> Injection:
-        """Regions and nodes are chosen when the fault starts."""
+        """Return an injection without targets. Regions and nodes are chosen at the start."""
         return Injection(self.name, aimed=True)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Carry out the action.  A missing effect is masked by any fault that was active meanwhile."""
+        """Perform the action. Any fault that was active during it masks a missing effect."""
         start_event = self.ledger.event_count
-        proofs = await self._carry_out(
-            injection, self.world.random.stream("lever", injection.id)
-        )
+        proofs = await self._execute(injection, self.run.random.stream("lever", injection.id))
         reason = self._other_fault(start_event)
         return [
             msgspec.structs.replace(proof, effective=None, masked=reason)
@@ -94,11 +97,11 @@ class AdminActionFault(MinitikvFault):
             for proof in proofs
         ]
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         raise NotImplementedError
 
     def _proof(self, target: str, effective: bool | None, observed: str) -> Proof:
-        """A proof; without effect it is masked if another fault is active anywhere."""
+        """Return a proof. A missing effect is masked if another fault is active on any node."""
         reason = None if effective else self._other_fault()
         return Proof(
             target=target,
@@ -110,12 +113,12 @@ class AdminActionFault(MinitikvFault):
     def _conclude(
         self, injection: Injection, node: str, observation: str | None, failure: str
     ) -> Proof:
-        """Make the node the target, and return the proof: the observed effect, or else ``failure``."""
+        """Set the node as the target, and return a proof with the observation or ``failure``."""
         injection.targets = (node,)
         return self._proof(node, bool(observation), observation or failure)
 
     def _other_fault(self, since_event: int | None = None) -> str | None:
-        nodes = self.world.spec.nodes
+        nodes = self.run.spec.nodes
         links = [(i, j) for i in nodes for j in nodes if i != j]
         reasons = (
             self.ledger.disturbance(ends, harm, since_event=since_event)
@@ -126,31 +129,31 @@ class AdminActionFault(MinitikvFault):
     # -- actions ---------------------------------------------------------------------------------
 
     def _store_id(self, node: str) -> int:
-        """The id of a node's store; stores are numbered from 1."""
-        return self.world.client_nodes.index(node) + 1
+        """Return the id of a node's store. Stores are numbered from 1."""
+        return self.run.client_nodes.index(node) + 1
 
     async def _admin(self, action: str, node: str, **arguments: Any) -> None:
-        await self.world.running.admin(action, {"node": node, **arguments})
+        await self.run.running.admin(action, {"node": node, **arguments})
 
     async def _pd_admin(self, action: str, **arguments: Any) -> None:
-        """Send the action to the leader of the placement driver; nothing if there is no leader."""
-        leader = cluster_view.pd_leader(await cluster_view.members(self.world))
+        """Send the action to the placement driver's leader, if there is one."""
+        leader = cluster_view.pd_leader(await cluster_view.members(self.run))
         if leader is not None:
             await self._admin(action, leader, **arguments)
 
     async def _attempt(self, action: Action) -> None:
-        """Carry out the action, and ignore errors: only the observed effect counts."""
+        """Perform the action and ignore errors, since only the observed effect counts."""
         with suppress(ConnectionError, TimeoutError, ValueError):
             await action()
 
     async def _repeat_until(
         self, action: Action, observe: Observe, *, rounds: int = 2, round_t: float = _ROUND_T
     ) -> str | None:
-        """Repeat ``action`` until ``observe`` reports its effect, and return that report, or None.
+        """Retry ``action`` until ``observe`` reports an effect, and return the report or None.
 
-        ``round_t``: the length of a round, in election timeouts.
+        ``round_t`` is the length of each round, in election timeouts.
         """
-        is_storm = RotationOptions.of(self.world.spec).rotation == "storm"
+        is_storm = RotationOptions.of(self.run.spec).rotation == "storm"
         polls = max(1, round((_STORM_POLLS if is_storm else _POLLS) * round_t / _ROUND_T))
         for _ in range(rounds):
             await self._attempt(action)
@@ -158,24 +161,24 @@ class AdminActionFault(MinitikvFault):
                 observation = await observe()
                 if observation is not None:
                     return observation
-                await asyncio.sleep(round_t * self.world.election_s / polls)
+                await asyncio.sleep(round_t * self.run.election_s / polls)
         return None
 
     # -- targets ---------------------------------------------------------------------------------
 
     async def _regions_with_leader(self) -> Mapping[int, Region]:
-        """The regions that have a leader; waits until there is one (after a kill, for instance)."""
+        """Return the regions that have a leader, waiting briefly if there are none."""
 
         async def observe() -> str | None:
-            return "led" if await cluster_view.regions(self.world) else None
+            return "led" if await cluster_view.regions(self.run) else None
 
-        await self._repeat_until(lambda: cluster_view.regions(self.world), observe)
-        return await cluster_view.regions(self.world)
+        await self._repeat_until(lambda: cluster_view.regions(self.run), observe)
+        return await cluster_view.regions(self.run)
 
     def _choose_other_node(
         self, injection: Injection, names: tuple[str, ...], excluded: str, stream: Stream
     ) -> str | None:
-        """``parameters["to"]`` if possible, else a random node other than ``excluded``, or None."""
+        """Return ``parameters["to"]`` if valid, or else a random other node, or None."""
         candidates = [name for name in names if name != excluded]
         given_node = injection.parameters.get("to")
         random_node = stream.choice(candidates) if candidates else None
@@ -183,13 +186,13 @@ class AdminActionFault(MinitikvFault):
 
 
 class RegionFault(AdminActionFault):
-    """A fault of regions that have a leader."""
+    """A fault that acts on regions that have a leader."""
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         if regions := await self._regions_with_leader():
             return [await self._change(injection, regions, stream)]
         injection.targets = ()
-        return [self._proof("cluster", None, "no region is led")]
+        return [self._proof("cluster", None, "no region has a leader")]
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -199,9 +202,9 @@ class RegionFault(AdminActionFault):
     def _choose_region(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Region:
-        """``parameters["region"]`` if it has a leader, else a random region.
+        """Return ``parameters["region"]`` if it has a leader, or else a random region.
 
-        If the fault has waited for a moment, the node that reached it leads that region.
+        If the fault waited for a trigger point, prefer a region led by the node that reached it.
         """
         given_region = regions.get(int(injection.parameters.get("region", 0)))
         node = injection.parameters.get("node")

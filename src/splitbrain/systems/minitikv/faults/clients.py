@@ -1,13 +1,9 @@
-"""Faults of our own clients: a transaction pauses, or its client vanishes, at a named step.
+"""Faults in splitbrain's own clients, which pause or abandon a transaction at a named step.
 
-client-pause   the next few transactions that reach the step pause there, mostly for longer than the TTL
-               of a lock: others roll them back, and then they resume
-client-drop    the clients of these transactions vanish: locks stay, and the outcome is unknown
-
-They act through ``RunningSystem.admin``.  The proof is what the clients counted at their steps
-while the fault was active: how many transactions passed, how many paused, and how many were
-dropped.  The workload must have transactions.  Clients run in splitbrain's own process, so this works
-on every substrate.
+The faults act through ``RunningSystem.admin``, and need a transactional workload. The proof comes
+from the clients' counters of how many transactions passed, paused at or were dropped at each step
+while the fault was active. Clients run in splitbrain's own process, so these faults work on every
+substrate.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults.base import MinitikvFault
 
 _COMMON_STEPS = ("before-prewrite", "after-prewrite")
-"""Steps that every writing transaction reaches, whatever its commit path."""
+"""The steps that every writing transaction reaches, whatever its commit protocol."""
 _OTHER_STEPS = (
     "after-begin",
     "before-lock",
@@ -35,23 +31,24 @@ _OTHER_STEPS = (
     "after-commit-secondaries",
     "before-rollback",
 )
-_SHORT_PAUSE_SHARE = 0.3
-"""The share of pauses that are shorter than a lock's TTL, so that others read meanwhile."""
+_SHORT_PAUSE_FRACTION = 0.3
+"""The fraction of pauses that are shorter than the lock TTL, so that readers meet live locks."""
 _POLLS = 20
 
 
 class _StartState(msgspec.Struct, frozen=True):
-    """The clients' counters when a fault started."""
+    """The clients' counters at the start of a fault."""
 
     counts: Mapping[str, Any]
     steps: tuple[str, ...]
 
 
 class _ClientFault(MinitikvFault):
-    """The start arms steps; the stop disarms them and reads the counters.
+    """Arms steps at the start, and disarms them and reads the counters at the stop.
 
-    Parameters: steps; count, the number of transactions to hit; ttls, the length of a pause as a
-    multiple of a lock's TTL.  Transactions that are paused when the fault stops resume by themselves.
+    The parameters are ``steps``, ``count`` (the number of transactions to affect) and ``ttls`` (the
+    length of a pause, as a multiple of the lock TTL). Transactions that are still paused at the
+    stop resume on their own.
     """
 
     admin_action = "client-arm"
@@ -62,14 +59,14 @@ class _ClientFault(MinitikvFault):
     _counter: ClassVar[str]
 
     def draw(self, stream: Stream) -> Injection:
-        """Two steps, one of which every writing transaction reaches."""
+        """Draw two steps, one of which every writing transaction reaches."""
         steps = [stream.choice(_COMMON_STEPS), stream.choice(_OTHER_STEPS)]
         return Injection(
             self.name, (), {"steps": steps, "count": stream.randint(1, 5)}, aimed=True
         )
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        """Arm the steps; the proof comes with the stop."""
+        """Arm the steps. The proof is collected at the stop."""
         steps = tuple(map(str, injection.parameters.get("steps", _COMMON_STEPS)))
         start_state = _StartState(await self._admin("client-steps"), steps)
         disarm = partial(self._admin, "client-disarm", id=injection.id)
@@ -102,37 +99,52 @@ class _ClientFault(MinitikvFault):
                 break
             await asyncio.sleep(limit_s / _POLLS)
         step_names = ", ".join(start_state.steps)
-        words = f"{hit_count} of {passed_count} transactions {counter} at {step_names}"
+        observed_text = f"{hit_count} of {passed_count} transactions {counter} at {step_names}"
         if hit_count and counter == "paused":
             longest_ms, ttl_ms = counts["longest_ms"], counts["ttl_ms"]
-            words += (
-                f"; the longest pause yet took {longest_ms} ms, and a lock lives {ttl_ms} ms"
+            observed_text += (
+                f"; the longest pause so far was {longest_ms} ms, and the lock TTL is "
+                f"{ttl_ms} ms"
             )
         effective = True if hit_count else False if passed_count else None
-        return Proof(target="clients", effective=effective, observed=words)
+        return Proof(target="clients", effective=effective, observed=observed_text)
 
     async def _admin(self, action: str, **arguments: Any) -> Mapping[str, Any]:
-        return await self.world.running.admin(action, arguments)
+        return await self.run.running.admin(action, arguments)
 
 
 class ClientPause(_ClientFault):
+    """Pauses the next few transactions that reach one of the named steps.
+
+    Most pauses outlast the lock TTL, so other transactions roll the paused ones back before they
+    resume. The proof is the number of paused transactions. Healing disarms the steps.
+    """
+
     name = "client-pause"
-    description = "clients pause within a transaction, mostly for longer than the TTL of a lock"
+    description = (
+        "Pauses clients in the middle of a transaction, usually for longer than the lock TTL."
+    )
     legend = "clients paused in transactions"
 
     _do, _counter = "pause", "paused"
 
     def draw(self, stream: Stream) -> Injection:
         injection = super().draw(stream)
-        is_short = stream.random() < _SHORT_PAUSE_SHARE
+        is_short = stream.random() < _SHORT_PAUSE_FRACTION
         ttls = stream.uniform(0.2, 0.8) if is_short else stream.uniform(1.2, 2.5)
         injection.parameters["ttls"] = round(ttls, 2)
         return injection
 
 
 class ClientDrop(_ClientFault):
+    """Makes the clients of the next few transactions disappear at one of the named steps.
+
+    Their locks remain, and the outcome of each transaction is unknown. The proof is the number of
+    dropped transactions. Healing disarms the steps.
+    """
+
     name = "client-drop"
-    description = "clients vanish within a transaction, and their locks stay"
+    description = "Makes clients abandon a transaction midway, leaving its locks behind."
     legend = "clients dropped in transactions"
 
     _do, _counter = "drop", "dropped"

@@ -1,7 +1,7 @@
-"""What the nodes report about regions and the placement driver, and the roles that depend on it.
+"""The nodes' view of regions and the placement driver, and the roles that depend on it.
 
-Nodes are queried through their control sockets, never through the system's ``admin``, which some faults
-use.  So an admin action without effect cannot look effective here.
+Nodes are queried through their control sockets, never through the system's ``admin`` method, which
+some faults use. An admin action that had no effect therefore cannot appear to be effective.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from splitbrain.systems.minitikv.options import PdOptions, StoreOptions
 
 
 class Region(msgspec.Struct, frozen=True, kw_only=True):
-    """One region as its leader reports it.
+    """One region, as reported by its leader.
 
     Attributes:
         leader: the leader with the newest term.
-        epoch: versions of the peers and of the range.
-        start: the first key, as stored.
-        end: the first key after the region; empty: there is none.
-        peers: the nodes that have a voter.
+        epoch: the versions of the peer set and of the key range.
+        start: the first key, in its stored encoding.
+        end: the first key after the region, or empty if the region is unbounded.
+        peers: the nodes that have a voting peer.
     """
 
     id: int
@@ -40,12 +40,12 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[str, ...]
 
     def can_split_at(self, key: bytes) -> bool:
-        """Whether the key is in the region, and is not its first one."""
+        """Whether the key is in the region and is not its first key."""
         return self.start < key and (not self.end or key < self.end)
 
 
 async def regions(world: RunContext) -> Mapping[int, Region]:
-    """All regions that have a leader, by id."""
+    """Return all regions that have a leader, by id."""
     statuses, region_reports = await ask_all(world, "status"), await ask_all(world, "regions")
     newest_regions: dict[int, Region] = {}
     for name, report in region_reports.items():
@@ -59,8 +59,8 @@ async def regions(world: RunContext) -> Mapping[int, Region]:
     return dict(sorted(newest_regions.items()))
 
 
-def _make_region(world: RunContext, name: str, term: int, region: Mapping[str, Any]) -> Region:
-    nodes = world.client_nodes
+def _make_region(run: RunContext, name: str, term: int, region: Mapping[str, Any]) -> Region:
+    nodes = run.client_nodes
     stores = [store for _, store, role in region.get("peers", ()) if role == "voter"]
     return Region(
         id=int(region["id"]),
@@ -73,24 +73,27 @@ def _make_region(world: RunContext, name: str, term: int, region: Mapping[str, A
     )
 
 
-async def written_keys(world: RunContext, region: Region) -> tuple[bytes, ...]:
-    """The most recently written keys at which the region can be split, as stored, in order."""
-    node = world.testbed.node(region.leader)
+async def written_keys(run: RunContext, region: Region) -> tuple[bytes, ...]:
+    """Return the recently written keys at which the region can be split, encoded and sorted."""
+    node = run.testbed.node(region.leader)
     try:
-        answer = await node.control("written", {"region": region.id}, timeout_s=REPLY_TIMEOUT_S)
-    except (ConnectionError, TimeoutError, ValueError):  # also where a system cannot tell
+        response = await node.control(
+            "written", {"region": region.id}, timeout_s=REPLY_TIMEOUT_S
+        )
+    # Or the system does not track written keys
+    except (ConnectionError, TimeoutError, ValueError):
         return ()
-    return tuple(filter(region.can_split_at, map(bytes.fromhex, answer.get("keys", ()))))
+    return tuple(filter(region.can_split_at, map(bytes.fromhex, response.get("keys", ()))))
 
 
 async def members(world: RunContext) -> Mapping[str, Mapping[str, Any]]:
-    """The status of each member of the placement driver, by node."""
+    """Return the status of each placement driver member, by node."""
     statuses = await ask_all(world, "status")
     return {name: status["member"] for name, status in statuses.items() if "member" in status}
 
 
 def pd_leader(statuses: Mapping[str, Mapping[str, Any]]) -> str | None:
-    """The leader of the placement driver with the newest term; None: there is none.
+    """Return the placement driver's leader with the newest term, or None if there is none.
 
     >>> pd_leader({"n1": {"role": "leader", "term": 2}, "n2": {"role": "leader", "term": 3}})
     'n2'
@@ -99,26 +102,26 @@ def pd_leader(statuses: Mapping[str, Mapping[str, Any]]) -> str | None:
     return max(leaders)[1] if leaders else None
 
 
-async def stores(world: RunContext) -> Mapping[str, Mapping[str, Any]]:
-    """What the leader of the placement driver reports about each store, by node."""
-    statuses = await members(world)
+async def stores(run: RunContext) -> Mapping[str, Mapping[str, Any]]:
+    """Return the placement driver leader's report on each store, by node."""
+    statuses = await members(run)
     leader = statuses.get(pd_leader(statuses) or "", {})
     reports: Mapping[str, Mapping[str, Any]] = leader.get("cluster", {}).get("stores", {})
     return {report["node"]: report for report in reports.values()}
 
 
 def missing_pd(spec: TestSpec) -> str | None:
-    """Why a test has no placement driver, or None if it has one."""
+    """Return an error text if the test has no placement driver, or None if it has one."""
     if has_pd(spec):
         return None
     return (
-        f"needs a placement driver, and {spec.system} under the workload {spec.workload!r} has "
-        "none by default; give it one by --option pd=beside"
+        f"needs a placement driver, which {spec.system} does not start by default for the "
+        f"workload {spec.workload!r}. Add one with --option pd=beside"
     )
 
 
 class MinitikvFaults(SystemFaults):
-    """``pd-leader`` leads the placement driver, ``pd`` is one of its members, ``pds`` are all."""
+    """Adds the placement driver roles: ``pd-leader``, ``pd`` (any member) and ``pds`` (all)."""
 
     roles = ("pd-leader", "pd", "pds")
     shapes: ClassVar[Mapping[str, str]] = {
@@ -145,11 +148,11 @@ class MinitikvFaults(SystemFaults):
 
     def missing(self, spec: TestSpec, system: System) -> str | None:
         if "pd-transfer-leader" not in system.admin_actions:
-            return f"needs a placement driver, and {spec.system} has none"
+            return f"needs a placement driver, which {spec.system} does not have"
         return missing_pd(spec)
 
     def unsuitable(self, spec: TestSpec) -> Collection[str]:
-        """Too few replicas cannot lose a store, and a single one cannot hand over its leadership."""
+        """Exclude store replacement with under three replicas, and leader transfers with one."""
         replicas = PdOptions.given(spec).replicas
         if replicas == 1:
             return ("replace-store", "transfer", "shuffle-leaders", "evict-leader")
@@ -159,12 +162,12 @@ class MinitikvFaults(SystemFaults):
         return ("isolate-pd-leader,isolate-pds,isolate-leader",) if has_pd(spec) else ()
 
     def must_recover(self, spec: TestSpec) -> bool:
-        """A slow store may never catch up if regions are merged up to the size at which they split."""
+        """Return False if regions merge up to their split size: a slow store may never catch up."""
         split_keys = StoreOptions.given(spec).split_keys
         return split_keys is None or (PdOptions.given(spec).merge_keys or 0) < split_keys
 
     def is_busy(self, status: Mapping[str, Any]) -> bool:
-        """Whether a node is in an election, a leader transfer, a merge or a change of peers.
+        """Whether a node is in an election, a leader transfer, a merge or a membership change.
 
         >>> MinitikvFaults().is_busy({"regions": {"1": {"role": "leader", "transferee": "n2"}}})
         True
@@ -185,23 +188,23 @@ class MinitikvFaults(SystemFaults):
         ]
         return {number for number, _ in roles} == {n for n, role in roles if role == "leader"}
 
-    async def nodes_in_use(self, world: RunContext) -> Sequence[str]:
-        return sorted({region.leader for region in (await regions(world)).values()})
+    async def nodes_in_use(self, run: RunContext) -> Sequence[str]:
+        return sorted({region.leader for region in (await regions(run)).values()})
 
-    async def resolve(self, world: RunContext, injection: Injection) -> None:
-        """If the placement driver has no leader, any of its members is chosen."""
-        await super().resolve(world, injection)
+    async def resolve(self, run: RunContext, injection: Injection) -> None:
+        """Resolve the placement driver roles. If it has no leader, use any of its members."""
+        await super().resolve(run, injection)
         shape = str(injection.parameters.get("shape", ""))
         targets = injection.targets or ((self.shapes[shape],) if shape in self.shapes else ())
         if not any(target in self.roles for target in targets):
             return
-        statuses = await members(world)
-        pd_nodes = [name for name in world.spec.nodes if name not in world.client_nodes]
-        # Members may also run on stores, which only their status shows.
+        statuses = await members(run)
+        pd_nodes = [name for name in run.spec.nodes if name not in run.client_nodes]
+        # Members may also run on store nodes, which can be detected only from their status.
         member_nodes = pd_nodes or sorted(statuses)
-        # If no member responds, or there is none, a store is chosen.
-        stream = world.random.stream("pd-leader", injection.id)
-        member = stream.choice(member_nodes or list(world.client_nodes))
+        # Fall back to a store if there is no member or none responds.
+        stream = run.random.stream("pd-leader", injection.id)
+        member = stream.choice(member_nodes or list(run.client_nodes))
         nodes = {
             "pd-leader": [pd_leader(statuses) or member],
             "pd": [member],

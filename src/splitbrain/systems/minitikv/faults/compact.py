@@ -1,4 +1,4 @@
-"""Nodes take snapshots of their regions and truncate their logs."""
+"""The log compaction fault."""
 
 from __future__ import annotations
 
@@ -12,10 +12,14 @@ from splitbrain.systems.minitikv.faults.base import AdminActionFault
 
 
 class Compact(AdminActionFault):
-    """Proven by newer snapshots, unless a region has applied nothing new."""
+    """Makes the target stores snapshot each of their regions and truncate its log.
+
+    The proof is a newer snapshot. No proof is expected if the regions have applied nothing since
+    their last snapshots. There is nothing to heal.
+    """
 
     name = "compact"
-    description = "nodes take snapshots of their regions and truncate their logs"
+    description = "Makes stores take snapshots of their regions and truncate their Raft logs."
     legend = "log compacted"
     admin_action = "compact"
     slowness = 2
@@ -23,7 +27,7 @@ class Compact(AdminActionFault):
     def draw(self, stream: Stream) -> Injection:
         return Injection(self.name, targets=("stores",), aimed=True)
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         names = await self.resolve_targets(injection)
         statuses = await self.ask_all("status")
         proofs = []
@@ -48,7 +52,7 @@ class Compact(AdminActionFault):
 
 
 def _snapshots(status: Mapping[str, Any]) -> dict[int, tuple[int, int]]:
-    """For each region the index of its last snapshot, and the last applied index."""
+    """Return each region's last snapshot index and last applied index."""
     return {
         int(number): (int(region["snapshot"]), int(region["applied"]))
         for number, region in status.get("regions", {}).items()

@@ -1,9 +1,4 @@
-"""Garbage collection: one round at once, with a short minimum age.
-
-The minimum age that a random fault uses is so short that running transactions are affected: their
-later reads and locks are refused because the versions are already collected.  The parameter ``life_s``
-is the minimum age of the versions to collect; by default it is longer than any transaction may take.
-"""
+"""The garbage collection fault."""
 
 from __future__ import annotations
 
@@ -19,51 +14,60 @@ from splitbrain.systems.minitikv.faults.base import AdminActionFault
 Reports = Mapping[str, Mapping[str, Any]]
 """The garbage collector's status on each store that has regions."""
 
-_TRIES = 5
-"""Attempts, two election timeouts apart: at first no version may be old enough."""
+_ATTEMPTS = 5
+"""The number of attempts, two election timeouts apart. At first, no version may be old enough."""
 
 
 class GarbageCollection(AdminActionFault):
-    """Proven by how many versions each store reports as removed.
+    """Runs one round of garbage collection immediately.
 
-    A store that advanced its safe point without finding garbage proves nothing either way.
+    The parameter ``life_s`` is the minimum age of the versions to collect. By default it is longer
+    than any transaction may run. A random fault uses such a short age that running transactions are
+    affected: their later reads and locks are rejected because the versions have been collected.
+
+    The proof is the number of versions that each store reports as removed. A store that advanced
+    its safe point without finding garbage neither proves nor disproves the fault. There is nothing
+    to heal.
     """
 
     name = "gc"
-    description = "versions older than a few seconds are collected at once"
+    description = (
+        "Garbage-collects old versions immediately, including some that running "
+        "transactions still need."
+    )
     legend = "garbage collected"
     admin_action = "gc"
     needs_transactions = True
     slowness = 2
 
     def draw(self, stream: Stream) -> Injection:
-        """All stores; the minimum age is drawn when the fault starts."""
+        """Target all stores. The minimum age is drawn when the fault starts."""
         return Injection(self.name, ("all",), {"running": True}, aimed=True)
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         """Run a round, and wait until every store has removed something."""
-        world = self.world
+        run = self.run
         before = await self._reports()
         parameters = injection.parameters
         if parameters.pop("running", False):
-            # From 0.01 election timeouts, shorter than an ordinary commit, to 1.
-            exponent = world.random.stream("gc", injection.id).uniform(-2.0, 0.0)
-            parameters["life_s"] = round(world.election_s * 10.0**exponent, 4)
+            # Between 0.01 election timeouts (shorter than a normal commit) and 1 election timeout.
+            exponent = run.random.stream("gc", injection.id).uniform(-2.0, 0.0)
+            parameters["life_s"] = round(run.election_s * 10.0**exponent, 4)
         request = {name: parameters[name] for name in ("life_s",) if name in parameters}
 
         async def run_gc() -> None:
             with suppress(Definite):  # the next attempt may succeed; only the effect counts
-                await world.running.admin("gc", request)
+                await run.running.admin("gc", request)
 
         async def observe() -> str | None:
             now = await self._reports()
             collecting_stores = [name for name in now if _removed_count(before, now, name) > 0]
             return "collected" if now and collecting_stores == [*now] else None
 
-        await self._repeat_until(run_gc, observe, rounds=_TRIES)
+        await self._repeat_until(run_gc, observe, rounds=_ATTEMPTS)
         now = await self._reports()
-        injection.targets = world.client_nodes
-        return [self._store_proof(name, before, now) for name in world.client_nodes]
+        injection.targets = run.client_nodes
+        return [self._store_proof(name, before, now) for name in run.client_nodes]
 
     async def _reports(self) -> Reports:
         statuses = await self.ask_all("status")
@@ -73,18 +77,20 @@ class GarbageCollection(AdminActionFault):
 
     def _store_proof(self, name: str, before: Reports, now: Reports) -> Proof:
         if name not in now:
-            return self._proof(name, None, f"{name} holds nothing, or does not answer")
+            return self._proof(name, None, f"{name} has no regions or did not respond")
         count = _removed_count(before, now, name)
         safe_point = now[name]["safe_point"]
         old_safe_point = before.get(name, {}).get("safe_point", 0)
-        words = f"{name} removed {count} versions up to {safe_point}"
+        observed_text = f"{name} removed {count} versions up to safe point {safe_point}"
         return self._proof(
-            name, True if count else None if safe_point > old_safe_point else False, words
+            name,
+            True if count else None if safe_point > old_safe_point else False,
+            observed_text,
         )
 
 
 def _removed_count(before: Reports, now: Reports, name: str) -> int:
-    """How many versions a store has removed since ``before``; a restarted store counts from 0."""
+    """Count the versions that a store has removed since ``before``, allowing for a restart."""
     count = int(now[name]["collected"])
     old_count = int(before.get(name, {}).get("collected", 0))
     return count - old_count if count >= old_count else count

@@ -1,4 +1,4 @@
-"""Leadership of regions, or of the placement driver, moves while clients work."""
+"""Faults that move the leadership of regions or of the placement driver under load."""
 
 from __future__ import annotations
 
@@ -14,8 +14,13 @@ from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 
 class LeaderTransfer(RegionFault):
+    """Makes the leader of one region transfer its leadership to another peer.
+
+    The proof is that the chosen peer reports being the leader. There is nothing to heal.
+    """
+
     name = "transfer"
-    description = "leadership of a region moves to another peer"
+    description = "Transfers the leadership of one region to another peer."
     legend = "leader transferred"
     admin_action = "transfer-leader"
     min_stores = 2
@@ -30,29 +35,37 @@ class LeaderTransfer(RegionFault):
         new_leader = self._choose_other_node(injection, region.peers, region.leader, stream)
         if new_leader is None:
             injection.targets = (region.leader,)
-            return self._proof(region.leader, None, f"region {region.id} has one peer")
+            return self._proof(region.leader, None, f"region {region.id} has only one peer")
 
         async def observe() -> str | None:
-            now = (await cluster_view.regions(self.world)).get(region.id)
+            now = (await cluster_view.regions(self.run)).get(region.id)
             has_moved = now is not None and now.leader == new_leader
-            return f"{new_leader} leads region {region.id}" if has_moved else None
+            return f"{new_leader} is the leader of region {region.id}" if has_moved else None
 
         observation = await self._repeat_until(
             partial(self._transfer, region.id, new_leader), observe
         )
         injection.parameters |= {"region": region.id, "from": region.leader, "to": new_leader}
-        failure = f"{region.leader} led region {region.id}, and {new_leader} does not lead it"
+        failure = (
+            f"the leadership of region {region.id} did not move from {region.leader} to "
+            f"{new_leader}"
+        )
         return self._conclude(injection, region.leader, observation, failure)
 
     async def _transfer(self, region: int, new_leader: str) -> None:
-        now = (await cluster_view.regions(self.world)).get(region)
+        now = (await cluster_view.regions(self.run)).get(region)
         if now is not None and now.leader != new_leader:
             await self._admin("transfer-leader", now.leader, region=region, to=new_leader)
 
 
 class ShuffleLeaders(LeaderTransfer):
+    """Makes the leader of every region transfer its leadership to a random other peer.
+
+    The proof is that at least one region has a new leader. There is nothing to heal.
+    """
+
     name = "shuffle-leaders"
-    description = "leadership of every region moves to another peer"
+    description = "Transfers the leadership of every region to another peer."
     legend = "leaders shuffled"
     is_instant = False
 
@@ -69,22 +82,28 @@ class ShuffleLeaders(LeaderTransfer):
             await gather_in_order([self._transfer(n, node) for n, node in new_leaders.items()])
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self.world)
-            # Any other leader is accepted, because the chosen one may lag.
+            now = await cluster_view.regions(self.run)
+            # Accept any new leader, because the chosen one may be lagging.
             moved = sum(n in now and now[n].leader != regions[n].leader for n in new_leaders)
-            return f"{moved} of {len(regions)} regions have another leader" if moved else None
+            return f"{moved} of {len(regions)} regions have a new leader" if moved else None
 
         observation = await self._repeat_until(shuffle, observe)
         injection.targets = tuple(dict.fromkeys(region.leader for region in regions.values()))
         injection.parameters["regions"] = len(regions)
-        words = observation or f"all {len(regions)} regions have the leaders that they had"
-        return self._proof(injection.targets[0], bool(observation), words)
+        observed_text = observation or f"none of the {len(regions)} regions has a new leader"
+        return self._proof(injection.targets[0], bool(observation), observed_text)
 
 
 class EvictLeader(RegionFault):
+    """Makes the placement driver move all region leaders off one store and keep them off.
+
+    The proof is that the store, which led a region before, no longer leads any. Healing allows the
+    store to lead again.
+    """
+
     name = "evict-leader"
-    description = "a store may not lead any region for a while"
-    legend = "store may not lead"
+    description = "Temporarily prevents one store from leading any region."
+    legend = "leaders evicted from a store"
     one_shot = False
     admin_action = "pd-evict-leader"
     needs_pd = True
@@ -94,19 +113,22 @@ class EvictLeader(RegionFault):
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Proof:
-        self._choose_region(injection, regions, stream)  # a seed's store depends on this draw
+        # Keeps each seed's choice of store stable
+        self._choose_region(injection, regions, stream)
         leaders = sorted({region.leader for region in regions.values()})
-        targets = [name for name in injection.targets if name in self.world.client_nodes]
+        targets = [name for name in injection.targets if name in self.run.client_nodes]
         node = targets[0] if targets else stream.choice(leaders)
         injection.targets = (node,)
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             leads = any(region.leader == node for region in now.values())
-            return f"{node} leads no region" if now and not leads else None
+            return f"{node} no longer leads any region" if now and not leads else None
 
         self.record(injection, nodes=(node,), undo=partial(self._allow_leading, node))
-        failure = f"{node} leads some of {len(regions)} regions"
+        failure = (
+            f"{node} was not observed to give up its regions ({len(regions)} regions in total)"
+        )
         if node not in leaders:
             return self._proof(node, None, failure)
         evict = partial(self._pd_admin, "pd-evict-leader", store=self._store_id(node))
@@ -114,67 +136,83 @@ class EvictLeader(RegionFault):
         return self._conclude(injection, node, observation, failure)
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
-        """Let the store lead again."""
+        """Allow the store to lead regions again."""
         entries = self.ledger.active_entries(self.name, id=injection.id)
         if not entries:
             return ()
         (node,) = entries[-1].nodes
         try:
             await self.undo(injection)
-        except TimeoutError as error:  # the last heal tries again
+        except TimeoutError as error:  # retried in the final heal
             proof = self._proof(node, False, str(error))
         else:
             is_still_evicted = self._is_evicted(node)
-            words = "is held by another eviction" if is_still_evicted else "may lead again"
-            proof = self._proof(node, None if is_still_evicted else True, f"{node} {words}")
+            observed_text = (
+                "is still affected by another eviction"
+                if is_still_evicted
+                else "may lead regions again"
+            )
+            proof = self._proof(
+                node, None if is_still_evicted else True, f"{node} {observed_text}"
+            )
         return [proof]
 
     def _is_evicted(self, node: str) -> bool:
         return any(node in entry.nodes for entry in self.ledger.active_entries(self.name))
 
     async def _allow_leading(self, node: str) -> None:
-        """Let the store lead again, unless another eviction is active."""
+        """Allow the store to lead regions again, unless another eviction is active."""
         store = self._store_id(node)
 
         async def observe() -> str | None:
-            members = await cluster_view.members(self.world)
+            members = await cluster_view.members(self.run)
             cluster = members.get(cluster_view.pd_leader(members) or "", {}).get("cluster")
             return "free" if cluster and store not in cluster["evicting"] else None
 
         if not self._is_evicted(node):
             allow = partial(self._pd_admin, "pd-evict-leader", store=store, stop=True)
             if await self._repeat_until(allow, observe, rounds=3) is None:
-                raise TimeoutError(f"{node} is evicted still")
+                raise TimeoutError(f"{node} is still evicted")
 
 
 class PdTransfer(AdminActionFault):
+    """Makes the placement driver's leader transfer its leadership to another member.
+
+    The proof is that the chosen member reports being the leader. There is nothing to heal.
+    """
+
     name = "pd-transfer"
-    description = "leadership of the placement driver moves to another member"
-    legend = "placement driver's leader transferred"
+    description = "Transfers the leadership of the placement driver to another member."
+    legend = "placement driver leader transferred"
     admin_action = "pd-transfer-leader"
     needs_pd = True
     min_stores = 3
     slowness = 1
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
-        members = await cluster_view.members(self.world)
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+        members = await cluster_view.members(self.run)
         old_leader = cluster_view.pd_leader(members)
         new_leader = self._choose_other_node(
             injection, tuple(members), old_leader or "", stream
         )
         if old_leader is None or new_leader is None:
             injection.targets = ()
-            words = "no member of the placement driver leads, or none can follow"
-            return [self._proof("pd", None, words)]
+            observed_text = (
+                "the placement driver has no leader, or no other member to transfer to"
+            )
+            return [self._proof("pd", None, observed_text)]
 
         async def observe() -> str | None:
-            now = cluster_view.pd_leader(await cluster_view.members(self.world))
-            return f"{now} leads the placement driver" if now == new_leader else None
+            now = cluster_view.pd_leader(await cluster_view.members(self.run))
+            return f"{now} is the leader of the placement driver" if now == new_leader else None
 
         transfer = partial(self._pd_admin, "pd-transfer-leader", to=new_leader)
         observation = await self._repeat_until(transfer, observe)
         injection.parameters |= {"from": old_leader, "to": new_leader}
-        failure = f"{old_leader} led the placement driver, and {new_leader} does not"
+        failure = (
+            f"the leadership of the placement driver did not move from {old_leader} to "
+            f"{new_leader}"
+        )
         return [self._conclude(injection, old_leader, observation, failure)]
 
 

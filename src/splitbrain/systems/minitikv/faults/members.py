@@ -1,9 +1,8 @@
-"""Membership changes of a Raft group, without a placement driver, which would make one at a time.
+"""Raft membership changes, requested directly rather than through a placement driver.
 
-The first region gets other voters: one after the other, or all by a joint change.
-
-The next change is requested without waiting for the last one, and another fault may request different
-members meanwhile.  The leader has to refuse overlapping changes.
+A placement driver would make only one change at a time. This fault requests the next change without
+waiting for the previous one, and another injection may concurrently request different members. The
+leader must reject overlapping changes.
 """
 
 from __future__ import annotations
@@ -21,10 +20,13 @@ from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.node_roles import has_pd
 
 _FIRST_ID = 1001
-"""The first id of new peers, larger than those with which the cluster starts."""
+"""The first id for new peers, which is larger than any id in the initial cluster."""
 _ROUNDS, _ROUND_T = 32, 0.5
-"""A joint change takes three rounds: learners join, the voters change, the old voters leave.  The joint
-configuration lasts for one round, in which another leader may be elected."""
+"""The number of rounds, and the length of each in election timeouts.
+
+A joint change takes three rounds: learners join, the voters change, and the old voters leave. The
+joint configuration lasts for one round, during which a new leader may be elected.
+"""
 _JOINT_PROBABILITY = 0.7
 _JOINT_ROLES = frozenset({"incoming_voter", "demoting_voter"})
 
@@ -35,14 +37,15 @@ Step = tuple[bool, list[list[Any]]]
 def steps(
     roles: Mapping[str, str], voters: Set[str], leader: str, first_id: int, *, joint: bool
 ) -> Iterator[Step]:
-    """The requests that are possible now on the way to exactly these voters.
+    """Yield the requests that can be made now to move toward the given set of voters.
 
     Args:
         roles: the role of each existing peer, by node.
-        voters: the nodes that are to be voters in the end.
-        leader: it cannot remove itself.
+        voters: the desired final set of voters.
+        leader: the current leader, which cannot remove itself.
         first_id: the id of the next new peer.
-        joint: replace the voters by one joint change, for which new voters first join as learners.
+        joint: whether to replace the voters in one joint change. New voters then join as learners
+            first.
 
     >>> roles = {"n1": "voter", "n2": "voter"}
     >>> list(steps(roles, {"n1", "n3"}, "n1", 7, joint=False))
@@ -71,8 +74,15 @@ def steps(
 
 
 class ChangeMembers(RegionFault):
+    """Changes the voters of the first region, either one at a time or in one joint change.
+
+    The proof is that the leader reports exactly the requested voters. There is nothing to heal.
+    """
+
     name = "change-members"
-    description = "voters join and leave a Raft group, singly or several at once"
+    description = (
+        "Adds and removes the voters of a Raft group, one at a time or through joint consensus."
+    )
     legend = "members changed"
     admin_action = "peers"
     min_stores = 3
@@ -88,7 +98,8 @@ class ChangeMembers(RegionFault):
             return reason
         if has_pd(spec):
             return (
-                "needs a cluster without placement driver, which would change the members back"
+                "needs a cluster without a placement driver, because the placement driver "
+                "would revert the changes"
             )
         return None
 
@@ -96,7 +107,7 @@ class ChangeMembers(RegionFault):
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Proof:
         number, region = next(iter(regions.items()))
-        nodes = self.world.client_nodes
+        nodes = self.run.client_nodes
         random_voters = stream.sample(nodes, stream.randint(min(2, len(nodes)), len(nodes)))
         if set(random_voters) == set(region.peers):
             random_voters = [
@@ -141,25 +152,25 @@ class ChangeMembers(RegionFault):
             change, observe, rounds=_ROUNDS, round_t=_ROUND_T
         )
         injection.parameters["voters"] = sorted(new_voters)
-        failure = f"region {number} has not got the voters that were asked for"
+        failure = f"region {number} did not reach the requested set of voters"
         return self._conclude(injection, region.leader, observation, failure)
 
     async def _peers(
         self, number: int
     ) -> tuple[str, Sequence[int], Mapping[str, tuple[int, str]]]:
-        """The region's leader, and according to it the epoch and each peer's id and role, by node."""
-        region = (await cluster_view.regions(self.world)).get(number)
+        """Return the region's leader, its epoch, and each peer's id and role by node."""
+        region = (await cluster_view.regions(self.run)).get(number)
         if region is None:
             return "", (), {}
         region_reports = await self.ask_all("regions")
-        nodes = self.world.client_nodes
-        for answer in region_reports.get(region.leader, {}).get("regions", ()):
-            if answer["id"] == number:
+        nodes = self.run.client_nodes
+        for response in region_reports.get(region.leader, {}).get("regions", ()):
+            if response["id"] == number:
                 peers = {
                     nodes[store - 1]: (id_, role)
-                    for id_, store, role in answer.get("peers", ())
+                    for id_, store, role in response.get("peers", ())
                 }
-                return region.leader, answer.get("epoch", ()), peers
+                return region.leader, response.get("epoch", ()), peers
         return "", (), {}
 
 

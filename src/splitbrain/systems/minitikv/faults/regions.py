@@ -1,4 +1,4 @@
-"""The placement driver splits, merges and moves regions while clients work."""
+"""Faults that make the placement driver split, merge and move regions under load."""
 
 from __future__ import annotations
 
@@ -20,24 +20,31 @@ from splitbrain.systems.minitikv.faults.base import (
 )
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
-_WRITTEN_KEY_SHARE = 0.5
-"""The share of splits at a key that clients write, where transactions are in progress."""
+_WRITTEN_KEY_FRACTION = 0.5
+"""The fraction of splits at a recently written key, where transactions are in progress."""
 _SPLIT_ROUNDS = 6
-"""If a region has too few keys to have a middle, the placement driver searches for it during three of
-the region's heartbeats, and ignores given keys meanwhile.  These rounds take twice as long."""
+"""The number of rounds that a split may take.
+
+If a region has too few keys to have a midpoint, the placement driver searches for one for three
+region heartbeats, and ignores explicit keys during that time. These rounds last twice as long as
+the search.
+"""
 
 _MERGE_ROUNDS = 10
-"""Balancing must first finish its work on the region.  Then up to three peers move to other stores,
-each within one or two of the region's heartbeats."""
+"""The number of rounds that a merge may take.
+
+Balancing must first finish its work on the region. Up to three peers then move to other stores,
+each taking one or two region heartbeats.
+"""
 
 
 def key_between(
     start: bytes, end: bytes, share: float, *, encoded: bool = True
 ) -> bytes | None:
-    """A stored key inside a region, at this share of its range; None: there is no key in between.
+    """Return a key at the fraction ``share`` of a region's range, or None if there is none.
 
-    The key is text, like all keys of workloads.  Keys are stored ``encoded`` in transactional mode,
-    and as they are in raw mode.
+    The key is text, like all workload keys. Keys are stored ``encoded`` in transactional mode, and
+    unchanged in raw mode.
 
     >>> key_between(b"", b"", 0.5).hex()
     '3f3f3f3f3f3f4000fe'
@@ -51,7 +58,7 @@ def key_between(
     raw_key = bytes(byte & 0x7F for byte in _between(start, end, share)).rstrip(b"\0")
     key = encode_key(raw_key) if encoded else raw_key
     if not start < key or (end and key >= end):
-        # The bounds have a common prefix, so the key is chosen after it.
+        # The bounds share a prefix, so choose the key from the bytes after that prefix.
         low, high = (
             decode_key(bound) if encoded and bound else bound for bound in (start, end)
         )
@@ -64,7 +71,7 @@ def key_between(
 
 
 def _between(start: bytes, end: bytes, share: float) -> bytes:
-    """The first eight bytes of a key at this share of the range from ``start`` to ``end``."""
+    """Interpolate between the first eight bytes of ``start`` and ``end``."""
     low = int.from_bytes(start[:8].ljust(8, b"\0"), "big")
     high = int.from_bytes(end[:8].ljust(8, b"\0") if end else b"\x7f" * 8, "big")
     middle = max(low, low + int((high - low) * share))
@@ -72,9 +79,15 @@ def _between(start: bytes, end: bytes, share: float) -> bytes:
 
 
 class Split(RegionFault):
+    """Makes the placement driver split a region in two.
+
+    The proof is that both parts have leaders and are registered with the placement driver. There is
+    nothing to heal.
+    """
+
     name = "split"
     description = (
-        "a region is split in two, at its middle, a random key or one that clients write"
+        "Splits a region in two at its midpoint, at a random key or at a recently written key."
     )
     legend = "region split"
     admin_action = "pd-split-region"
@@ -89,30 +102,31 @@ class Split(RegionFault):
         keys, observation = await self._split(injection.parameters.get("keys"), region, stream)
         injection.parameters |= {"region": region.id, "keys": keys}
         return self._conclude(
-            injection, region.leader, observation, f"region {region.id} is whole"
+            injection, region.leader, observation, f"region {region.id} was not split"
         )
 
     async def _split(
         self, keys: list[str] | None, region: Region, stream: Stream
     ) -> tuple[list[str] | None, str | None]:
-        """Split a region at these keys or at a random one; returns the keys and the observed effect."""
-        encoded = self.world.spec.vocabulary == "txn"
+        """Split a region at the given keys or a random one. Return the keys and the observation."""
+        encoded = self.run.spec.vocabulary == "txn"
         random_key = key_between(region.start, region.end, stream.random(), encoded=encoded)
         if keys is None:
             at_middle = stream.random() < 2 / 3
-            is_narrow = region.start[:8] == region.end[:8]  # it may have a single key
+            is_narrow = region.start[:8] == region.end[:8]  # it may contain only one key
             keys = [random_key.hex()] if random_key and (is_narrow or not at_middle) else []
-            written_keys = await cluster_view.written_keys(self.world, region)
-            if written_keys and stream.random() < _WRITTEN_KEY_SHARE:
+            written_keys = await cluster_view.written_keys(self.run, region)
+            if written_keys and stream.random() < _WRITTEN_KEY_FRACTION:
                 keys = [stream.choice(written_keys).hex()]
         was_requested = False
 
         async def split() -> None:
             nonlocal was_requested, keys
-            now = (await cluster_view.regions(self.world)).get(region.id, region)
+            now = (await cluster_view.regions(self.run)).get(region.id, region)
             if (now.start, now.end) != (region.start, region.end):
-                return  # it is split already
-            # After a failed request for the middle: the region has too few keys to have one.
+                return  # already split
+            # If the request for the midpoint failed, the region has too few keys. Use a random key
+            # instead.
             if was_requested and not keys and random_key is not None:
                 keys = [random_key.hex()]
             was_requested = True
@@ -120,34 +134,41 @@ class Split(RegionFault):
             await self._pd_admin("pd-split-region", **request)
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             part_ids = [r.id for r in now.values() if _is_within(r, region)]
             pd_region_ids = await self._pd_region_ids()
             if len(part_ids) > 1 and pd_region_ids.issuperset(part_ids):
-                return f"region {region.id} is now {', '.join(map(str, part_ids))}"
+                return (
+                    f"region {region.id} was split into regions {', '.join(map(str, part_ids))}"
+                )
             return None
 
         observation = await self._repeat_until(split, observe, rounds=_SPLIT_ROUNDS)
         return keys, observation
 
     async def _pd_region_ids(self) -> set[int]:
-        """The regions that the placement driver knows."""
-        leader = cluster_view.pd_leader(await cluster_view.members(self.world))
+        """Return the ids of the regions that are registered with the placement driver."""
+        leader = cluster_view.pd_leader(await cluster_view.members(self.run))
         if leader is None:
             return set()
-        node = self.world.testbed.node(leader)
+        node = self.run.testbed.node(leader)
         try:
-            answer = await node.control("pd-regions", {})
+            response = await node.control("pd-regions", {})
         except (ConnectionError, TimeoutError, ValueError):
             return set()
-        return {int(region[0]) for region, *_ in answer["regions"]}
+        return {int(region[0]) for region, *_ in response["regions"]}
 
 
 class Merge(Split):
-    """The peers first move to the neighbour's stores.  A region without a neighbour is split first."""
+    """Makes the placement driver merge a region into an adjacent one.
+
+    The region's peers first move to the neighbor's stores. A region without a neighbor is split
+    first. The proof is that the region is gone and its neighbor has taken over its range. There is
+    nothing to heal.
+    """
 
     name = "merge"
-    description = "a region is merged into its neighbour"
+    description = "Merges a region into an adjacent region."
     legend = "regions merged"
     admin_action = "pd-merge-region"
     slowness = 5
@@ -157,35 +178,35 @@ class Merge(Split):
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Proof:
         region = self._choose_region(injection, regions, stream)
-        neighbours = neighbours_of(region, regions)
-        if not neighbours:
+        neighbors = neighbors_of(region, regions)
+        if not neighbors:
             await self._split(injection.parameters.get("keys"), region, stream)
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             region = now.get(region.id, region)
-            neighbours = neighbours_of(region, now)
-        if not neighbours:
+            neighbors = neighbors_of(region, now)
+        if not neighbors:
             injection.targets = (region.leader,)
-            return self._proof(region.leader, None, f"region {region.id} has no neighbour")
-        by_id = {neighbour.id: neighbour for neighbour in neighbours}
+            return self._proof(region.leader, None, f"region {region.id} has no neighbor")
+        by_id = {neighbor.id: neighbor for neighbor in neighbors}
         given_target = by_id.get(int(injection.parameters.get("into", 0)))
-        merge_target = given_target or stream.choice(neighbours)
+        merge_target = given_target or stream.choice(neighbors)
 
         async def merge() -> None:
             nonlocal region, merge_target
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             source, target = now.get(region.id), now.get(merge_target.id)
             if source is not None and target is not None:
-                neighbours = neighbours_of(source, now)
-                # One of the two may have been split meanwhile.
-                if target not in neighbours and neighbours:
-                    target = stream.choice(neighbours)
+                neighbors = neighbors_of(source, now)
+                # One of the two regions may have been split since the last attempt.
+                if target not in neighbors and neighbors:
+                    target = stream.choice(neighbors)
                 region, merge_target = source, target
             await self._pd_admin("pd-merge-region", region=region.id, into=merge_target.id)
 
-        merged_elsewhere = "one of the two has ended in another one first"
+        merged_elsewhere = "one of the two regions was merged into a third region first"
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             successor = now.get(merge_target.id)
             pd_region_ids = await self._pd_region_ids()
             has_ended = (
@@ -195,8 +216,8 @@ class Merge(Split):
             )
             if has_ended and successor and _was_merged_into(region, merge_target, now):
                 return (
-                    f"region {region.id} has ended in {merge_target.id}, now of version "
-                    f"{successor.epoch[1]}"
+                    f"region {region.id} was merged into region {merge_target.id}, which is "
+                    f"now at version {successor.epoch[1]}"
                 )
             return (
                 merged_elsewhere if _was_merged_elsewhere(region, merge_target, now) else None
@@ -204,7 +225,7 @@ class Merge(Split):
 
         observation = await self._repeat_until(merge, observe, rounds=_MERGE_ROUNDS)
         injection.parameters |= {"region": region.id, "into": merge_target.id}
-        failure = f"region {region.id} has not ended in {merge_target.id}"
+        failure = f"region {region.id} was not merged into region {merge_target.id}"
         proof = self._conclude(injection, region.leader, observation, failure)
         if observation == merged_elsewhere:
             return Proof(
@@ -214,8 +235,14 @@ class Merge(Split):
 
 
 class MovePeer(RegionFault):
+    """Makes the placement driver replace one of a region's peers with a peer on another store.
+
+    The proof is that the region's leader reports the new peer and not the old one. There is nothing
+    to heal.
+    """
+
     name = "move-peer"
-    description = "a region's peer is replaced by one on another store"
+    description = "Moves one peer of a region to another store."
     legend = "peer replaced"
     admin_action = "pd-move-peer"
     needs_pd = True
@@ -229,8 +256,8 @@ class MovePeer(RegionFault):
             return reason
         if fills_all_stores(spec, system):
             return (
-                "needs a store without a peer of the region: raise --nodes, or give --option "
-                "replicas=3"
+                "needs a store that has no peer of the region. Increase --nodes, or use "
+                "--option replicas=3"
             )
         return None
 
@@ -244,15 +271,15 @@ class MovePeer(RegionFault):
             injection, await self._stores_without(region.peers), "", stream
         )
         if destination is None:
-            observed = f"region {region.id} has peers on all stores that are up"
+            observed = f"region {region.id} already has a peer on every live store"
             injection.targets = (source,)
-            masked = self._other_fault() or "stores that went"  # there were more at first
+            masked = self._other_fault() or "removed stores"  # the test began with more
             return Proof(target=source, masked=masked, observed=observed)
 
         async def move() -> None:
             nonlocal source, destination
-            now = (await cluster_view.regions(self.world)).get(region.id, region).peers
-            if source not in now and destination not in now:  # balancing was faster
+            now = (await cluster_view.regions(self.run)).get(region.id, region).peers
+            if source not in now and destination not in now:  # balancing moved the peer first
                 source = stream.choice(now)
             elif source in now and destination in now:
                 free_stores = await self._stores_without(now)
@@ -262,7 +289,7 @@ class MovePeer(RegionFault):
             await self._move(region.id, source, destination)
 
         async def observe() -> str | None:
-            now = (await cluster_view.regions(self.world)).get(region.id)
+            now = (await cluster_view.regions(self.run)).get(region.id)
             if now is not None and destination in now.peers and source not in now.peers:
                 return f"peers of region {region.id}: {', '.join(now.peers)}"
             return None
@@ -272,7 +299,7 @@ class MovePeer(RegionFault):
         failure = f"region {region.id} has not moved from {source} to {destination}"
         proof = self._conclude(injection, source, observation, failure)
         if not observation and region.id not in (
-            await cluster_view.regions(self.world) or regions
+            await cluster_view.regions(self.run) or regions
         ):
             return Proof(target=source, masked="a merge", observed=failure)
         return proof
@@ -282,20 +309,25 @@ class MovePeer(RegionFault):
         await self._pd_admin("pd-move-peer", region=region, **stores)
 
     async def _stores_without(self, peers: tuple[str, ...]) -> tuple[str, ...]:
-        """The live stores of the cluster that are not in ``peers``."""
+        """Return the live stores in the cluster that are not in ``peers``."""
         live_nodes = await self.ask_all("status")
-        stores = await cluster_view.stores(self.world)
+        stores = await cluster_view.stores(self.run)
         removed_stores = {node for node, store in stores.items() if store["state"] != "up"}
         return tuple(
             node
             for node in live_nodes
-            if node in self.world.client_nodes and node not in {*removed_stores, *peers}
+            if node in self.run.client_nodes and node not in {*removed_stores, *peers}
         )
 
 
 class ShufflePeers(MovePeer):
+    """Makes the placement driver move one random peer of every region to another store.
+
+    The proof is that at least one region has different peers. There is nothing to heal.
+    """
+
     name = "shuffle-peers"
-    description = "a peer of each region is replaced by one on another store"
+    description = "Moves one peer of every region to another store."
     legend = "peers shuffled"
 
     async def _change(
@@ -309,11 +341,13 @@ class ShufflePeers(MovePeer):
         injection.targets = tuple(dict.fromkeys(source for source, _ in moves.values()))
         if not moves:
             return Proof(
-                target="cluster", masked="stores that went", observed="no store has room"
+                target="cluster",
+                masked="removed stores",
+                observed="no store can take another peer",
             )
 
         async def shuffle() -> None:
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             for region_id, (source, destination) in moves.items():
                 if (
                     region_id in now
@@ -323,27 +357,27 @@ class ShufflePeers(MovePeer):
                     await self._move(region_id, source, destination)
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self.world)
-            # Any other peers are accepted, because balancing may be faster.
+            now = await cluster_view.regions(self.run)
+            # Accept any change of peers, because balancing may move them first.
             moved = sum(n in now and set(now[n].peers) != set(regions[n].peers) for n in moves)
-            return f"{moved} of {len(regions)} regions have other peers" if moved else None
+            return f"{moved} of {len(regions)} regions have new peers" if moved else None
 
         observation = await self._repeat_until(shuffle, observe, rounds=6)
-        words = observation or f"all {len(regions)} regions have the peers that they had"
+        observed_text = observation or f"none of the {len(regions)} regions has new peers"
         injection.parameters["regions"] = len(regions)
-        return self._proof(injection.targets[0], bool(observation), words)
+        return self._proof(injection.targets[0], bool(observation), observed_text)
 
 
 def _is_within(part: Region, whole: Region) -> bool:
-    """Whether one region's range is part of another's."""
+    """Whether one region's range is contained in another's."""
     ends_before = not whole.end or (bool(part.end) and part.end <= whole.end)
     return part.start >= whole.start and ends_before
 
 
 def _was_merged_into(region: Region, merge_target: Region, now: Mapping[int, Region]) -> bool:
-    """Whether ``region``, which has ended, was merged into this neighbour and not into the other one.
+    """Whether the vanished ``region`` was merged into this neighbor rather than the other one.
 
-    The merged region may have been split again at once, often at the old boundary.
+    The merged region may have been split again immediately, often at the old boundary.
     """
     last_version = max(region.epoch[1], merge_target.epoch[1])
     newer_regions = [each for each in now.values() if each.epoch[1] > last_version]
@@ -360,7 +394,7 @@ def _was_merged_into(region: Region, merge_target: Region, now: Mapping[int, Reg
 def _was_merged_elsewhere(
     region: Region, merge_target: Region, now: Mapping[int, Region]
 ) -> bool:
-    """Whether the placement driver has merged one of the two regions into another one by itself."""
+    """Whether the placement driver has independently merged either region into a third one."""
     last_version = max(region.epoch[1], merge_target.epoch[1])
     newer_regions = [
         newer
@@ -373,7 +407,7 @@ def _was_merged_elsewhere(
     )
 
 
-def neighbours_of(region: Region, regions: Mapping[int, Region]) -> list[Region]:
+def neighbors_of(region: Region, regions: Mapping[int, Region]) -> list[Region]:
     return [
         other
         for other in regions.values()

@@ -1,9 +1,10 @@
-"""Stores join and leave the cluster while clients work.
+"""Faults that add stores to the cluster and remove them under load.
 
-Spare stores are nodes of the test that are not started (``--option spares=N``).  A removed store
-stays removed: if its process runs again at the end, the placement driver rejects it, and so do the
-other peers of its regions.  No store is removed if too few would remain for the replicas; such a
-refusal is reported, and proves nothing.  A removal that does not finish in time is cancelled.
+Spare stores are test nodes that have not been started (``--option spares=N``). Removal is
+permanent. If a removed store's process is restarted at the end of the run, both the placement
+driver and the other peers of its regions reject it. A store is not removed if too few would remain
+to hold the replicas, and the proof then records the reason without proving an effect. A removal
+that does not finish in time is canceled.
 """
 
 from __future__ import annotations
@@ -34,17 +35,17 @@ from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, Recovery
 from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
 
 _ROUNDS = 15
-"""Rounds of two election timeouts that the removal or the replacement of a store may take."""
+"""How many rounds, of two election timeouts each, a store's removal or replacement may take."""
 
 _GROWTH_MAX = 2
 _RESIZE_ROUNDS = 240
-"""The maximum number of reconcile rounds of a resize, two in an election timeout."""
+"""The maximum number of reconcile rounds in a resize, at two per election timeout."""
 _NO_REPLACEMENT = Recovery(replace_after="1d")
-"""Dead stores are not replaced, because other faults kill stores and restart them."""
+"""Disables the replacement of dead stores, because other faults kill and restart stores."""
 
 
 class _Changes:
-    """What the faults of stores share in a run."""
+    """The state that the store faults of one run share."""
 
     def __init__(self, context: FaultContext) -> None:
         self.last = ""
@@ -52,7 +53,7 @@ class _Changes:
 
 
 class _StoreFault(AdminActionFault):
-    """Changes which stores the cluster has, and waits until the placement driver reports the change."""
+    """Changes the set of stores, and waits until the placement driver reports the change."""
 
     admin_action = "pd-set-store"
     needs_pd = True
@@ -63,7 +64,7 @@ class _StoreFault(AdminActionFault):
         if reason := super().missing(spec, system):
             return reason
         if not cls._has_room(spec, system):
-            return "needs a spare store: raise --nodes and give --option spares=1"
+            return "needs a spare store. Increase --nodes and use --option spares=1"
         return None
 
     @classmethod
@@ -71,33 +72,41 @@ class _StoreFault(AdminActionFault):
         return RoleOptions.of(spec).spares > 0
 
     def _spares(self) -> list[str]:
-        nodes = self.world.client_nodes
-        return [n for n in nodes if self.world.testbed.node(n).state().status == "new"]
+        nodes = self.run.client_nodes
+        return [n for n in nodes if self.run.testbed.node(n).state().status == "new"]
 
     def _note_change(self) -> None:
         self.context.instance(_Changes).last = self.name
 
-    def _unchanged(self, injection: Injection, target: str, words: str) -> Sequence[Proof]:
-        """The result if no store can be changed; masked if earlier faults are the reason."""
+    def _unchanged(
+        self, injection: Injection, target: str, observed_text: str
+    ) -> Sequence[Proof]:
+        """Return the proof for an impossible change, masked if earlier faults are the cause."""
         injection.targets = ()
         masked = self._other_fault() or self.context.instance(_Changes).last or None
-        return [Proof(target=target, masked=masked, observed=words)]
+        return [Proof(target=target, masked=masked, observed=observed_text)]
 
     async def _set_state(self, node: str, state: str) -> None:
         await self._pd_admin("pd-set-store", store=self._store_id(node), state=state)
 
     async def _cancel_removal(self, node: str) -> None:
         async def observe() -> str | None:
-            store = (await cluster_view.stores(self.world)).get(node, {})
+            store = (await cluster_view.stores(self.run)).get(node, {})
             return "settled" if store.get("state") in ("up", "tombstone") else None
 
         if await self._repeat_until(partial(self._set_state, node, "up"), observe) is None:
-            raise TimeoutError(f"{node} has neither gone nor come back")
+            raise TimeoutError(f"{node} was neither removed nor returned to service")
 
 
 class AddStore(_StoreFault):
+    """Starts a spare store and lets it join the cluster.
+
+    The proof is that the placement driver reports the new store as up. The store remains in the
+    cluster, so there is nothing to heal.
+    """
+
     name = "add-store"
-    description = "a spare store joins the cluster"
+    description = "Adds a spare store to the cluster."
     legend = "store added"
     admin_action = "add-store"
 
@@ -107,10 +116,10 @@ class AddStore(_StoreFault):
             return self._unchanged(injection, "cluster", "no spare store is left")
         node = next((node for node in injection.targets if node in spares), spares[0])
         injection.targets = (node,)
-        was_registered = node in await cluster_view.stores(self.world)
+        was_registered = node in await cluster_view.stores(self.run)
 
         async def observe() -> str | None:
-            store = (await cluster_view.stores(self.world)).get(node)
+            store = (await cluster_view.stores(self.run)).get(node)
             if store is None or (store["state"], store["liveness"]) != ("up", "live"):
                 return None
             return f"{node} is up, with {store['peers']} peers"
@@ -121,15 +130,19 @@ class AddStore(_StoreFault):
         effective = bool(observation) and not was_registered
         if effective:
             self._note_change()
-        words = observation or f"the placement driver does not count {node} in"
-        return [self._proof(node, effective, words)]
+        observed_text = observation or f"the placement driver does not report {node} as up"
+        return [self._proof(node, effective, observed_text)]
 
 
 class RemoveStore(_StoreFault):
-    """The placement driver moves all peers off a store, and then marks it as a tombstone."""
+    """Makes the placement driver move all peers off a store and mark it as a tombstone.
+
+    The proof is that the placement driver reports the store as a tombstone without peers. A
+    completed removal is permanent, and one that does not finish in time is canceled.
+    """
 
     name = "remove-store"
-    description = "all peers move off a store, and it leaves the cluster"
+    description = "Moves all peers off a store, and then removes the store from the cluster."
     legend = "store removed"
 
     _keeps_pd_members: ClassVar[bool] = False
@@ -139,8 +152,8 @@ class RemoveStore(_StoreFault):
         return not fills_all_stores(spec, system)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        stores = await cluster_view.stores(self.world)
-        members = await cluster_view.members(self.world)
+        stores = await cluster_view.stores(self.run)
+        members = await cluster_view.members(self.run)
         candidates = [
             node
             for node, report in sorted(stores.items())
@@ -148,30 +161,32 @@ class RemoveStore(_StoreFault):
             and not (self._keeps_pd_members and node in members)
         ]
         if not candidates:
-            return self._unchanged(injection, "cluster", "no store can be spared")
-        random_node = self.world.random.stream("fleet", injection.id).choice(candidates)
+            return self._unchanged(injection, "cluster", "no store can be removed")
+        random_node = self.run.random.stream("fleet", injection.id).choice(candidates)
         node = next((node for node in injection.targets if node in candidates), random_node)
         injection.targets = (node,)
         return await self._remove(injection, node)
 
     async def _remove(self, injection: Injection, node: str) -> Sequence[Proof]:
-        old_peers = (await cluster_view.stores(self.world)).get(node, {}).get("peers", 0)
+        old_peers = (await cluster_view.stores(self.run)).get(node, {}).get("peers", 0)
         try:
             with suppress(ConnectionError, TimeoutError):  # only the effect counts
                 await self._set_state(node, "offline")
-        except ValueError as refusal:
-            return self._unchanged(injection, node, str(refusal))
+        except ValueError as rejection:
+            return self._unchanged(injection, node, str(rejection))
         removal = await self._remove_completely(injection, node)
-        words = f"{node} held {old_peers} peers, {removal or 'and has not been emptied'}"
+        observed_text = (
+            f"{node} had {old_peers} peers, {removal or 'and was not drained in time'}"
+        )
         if removal is None:
-            with suppress(TimeoutError):  # the last heal tries again
+            with suppress(TimeoutError):  # retried in the final heal
                 await self.undo(injection)
         else:
             self._note_change()
-        return [self._proof(node, bool(removal), words)]
+        return [self._proof(node, bool(removal), observed_text)]
 
     async def _remove_completely(self, injection: Injection, node: str) -> str | None:
-        """Remove a store until it is a tombstone; if that takes too long, the heal cancels it."""
+        """Retry until the store is a tombstone. If that takes too long, healing cancels it."""
         cancel_removal = partial(self._cancel_removal, node)
         entry = self.record(injection, nodes=(node,), undo=cancel_removal)
         removal = await self._repeat_until(
@@ -184,17 +199,25 @@ class RemoveStore(_StoreFault):
         return removal
 
     async def _tombstone(self, node: str) -> str | None:
-        """The observation that the placement driver has marked the store as a tombstone, or None."""
-        store = (await cluster_view.stores(self.world)).get(node)
+        """Return an observation if the placement driver reports the store as a tombstone."""
+        store = (await cluster_view.stores(self.run)).get(node)
         if store is not None and store["state"] == "tombstone" and not store["peers"]:
             return f"{node} is a tombstone without peers"
         return None
 
 
 class ReplaceStore(RemoveStore):
+    """Kills a store permanently, starts a spare if there is one, and removes the dead store.
+
+    The proof is that every region is fully replicated without the dead store. The change is
+    permanent, so there is nothing to heal.
+    """
+
     name = "replace-store"
-    description = "a store is killed for good, and its peers are replaced on other stores"
-    legend = "store killed for good"
+    description = (
+        "Kills a store permanently, and waits until its peers are replaced on other stores."
+    )
+    legend = "store killed permanently"
 
     _keeps_pd_members = True
 
@@ -204,47 +227,55 @@ class ReplaceStore(RemoveStore):
 
     async def _remove(self, injection: Injection, node: str) -> Sequence[Proof]:
         """Kill a store, start a spare one, wait until its peers are replaced, and remove it."""
-        stores, spares = await cluster_view.stores(self.world), self._spares()
-        old_peers, began_ns = stores[node]["peers"], self.world.testbed.time_ns()
+        stores, spares = await cluster_view.stores(self.run), self._spares()
+        old_peers, began_ns = stores[node]["peers"], self.run.testbed.time_ns()
         active_count = sum(store["state"] == "up" for store in stores.values())
-        regions = (await cluster_view.regions(self.world)).values()
+        regions = (await cluster_view.regions(self.run)).values()
         replicas = max((len(region.peers) for region in regions), default=0)
         if active_count - 1 + bool(spares) < replicas:
-            words = f"{active_count - 1} stores would be left for {replicas} replicas"
-            return self._unchanged(injection, node, words)
+            observed_text = (
+                f"only {active_count - 1} stores would remain for {replicas} replicas"
+            )
+            return self._unchanged(injection, node, observed_text)
         self.ledger.record_start(injection.id, "kill", Harm.DEAD, nodes=(node,))
         if spares:
             await self._attempt(partial(self._admin, "add-store", spares[0]))
 
         async def observe_replacement() -> str | None:
-            store = (await cluster_view.stores(self.world)).get(node)
+            store = (await cluster_view.stores(self.run)).get(node)
             if store is None or store["peers"] or not await self._is_replicated(node, replicas):
                 return None
-            took_s = (self.world.testbed.time_ns() - began_ns) / 1e9
-            return f"its {old_peers} peers are elsewhere after {took_s:.1f} s"
+            took_s = (self.run.testbed.time_ns() - began_ns) / 1e9
+            return f"its {old_peers} peers were replaced after {took_s:.1f} s"
 
-        dead_node = self.world.testbed.node(node)
+        dead_node = self.run.testbed.node(node)
         replacement = await self._repeat_until(
             dead_node.kill, observe_replacement, rounds=_ROUNDS
         )
         removal = await self._remove_completely(injection, node) if replacement else None
         self._note_change()
         process = (await dead_node.observe()).process
-        parts = (f"process {process}", replacement or "its peers are not replaced", removal)
+        parts = (f"process {process}", replacement or "its peers were not replaced", removal)
         if spares:
             injection.parameters["spare"] = spares[0]
         return [self._proof(node, bool(replacement), ", ".join(filter(None, parts)))]
 
     async def _is_replicated(self, excluded: str, replicas: int) -> bool:
-        """Whether each region has that many peers, none of them on this store."""
-        peers = [region.peers for region in (await cluster_view.regions(self.world)).values()]
+        """Whether every region has ``replicas`` peers, none of them on the excluded store."""
+        peers = [region.peers for region in (await cluster_view.regions(self.run)).values()]
         return bool(peers) and all(len(p) >= replicas and excluded not in p for p in peers)
 
 
 class Resize(_StoreFault):
+    """Changes the desired number of stores, and reconciles until the cluster has that many.
+
+    The proof is that the placement driver reports the new number of stores and the cluster has
+    settled. Any removal that does not finish in time is canceled.
+    """
+
     name = "resize"
     description = (
-        "the cluster grows by up to two stores, or shrinks back, one safe step after the other"
+        "Grows the cluster by up to two stores, or shrinks it back, one safe step at a time."
     )
     legend = "cluster resized"
     slowness = 5
@@ -252,40 +283,42 @@ class Resize(_StoreFault):
 
     @cached_property
     def _cluster(self) -> TestbedPlatform:
-        world = self.world
+        run = self.run
         return TestbedPlatform(
-            world.testbed,
-            world.running,
-            world.client_nodes,
-            site_of=partial(site_of, world.spec),
+            run.testbed,
+            run.running,
+            run.client_nodes,
+            site_of=partial(site_of, run.spec),
             owns_processes=False,
         )
 
-    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
-        """Declare another number of stores, and reconcile until the cluster has it."""
+    async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+        """Set a new desired number of stores, and reconcile until the cluster reaches it."""
         regions = (await self._regions_with_leader()).values()
-        await self._repeat_until(self._active_stores, self._observe_stores)  # as after a kill
+        await self._repeat_until(self._active_stores, self._observe_stores)  # e.g. after a kill
         active_stores = await self._active_stores()
         replicas = max((len(region.peers) for region in regions), default=0)
-        initial_count = len(self.world.client_nodes) - RoleOptions.of(self.world.spec).spares
+        initial_count = len(self.run.client_nodes) - RoleOptions.of(self.run.spec).spares
         larger_count = len(active_stores) + min(_GROWTH_MAX, len(self._spares()))
         new_count = int(injection.parameters.get("stores", 0)) or (
             initial_count if len(active_stores) > initial_count else larger_count
         )
         if not active_stores or not replicas:
             return self._unchanged(
-                injection, "cluster", "the placement driver knows of no region"
+                injection, "cluster", "the placement driver reports no regions"
             )
         if new_count < replicas or new_count == len(active_stores):
             return self._unchanged(
-                injection, "cluster", f"{len(active_stores)} stores cannot become {new_count}"
+                injection,
+                "cluster",
+                f"cannot resize from {len(active_stores)} to {new_count} stores",
             )
         spec = ClusterSpec(stores=new_count, replicas=replicas, recovery=_NO_REPLACEMENT)
         steps: list[str] = []
         loop = Reconciler(
-            self._cluster, spec, steps.append, lambda: self.world.testbed.time_ns() / 1e9
+            self._cluster, spec, steps.append, lambda: self.run.testbed.time_ns() / 1e9
         )
-        pause_s = 0.5 * self.world.election_s
+        pause_s = 0.5 * self.run.election_s
         for _ in range(_RESIZE_ROUNDS):
             if await loop.round() is None and loop.status == SETTLED:
                 break
@@ -295,21 +328,27 @@ class Resize(_StoreFault):
             if store.membership == "leaving":
                 cancel_removal = partial(self._cancel_removal, store.name)
                 self.record(injection, nodes=(store.name,), undo=cancel_removal)
-        with suppress(TimeoutError):  # the last heal tries again
+        with suppress(TimeoutError):  # retried in the final heal
             await self.undo(injection)
         if is_done:
             self._note_change()
-        result = f"{len(active_stores)} stores became {new_count}" if is_done else loop.status
+        result = (
+            f"resized from {len(active_stores)} to {new_count} stores"
+            if is_done
+            else loop.status
+        )
         injection.targets = ()
         injection.parameters["stores"] = new_count
         return [self._proof("cluster", is_done, "; ".join((result, *steps)))]
 
     async def _observe_stores(self) -> str | None:
-        return "the placement driver knows its stores" if await self._active_stores() else None
+        return (
+            "the placement driver reports its stores" if await self._active_stores() else None
+        )
 
     async def _active_stores(self) -> list[str]:
-        """The stores that are up according to the placement driver."""
-        stores = await cluster_view.stores(self.world)
+        """Return the stores that the placement driver reports as up."""
+        stores = await cluster_view.stores(self.run)
         return [node for node, store in stores.items() if store["state"] == "up"]
 
 

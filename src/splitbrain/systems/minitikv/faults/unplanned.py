@@ -1,10 +1,8 @@
-"""Changes of regions that the placement driver has not planned and does not coordinate with its own.
+"""Region changes that bypass the placement driver and can conflict with its own changes.
 
-A region is split or merged into a neighbour, or one of its voters becomes a learner.
-
-The placement driver makes one change of a region at a time.  But stores accept requests from others,
-too: from clients that split regions, and from a deposed leader of the placement driver.  Regions into
-which another one is being merged are preferred.
+The placement driver makes only one change to a region at a time. However, stores also accept
+requests from other sources, such as clients that split regions and a deposed placement driver
+leader.
 """
 
 from __future__ import annotations
@@ -18,30 +16,37 @@ from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.faults.base import MERGE, NEW_MEMBERS, SPLIT, RegionFault
 from splitbrain.systems.minitikv.faults.cluster_view import Region
-from splitbrain.systems.minitikv.faults.regions import key_between, neighbours_of
+from splitbrain.systems.minitikv.faults.regions import key_between, neighbors_of
 
 _ROUNDS, _ROUND_T = 6, 0.5
 _WEIGHTS: Mapping[bool, Mapping[str, float]] = {
     False: {"split": 1, "merge": 2, "demote": 1},
     True: {"split": 1, "merge": 1, "demote": 2},
 }
-"""The weights of the changes; True: of a region into which another one is being merged.  The merge then
-ends within milliseconds, and a split has to wait for its ids."""
+"""The weights of the changes, keyed by whether the region is the target of a merge.
+
+Such a merge finishes within milliseconds, whereas a split must first wait for new ids.
+"""
 _VOTERS_MIN = 3
-"""A region with at least this many voters keeps a majority if one leaves."""
+"""A region with at least this many voters keeps a majority when one is removed."""
 
 Change = tuple[
     Callable[[Region], Awaitable[None]], Callable[[Mapping[int, Region]], str | None]
 ]
-"""A function that requests the change of the region's current state, and one that observes its effect
-in the current regions."""
+"""Two functions: one requests the change, and the other looks for its effect in the regions."""
 
 
 class UnplannedChange(RegionFault):
+    """Sends a split, merge or demotion request directly to a region's leader.
+
+    Regions that are currently the target of a merge are preferred. The proof is that the change
+    appears in the regions that the leaders report. There is nothing to heal.
+    """
+
     name = "unplanned-change"
     description = (
-        "a region is split, merged or loses a voter without the placement driver, even during a "
-        "merge"
+        "Splits or merges a region, or demotes one of its voters, without going through the "
+        "placement driver."
     )
     legend = "region changed"
     admin_action = "split"
@@ -63,10 +68,10 @@ class UnplannedChange(RegionFault):
         request, effect = changes[name]
 
         async def observe() -> str | None:
-            return effect(await cluster_view.regions(self.world))
+            return effect(await cluster_view.regions(self.run))
 
         async def request_change() -> None:
-            now = await cluster_view.regions(self.world)
+            now = await cluster_view.regions(self.run)
             if region.id in now and effect(now) is None:
                 await request(now[region.id])
 
@@ -74,7 +79,7 @@ class UnplannedChange(RegionFault):
             request_change, observe, rounds=_ROUNDS, round_t=_ROUND_T
         )
         injection.parameters |= {"region": region.id, "change": name}
-        failure = f"region {region.id} has refused the change: {name}"
+        failure = f"region {region.id} did not accept the {name} request"
         proof = self._conclude(injection, region.leader, observation, failure)
         if not observation and await self._has_changed(region):
             return Proof(target=region.leader, masked="another change", observed=failure)
@@ -83,7 +88,7 @@ class UnplannedChange(RegionFault):
     async def _choose(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> tuple[Region, bool]:
-        """A region into which another one is being merged, if there is one; and whether it is one."""
+        """Choose a region, preferring a merge target. Also return whether it is one."""
         statuses = await self.ask_all("status")
         merge_target_ids = {
             state.get("merging")
@@ -100,9 +105,9 @@ class UnplannedChange(RegionFault):
     def _changes(
         self, region: Region, regions: Mapping[int, Region], stream: Stream
     ) -> Mapping[str, Change]:
-        """The possible changes, by name."""
-        neighbours = neighbours_of(region, regions)
-        mergeable_ids = [each.id for each in neighbours if set(each.peers) == set(region.peers)]
+        """Return the possible changes, by name."""
+        neighbors = neighbors_of(region, regions)
+        mergeable_ids = [each.id for each in neighbors if set(each.peers) == set(region.peers)]
         followers = [name for name in region.peers if name != region.leader]
         changes = {"split": self._split(region, stream.random())}
         if mergeable_ids:
@@ -112,18 +117,18 @@ class UnplannedChange(RegionFault):
         return changes
 
     async def _has_changed(self, before: Region) -> bool:
-        """Whether another request has changed the region meanwhile."""
-        now = (await cluster_view.regions(self.world)).get(before.id)
+        """Whether another request has changed the region since ``before``."""
+        now = (await cluster_view.regions(self.run)).get(before.id)
         return now is None or now.epoch != before.epoch
 
     # -- the changes -----------------------------------------------------------------------------
 
     def _split(self, region: Region, share: float) -> Change:
-        """Split at a key that clients write; if there is none, at this share of the region's range."""
-        encoded = self.world.spec.vocabulary == "txn"
+        """Split at a recently written key, or else at the fraction ``share`` of the range."""
+        encoded = self.run.spec.vocabulary == "txn"
 
         async def request(now: Region) -> None:
-            written_keys = await cluster_view.written_keys(self.world, now)
+            written_keys = await cluster_view.written_keys(self.run, now)
             key = (
                 written_keys[int(share * len(written_keys))]
                 if written_keys
@@ -136,7 +141,7 @@ class UnplannedChange(RegionFault):
         def effect(regions: Mapping[int, Region]) -> str | None:
             now = regions.get(region.id, region)
             is_unchanged = (now.start, now.end) == (region.start, region.end)
-            return None if is_unchanged else f"region {region.id} has another range"
+            return None if is_unchanged else f"the range of region {region.id} changed"
 
         return request, effect
 
@@ -149,12 +154,14 @@ class UnplannedChange(RegionFault):
             if region.id in regions or target is None or target.start > region.start:
                 return None
             has_ended = not target.end or target.end > region.start
-            return f"region {region.id} has ended in {target_id}" if has_ended else None
+            return (
+                f"region {region.id} was merged into region {target_id}" if has_ended else None
+            )
 
         return request, effect
 
     def _demote(self, region: Region, voter: str) -> Change:
-        """Demote a voter by a joint change, which the placement driver ends; it promotes it again."""
+        """Demote a voter in a joint change. The placement driver completes and then reverts it."""
 
         async def request(now: Region) -> None:
             region_reports = await self.ask_all("regions")
@@ -171,7 +178,11 @@ class UnplannedChange(RegionFault):
 
         def effect(regions: Mapping[int, Region]) -> str | None:
             now = regions.get(region.id, region)
-            return None if voter in now.peers else f"{voter} is no voter of region {now.id}"
+            return (
+                None
+                if voter in now.peers
+                else f"{voter} is no longer a voter of region {now.id}"
+            )
 
         return request, effect
 

@@ -1,4 +1,4 @@
-"""Faults that wait for a rare state of the protocol, and strike as soon as a node reaches it."""
+"""Faults that wait for a trigger point, and are injected as soon as a node reaches it."""
 
 import asyncio
 
@@ -15,7 +15,7 @@ from tests.runs import run_in_memory
 
 
 async def hand_over(stand, fault=None, **parameters):
-    """Transfer the leadership while a fault waits; returns both leaders, and the start's value."""
+    """Transfer the leadership while a fault waits. Return both leaders and the start's value."""
     leader, other = await stand.leader(), await stand.other()
     waiting = fault and asyncio.create_task(stand.start(fault, **parameters))
     await asyncio.sleep(0.1)
@@ -23,11 +23,11 @@ async def hand_over(stand, fault=None, **parameters):
     return leader, other, await waiting if waiting else None
 
 
-def visit_count(stand, place):
-    return stand.testbed.node("n1").visits.counts.get(place, 0)
+def visit_count(stand, point):
+    return stand.testbed.node("n1").visits.counts.get(point, 0)
 
 
-async def test_it_strikes_before_the_next_message_arrives(stand):
+async def test_fault_is_injected_before_the_next_message_arrives(stand):
     _, other, _ = await hand_over(stand)
     await asyncio.sleep(0.5)
     assert (await stand.leader(), visit_count(stand, "raft-transfer-received")) == (other, 1)
@@ -46,7 +46,7 @@ async def test_it_strikes_before_the_next_message_arrives(stand):
 
 
 @pytest.mark.parametrize("fault", ["kill", "power", "pause"])
-async def test_it_hits_the_node_that_reaches_the_state(stand, fault):
+async def test_fault_targets_the_node_that_reaches_the_trigger_point(stand, fault):
     leader, other, value = await hand_over(
         stand, fault, at=["txn-deadlock", "raft-transfer-received"]
     )
@@ -56,14 +56,14 @@ async def test_it_hits_the_node_that_reaches_the_state(stand, fault):
     assert stand.testbed.node(other).state().status in ("killed", "paused")
 
 
-async def test_a_clock_jumps_at_the_same_instant(stand):
+async def test_clock_jump_is_injected_at_the_same_instant(stand):
     _, _, value = await hand_over(stand, "clock-jump", at="raft-transfer-asked", delta_ms=200)
     assert value["proof"][0]["effective"]
     assert value["parameters"]["struck_ns"] == stand.testbed.time_ns()
 
 
-async def test_a_stop_waits_for_a_start_that_has_met_its_moment(stand):
-    """The speed of a clock is measured for half a second."""
+async def test_stop_waits_for_a_triggered_start_to_finish(stand):
+    """The start takes half a second, because it measures the speed of the clock."""
     leader, other = await stand.leader(), await stand.other()
     start = asyncio.create_task(
         stand.start("clock-drift", "majority", at="raft-transfer-asked", rate=0.05)
@@ -77,7 +77,7 @@ async def test_a_stop_waits_for_a_start_that_has_met_its_moment(stand):
     assert len(stopped["targets"]) == 3  # of five
 
 
-async def test_a_moment_that_never_comes_does_no_harm(stand):
+async def test_unreached_trigger_point_injects_nothing(stand):
     value = await stand.start("kill", at="raft-joint-entered", within_s=0.5)
     assert (value["targets"], value["parameters"]["struck_ns"]) == ([], None)
     assert value["proof"][0]["masked"] == NO_TRIGGER
@@ -89,7 +89,7 @@ async def test_a_moment_that_never_comes_does_no_harm(stand):
     assert all(node.state().status == "running" for node in stand.testbed.nodes.values())
 
 
-def test_a_replay_strikes_the_same_nodes_at_the_same_times():
+def test_replay_injects_on_the_same_nodes_at_the_same_times():
     spec = TestSpec(
         workload="append",
         substrate="sim",
@@ -119,11 +119,11 @@ def test_a_replay_strikes_the_same_nodes_at_the_same_times():
 @pytest.mark.parametrize(
     ("changes", "error", "words"),
     [
-        ({"substrate": "local"}, Unsupported, "use --on sim"),
+        ({"substrate": "local"}, Unsupported, "Use --on sim"),
         ({"options": {"at": "raft-electd"}}, UnknownName, "raft-elected"),
     ],
 )
-def test_what_cannot_be_is_refused(changes, error, words):
+def test_unavailable_trigger_point_is_rejected(changes, error, words):
     fault = ScheduledFault(time_ns=0, f="start-kill", parameters={"at": "raft-elected"})
     spec = TestSpec(workload="register", substrate="sim", schedule=(fault,))
     resolve(spec, catalogs.builtin())
@@ -131,7 +131,7 @@ def test_what_cannot_be_is_refused(changes, error, words):
         resolve(msgspec.structs.replace(spec, **changes), catalogs.builtin())
 
 
-def test_real_nodes_are_hit_when_the_moment_came(tmp_path):
+def test_replay_on_real_nodes_uses_the_recorded_trigger_time(tmp_path):
     recorded = tmp_path / "faults.jsonl"
     struck = {"at": "raft-elected", "node": "n2", "struck_ns": 7}
     lines = [
