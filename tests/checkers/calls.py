@@ -1,4 +1,4 @@
-"""Calls by hand, and the outcomes of all engines for them."""
+"""Helpers that build calls directly and run every engine on them."""
 
 import pytest
 
@@ -10,13 +10,13 @@ from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.history.op import Op
 
 UNLIMITED = Budget(1e9, memory=lambda: 0)
-"""For thousands of small searches: to read the memory of the process takes longer than many of them."""
+"""A budget that does not read the process's memory, which takes longer than a small search."""
 WIDTHS = ((1, 1), (jit.WIDTH, jit.WIDTH_COMPLETE))
-"""With one configuration a search has to go back often; the verdicts must not change."""
+"""Beam widths to test.  A width of 1 forces frequent backtracking, which must not change verdicts."""
 
 
 def make_calls(*spans):
-    """Calls from (begin, end, action), in order of begin; end None or OPEN for a crashed one."""
+    """Build calls from (begin, end, action), sorted by begin.  A crashed call ends at None or OPEN."""
     return tuple(
         Call(
             number=number, begin=begin, end=OPEN if end is None else end, action=action,
@@ -27,7 +27,7 @@ def make_calls(*spans):
 
 
 def outcomes_of(calls, model):
-    """The outcome of each engine that applies; of ``jit`` with each beam."""
+    """Return the outcome of every engine that applies, running ``jit`` with each beam width."""
     outcomes = [check_wgl(calls, model, UNLIMITED)]
     for width, complete in WIDTHS:
         with pytest.MonkeyPatch.context() as patch:

@@ -1,9 +1,10 @@
-"""Histories written as text, and histories of an object in memory.
+"""Build histories from text scripts, or by simulating an object in memory.
 
-``write 1, write 2, read 1`` are operations one after the other, each by a process of its own; process 2
-is a client of node n2.  ``write! 1`` failed, ``write? 1`` is of unknown outcome.  ``7 write 1`` is by
-process 7, ``7 write 1 ..`` only begins, and ``7 ok`` (or ``7 ok 5``) ends what process 7 had begun.
-Values are ``1``, ``nil``, ``[1 2]`` and the pair ``1>2``; ``saw=1`` is what a failed cas observed.
+``write 1, write 2, read 1`` are sequential operations, each by a different process.  Process 2 is a
+client of node n2.  ``write! 1`` failed, and ``write? 1`` has an unknown outcome.  ``7 write 1`` is
+by process 7, ``7 write 1 ..`` is only the invocation, and ``7 ok`` (or ``7 ok 5``) completes the
+operation of process 7.  Values are written as ``1``, ``nil``, ``[1 2]`` or the pair ``1>2``, and
+``saw=1`` is the value that a failed cas observed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ READING_FUNCTIONS = ("read", "dequeue", "drain")
 
 
 def scripted(text: str, *, key: Any = None, step_s: float = 1.0, error: str = "") -> History:
-    """The history of a script, its events ``step_s`` apart; ``error`` is that of what failed."""
+    """Build the history of a script, with events ``step_s`` apart and ``error`` on failures."""
     ops: list[Op] = []
     open_calls: dict[int, Op] = {}
     tokens = [token.strip() for token in re.split(r"[,\n]", text) if token.strip()]
@@ -53,7 +54,7 @@ def scripted(text: str, *, key: Any = None, step_s: float = 1.0, error: str = ""
 
 
 def timed(ops: list[Op], *, step_s: float = 1.0, **fields: Any) -> History:
-    """A history of these events, each client bound to its node."""
+    """Build a history with evenly spaced times, in which each client is bound to its own node."""
     return History(
         msgspec.structs.replace(
             op,
@@ -76,9 +77,10 @@ def _value(text: str | None) -> Any:
 def atomic(
     stream: Stream, next_invocation: Callable[[], Op], execute: Callable[[Op], Op], calls: int
 ) -> History:
-    """Operations that each take effect at one point after they began, mostly before they end.
+    """Simulate operations that each take effect at one instant, usually before they complete.
 
-    ``next_invocation`` returns an invocation; ``execute`` carries it out, and returns the completion.
+    ``next_invocation`` returns an invocation, and ``execute`` applies it and returns the
+    completion.
     """
     points: list[tuple[float, int, str]] = []
     for number in range(calls):

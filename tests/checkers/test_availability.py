@@ -1,4 +1,4 @@
-"""Outages and recoveries: against a scan that follows the definitions, and by hand."""
+"""Outages and recoveries, in examples and compared with a direct implementation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECOND = 1_000_000_000
 
 
 class Script:
-    """Events by their time in ms; the history is in the order of times, completions first."""
+    """Collects events by their time in milliseconds, and builds a history in time order."""
 
     def __init__(self) -> None:
         self.events: list[tuple[int, int, Op]] = []
@@ -56,19 +56,20 @@ class Script:
         return dict(result.stats)
 
 
-def test_an_outage_and_a_recovery() -> None:
+def test_outage_and_recovery_are_measured() -> None:
     script = Script()
     script.phases(0, 10_000, 10_200, 11_000)
     for ms in [*range(0, 3000, 100), *range(6500, 10_000, 100)]:
         script.call(ms, ms + 10)
-    script.call(3050, 6300)  # begun under the fault: an end of the outage, no proof of recovery
+    # Invoked during the fault: ends the outage, but does not prove recovery
+    script.call(3050, 6300)
     script.call(3100, 3200, "fail")
     script.fault(1, 3000, 6000)
     stats = script.stats()
     assert stats["outage_s"] == round(6.3 - 2.91, 3)
     assert stats["outage_at_s"] == 2.91
     assert stats["recovery_s"] == stats["median_recovery_s"] == 0.51
-    assert stats["availability"] == 0.7  # nothing ended in the seconds 3, 4 and 5
+    assert stats["availability"] == 0.7  # nothing completed in seconds 3, 4 and 5
     (fault,) = stats["faults"]
     assert fault == {
         "id": "kill-1", "fault": "kill", "targets": ["n1"], "start_s": 3.0, "stop_s": 6.0,
@@ -76,7 +77,7 @@ def test_an_outage_and_a_recovery() -> None:
     }  # fmt: skip
 
 
-def test_an_empty_history() -> None:
+def test_empty_history_has_no_figures() -> None:
     stats = Script().stats()
     assert stats["availability"] is None
     assert (stats["outage_s"], stats["faults"], stats["nodes"]) == (0.0, [], {})
@@ -93,18 +94,18 @@ def test_each_node_has_its_own_figures() -> None:
     assert nodes["n2"] == {"availability": 0.5, "outage_s": 2.499, "asked": 8, "ok": 4}
 
 
-def test_faults_are_capped() -> None:
+def test_listed_faults_are_capped() -> None:
     script = Script()
     for number in range(FAULTS_MAX + 50):
         script.fault(number, number * 10, number * 10 + 5)
     assert len(script.stats()["faults"]) == FAULTS_MAX
 
 
-# --- the same by a scan ---------------------------------------------------------------------------
+# --- comparison with a direct implementation ------------------------------------------------------
 
 
 def random_script(stream: Stream) -> tuple[Script, dict[str, Any]]:
-    """A random script, and the events in it."""
+    """Return a random script and the events in it."""
     main = stream.choice((0, 700))
     heal = main + stream.randrange(0, 9000)
     final = heal + stream.randrange(0, 3000)
@@ -122,7 +123,7 @@ def random_script(stream: Stream) -> tuple[Script, dict[str, Any]]:
         script.call(begin, done, kind)
         if done is not None and kind == "ok":
             calls.append((begin, done))
-    step_ms = stream.choice((1, 300))  # with 300 faults begin and end at the same moment
+    step_ms = stream.choice((1, 300))  # with 300, faults begin and end at the same time
     for number in range(stream.randrange(6)):
         begin = main + (stream.randrange(main, heal + 1) - main) // step_ms * step_ms
         stops = [
@@ -142,13 +143,13 @@ def on_axis(timeline: dict[str, Any], ms: int) -> int:
     return ms - healing
 
 
-def longest_gap(moments: list[int], begin: int, end: int) -> int:
-    inside = [begin, *sorted(m for m in moments if begin <= m <= end), max(begin, end)]
+def longest_gap(times: list[int], begin: int, end: int) -> int:
+    inside = [begin, *sorted(m for m in times if begin <= m <= end), max(begin, end)]
     return max(b - a for a, b in pairwise(inside))
 
 
 def by_definition(timeline: dict[str, Any]) -> dict[str, Any]:
-    """The figures straight from their definitions."""
+    """Compute the figures directly from their definitions."""
     calls = [(on_axis(timeline, b), on_axis(timeline, e)) for b, e in timeline["calls"]]
     ends = [e for _, e in calls]
     main, heal, end = timeline["main"], timeline["heal"], on_axis(timeline, timeline["end"])
@@ -190,7 +191,7 @@ def by_definition(timeline: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def test_figures_are_those_of_the_definitions() -> None:
+def test_figures_match_their_definitions() -> None:
     for seed in range(300):
         script, timeline = random_script(Random(seed).stream("availability"))
         expected, stats = by_definition(timeline), script.stats()

@@ -1,4 +1,4 @@
-"""Budgets are obeyed, and one hard key does not use up the time of many easy ones."""
+"""Budgets are enforced, and one hard key does not use up the time of many easy ones."""
 
 import importlib
 import itertools
@@ -22,7 +22,7 @@ MIB = 1 << 20
 
 
 class Machine:
-    """A clock and a memory in the test's hands; each look at the clock takes ``tick_s``."""
+    """A fake clock and memory.  Each reading of the clock advances it by ``tick_s``."""
 
     def __init__(self, tick_s=0.0):
         self.now = 0.0
@@ -37,7 +37,7 @@ class Machine:
         return self.now
 
 
-def test_memory_counts_from_the_making_or_for_the_whole_process():
+def test_memory_limit_applies_to_growth_or_to_the_whole_process():
     machine = Machine()
     grown, whole = machine.budget(60), machine.budget(60, 400, whole=True)
     assert grown.bytes_max == whole.bytes_max == 100 * MIB
@@ -45,13 +45,13 @@ def test_memory_counts_from_the_making_or_for_the_whole_process():
     for budget in (grown, whole, grown.part(5), whole.part(5)):
         assert (budget.why(), budget.exceeded(), budget.bytes_max) == ("memory", True, 0)
     machine.bytes -= 50 * MIB
-    assert not grown.exceeded()  # what one key gave back is there for the next
+    assert not grown.exceeded()  # memory that one key released is available to the next
     machine.now += 60
     assert grown.why() == "time"
 
 
 @pytest.mark.parametrize("hard", [1, 2, 5])
-def test_no_order_of_tasks_starves_the_easy_ones(hard):
+def test_easy_tasks_finish_in_any_order(hard):
     needs = {"a": 0.5, "b": 1.0, "c": 2.0} | dict.fromkeys(range(hard), 1e9)
     for order in itertools.islice(
         itertools.permutations(needs), 0, None, 61 if hard == 5 else 1
@@ -71,7 +71,7 @@ def test_no_order_of_tasks_starves_the_easy_ones(hard):
         assert min(longest[task] for task in unfinished_tasks) > 0.5 * (100 - 7) / hard
 
 
-def test_a_lone_task_may_use_all():
+def test_single_task_gets_the_whole_budget():
     machine = Machine()
 
     def attempt(_, part):
@@ -85,9 +85,10 @@ CAS = ("read", "write", "cas")
 
 
 def hard_and_easy(hard_first, functions=CAS):
-    """One key that needs a search through every order, among twenty easy ones.
+    """Build a history with twenty easy keys, and one that needs a search through every order.
 
-    Two values are written there at once, and read one after the other: no pair of calls is wrong.
+    On the hard key, two values are written concurrently and then read in turn, so no pair of calls
+    is wrong by itself.
     """
     shape = Shape(calls=1000, processes=40, functions=functions, values=6, crash=0.1)
     again = msgspec.structs.replace
@@ -106,16 +107,16 @@ def hard_and_easy(hard_first, functions=CAS):
 
 
 @pytest.mark.parametrize("hard_first", [True, False])
-def test_a_hard_key_leaves_the_easy_ones_decided(hard_first):
+def test_easy_keys_are_decided_despite_a_hard_key(hard_first):
     history = hard_and_easy(hard_first)
     result = LinearizableChecker("kv").check(history, {}, Machine(0.01).budget(2))
     assert (result.verdict, result.reason) == (UNKNOWN, "budget")
     assert result.undecided == ('key "hard": time',)
     assert (result.stats["keys"], result.stats["keys_decided"]) == (21, 20)
-    assert '1 of 21 keys ("hard"), 20 decided' in result.summary
+    assert '1 of 21 keys undecided ("hard")' in result.summary
 
 
-def test_a_plain_contradiction_is_found_on_a_key_that_is_too_hard():
+def test_direct_contradiction_is_found_on_a_hard_key():
     history = hard_and_easy(True)
     stale = (
         ("invoke", "write", 73), ("ok", "write", 73), ("invoke", "read", None), ("ok", "read", 71)
@@ -130,7 +131,7 @@ def test_a_plain_contradiction_is_found_on_a_key_that_is_too_hard():
 
 
 @pytest.mark.parametrize("hard_first", [True, False])
-def test_a_broken_key_ends_it_soon_and_the_hard_one_is_named(hard_first):
+def test_invalid_key_ends_the_check_early_and_the_hard_key_is_listed(hard_first):
     broken = [
         Op(process=99_999, type=kind, f=f, key="broken", value=value)
         for f, value in [("write", 1), ("write", 2), ("read", 1)] * 200
@@ -160,19 +161,19 @@ class FindsAnomaly:
         return Result(verdict=INVALID, summary="bad", anomalies=(anomaly,))
 
 
-def test_a_checker_that_looks_at_no_budget_is_stopped_and_hides_nothing():
+def test_checker_that_ignores_its_budget_is_stopped_without_hiding_anomalies():
     history = History([Op(process=0, type="invoke", f="read")])
     budget = Budget(0.1)
     with enforced(budget, 0.1):
-        result = compose({"deaf": IgnoresBudget(), "finds": FindsAnomaly()}).check(
+        result = compose({"endless": IgnoresBudget(), "finds": FindsAnomaly()}).check(
             history, {}, budget
         )
     assert (result.verdict, result.summary) == (INVALID, "bad")
-    deaf = result.checkers["deaf"]
-    assert (deaf.verdict, deaf.reason) == (UNKNOWN, "budget")
+    endless = result.checkers["endless"]
+    assert (endless.verdict, endless.reason) == (UNKNOWN, "budget")
 
 
-def test_nothing_is_raised_once_a_budget_is_no_longer_held():
+def test_nothing_is_raised_after_enforcement_ends():
     with pytest.raises(BudgetExhausted), enforced(Budget(0.0)):
         IgnoresBudget().check(History(), {}, Budget())
     spins = sum(1 for _ in range(3_000_000))
@@ -201,8 +202,8 @@ with enforced(Budget(0.0)):
 """
 
 
-def test_an_import_is_completed_before_a_spent_budget_stops_the_code(tmp_path, monkeypatch):
-    """The budget is enforced within an import here, which must not switch it off."""
+def test_import_completes_before_an_exhausted_budget_stops_the_code(tmp_path, monkeypatch):
+    """The budget is itself enforced inside an import, which must not disable it."""
     (tmp_path / "loads_slowly.py").write_text(SLOW_MODULE)
     (tmp_path / "checks_as_it_loads.py").write_text(CHECKING_MODULE)
     monkeypatch.syspath_prepend(tmp_path)
@@ -211,7 +212,7 @@ def test_an_import_is_completed_before_a_spent_budget_stops_the_code(tmp_path, m
     assert sys.modules.pop("loads_slowly", None) is not None
 
 
-def test_who_takes_all_the_time_comes_last():
+def test_greedy_checkers_run_last():
     machine = Machine()
     checked = []
 

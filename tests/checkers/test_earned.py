@@ -1,4 +1,4 @@
-"""A verdict of valid must be earned: each reason for unknown, and what is no reason."""
+"""A valid verdict must be earned: each reason for unknown, and cases that must stay valid."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROVEN = [{"target": "n1", "effective": True, "observed": "process absent"}]
 
 
 class Script:
-    """Writes a history event by event."""
+    """Builds a history one event at a time."""
 
     def __init__(self) -> None:
         self.ops: list[Op] = []
@@ -51,7 +51,7 @@ class Script:
         stop_proof: list[Any] | None = None,
         **value: Any,
     ) -> None:
-        """A fault of half a second; its id begins with its name."""
+        """Add a fault that lasts half a second.  Its name is the prefix of its id."""
         fault = id_.rpartition("-")[0]
         self.fault(at, f"start-{fault}", id_, proof, **value)
         self.fault(at + 0.5, f"stop-{fault}", id_, stop_proof)
@@ -73,7 +73,7 @@ EXPECT = Expectation(
 
 
 def good_run(*, proof: list[Any] | None = None, recovered: tuple[int, ...] = (0, 1)) -> Script:
-    """Twenty answered operations, a kill with proof, and a success of each worker at the end."""
+    """Build a run with twenty successes, a proven kill, and a final success for each worker."""
     script = Script()
     script.phase(0.0, "main")
     for number in range(10):
@@ -91,12 +91,12 @@ def good_run(*, proof: list[Any] | None = None, recovered: tuple[int, ...] = (0,
     return script
 
 
-def judge(script: Script, expect: Expectation = EXPECT) -> Result:
+def check_run(script: Script, expect: Expectation = EXPECT) -> Result:
     return Earned(expect).check(script.history(), {}, Budget())
 
 
 def run_with_refusals(begin: float, step: float, count: int, error: str) -> Script:
-    """A good run in which that many operations failed."""
+    """Build a good run with ``count`` additional failed operations."""
     script = good_run()
     for number in range(count):
         script.call(begin + number * step, 0, "read", "fail", error)
@@ -104,7 +104,7 @@ def run_with_refusals(begin: float, step: float, count: int, error: str) -> Scri
 
 
 def run_with_end(**fields: Any) -> Script:
-    """A good run with another end, or with none."""
+    """Build a good run with a different end marker, or with none."""
     script = good_run()
     script.ops.pop()
     if fields:
@@ -113,7 +113,7 @@ def run_with_end(**fields: Any) -> Script:
 
 
 def run_with_hung_call(fault: str = "kill") -> Script:
-    """A good run with one operation that the harness had to end, and another fault before."""
+    """Build a good run with an operation that the harness aborted during an additional fault."""
     script = good_run()
     script.healed(3.5, f"{fault}-2", PROVEN, targets=["n1"])
     script.call(4.0, 0, "read", "info", OVERDUE)
@@ -135,25 +135,27 @@ def run_with_clock_jump() -> Script:
 ABSENT = [{"target": "n1", "effective": False, "observed": "process running"}]
 CLOCK = {"faults": ("clock",), "packages": {"clock-jump": "clock", "clock-drift": "clock"}}
 RUNS: dict[str, tuple[Script, dict[str, Any], str | None, str]] = {
-    "good": (good_run(), {}, None, "earned"),
+    "good": (good_run(), {}, None, "got a response"),
     "no cas": (good_run(), {"functions": ("read", "write", "cas")}, "vacuous", "cas"),
     "no effect": (good_run(proof=ABSENT), {}, "no-effect", "process running"),
     "no proof": (good_run(proof=[{"target": "n1"}]), {}, "no-effect", "kill"),
-    "never came": (good_run(), {"faults": ("kill", "pause")}, "no-effect", "pause"),
+    "never injected": (good_run(), {"faults": ("kill", "pause")}, "no-effect", "pause"),
     "any fault of a package": (run_with_clock_jump(), CLOCK, None, ""),
     "one worker stuck": (good_run(recovered=(0,)), {}, "no-progress", "worker 1"),
-    "silent since a loss of power": (run_without_power(), {}, "no-progress", "says: FATAL: no leader"),
-    "no answer": (run_with_hung_call(), {"ends": True}, "no-answer", "read at 4.000 s never ended"),
-    "no answer, which is no matter": (run_with_hung_call(), {}, None, ""),
-    "no answer of a client that was paused": (
+    "silent since a power loss": (run_without_power(), {}, "no-progress", "shows: FATAL: no leader"),
+    "hung operation": (
+        run_with_hung_call(), {"ends": True}, "no-answer", "read invoked at 4.000 s never completed"
+    ),
+    "hung operation when recovery is not required": (run_with_hung_call(), {}, None, ""),
+    "hung operation of a paused client": (
         run_with_hung_call("client-pause"), {"ends": True}, None, ""
     ),
     "refusals": (run_with_refusals(1.5, 0.1, 5, "no-leader: n1 refused"), {}, "refused", "outside"),
-    "foreseen answers": (
+    "expected failures": (
         run_with_refusals(1.5, 0.1, 5, "cas-mismatch: 3"),
         {"answers": frozenset({"cas-mismatch"})}, None, "",
     ),
-    "refusals until recovery": (run_with_refusals(3.2, 0.15, 30, "no-leader"), {}, None, ""),
+    "failures during recovery": (run_with_refusals(3.2, 0.15, 30, "no-leader"), {}, None, ""),
     "no end": (run_with_end(), {}, "unfinished", "has no end"),
     "interrupted": (run_with_end(interrupted=True), {}, "unfinished", "was interrupted"),
     "failed": (
@@ -163,41 +165,46 @@ RUNS: dict[str, tuple[Script, dict[str, Any], str | None, str]] = {
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_what_a_run_has_earned(name: str) -> None:
-    script, expected, reason, words = RUNS[name]
-    result = judge(script, msgspec.structs.replace(EXPECT, **expected))
+def test_verdict_and_reason_of_a_run(name: str) -> None:
+    script, expected, reason, expected_text = RUNS[name]
+    result = check_run(script, msgspec.structs.replace(EXPECT, **expected))
     assert (result.verdict, result.reason) == ("unknown" if reason else "valid", reason)
-    assert words in result.summary
+    assert expected_text in result.summary
 
 
-def test_a_partition_of_one_node_is_told_to_cut_nothing() -> None:
+def test_partition_of_a_single_node_reports_that_no_link_was_cut() -> None:
     script = good_run()
     script.healed(6.0, "partition-1", [], parameters={"cut": []})
-    result = judge(script, msgspec.structs.replace(EXPECT, faults=("kill", "partition")))
+    result = check_run(script, msgspec.structs.replace(EXPECT, faults=("kill", "partition")))
     assert result.reason == "no-effect"
-    assert "there was no link to cut, which takes at least two nodes" in result.summary
+    assert (
+        "there was no link to cut, because a partition needs at least two nodes"
+        in result.summary
+    )
 
 
-def test_masked_applications_do_not_count() -> None:
+def test_masked_injections_do_not_count() -> None:
     script = good_run()
     masked = [{"target": "n1", "masked": "pause", "observed": "n1 is paused"}]
     for number in range(5):
         script.healed(6.0 + number, f"kill-{number + 2}", masked, masked)
-    result = judge(script)
+    result = check_run(script)
     assert result.verdict == "valid"
     assert result.stats["faults"]["kill"]["masked"] == 5
 
 
 @pytest.mark.parametrize(("unproven", "reason"), [(1, None), (2, "no-effect")])
-def test_at_most_a_fifth_may_lack_proof(unproven: int, reason: str | None) -> None:
+def test_at_most_a_fifth_of_injections_may_be_unproven(
+    unproven: int, reason: str | None
+) -> None:
     script = good_run()
     for number in range(5):
         proof = ABSENT if number < unproven else PROVEN
         script.healed(6.0 + number, f"kill-{number + 2}", proof)
-    assert judge(script).reason == reason
+    assert check_run(script).reason == reason
 
 
-def test_bands_join_and_recover() -> None:
+def test_fault_intervals_merge_and_include_recovery() -> None:
     script = Script()
     script.fault(1.0, "start-kill", "a")
     script.fault(2.0, "start-partition", "b")
@@ -219,20 +226,20 @@ def test_bands_join_and_recover() -> None:
     assert not inside(spans, 14 * SECOND + 1, 15 * SECOND)
 
 
-def test_an_id_may_be_used_again() -> None:
+def test_fault_id_may_be_reused() -> None:
     script = good_run()
     script.fault(6.0, "start-kill", "kill-1", PROVEN)
     for number in range(30):
         script.call(
             3.2 + number * 0.05, 0, "read", "fail", "no-leader"
-        )  # in the first one's band
+        )  # during the first kill
     script.fault(8.0, "stop-kill", "kill-1")
     bands = fault_bands(script.history())
     assert [(band.begin_ns, band.end_ns) for band in bands] == [
         (3 * SECOND, int(5.1 * SECOND)),
         (6 * SECOND, int(8.1 * SECOND)),
     ]
-    result = judge(script)
+    result = check_run(script)
     assert result.verdict == "valid"
     assert result.stats["faults"]["kill"]["effective"] == 2
 
@@ -240,37 +247,37 @@ def test_an_id_may_be_used_again() -> None:
 @pytest.mark.parametrize(
     ("proofs", "reason"),
     [
-        ([], "no-effect"),  # never came
-        ([[]], None),  # came, and was left without proof
+        ([], "no-effect"),  # never injected
+        ([[]], None),  # injected, but without a proof
         ([ABSENT], "no-effect"),
         ([ABSENT, PROVEN], None),
         ([[{"target": "n1", "masked": "kill"}]], None),
     ],
 )
-def test_scheduled_faults_must_come_and_not_be_denied(
+def test_scheduled_faults_must_be_injected_and_not_disproved(
     proofs: list[list[Any]], reason: str | None
 ) -> None:
     script = good_run()
     for number, proof in enumerate(proofs):
         script.healed(6.0 + number, f"pause-{number}", proof)
     expect = msgspec.structs.replace(EXPECT, scheduled=("pause", "kill"))
-    result = judge(script, expect)
+    result = check_run(script, expect)
     assert result.reason == reason, result.summary
-    assert reason is None or "scheduled fault pause" in result.summary
+    assert reason is None or "scheduled pause fault" in result.summary
 
 
-def test_leaders_that_were_hit_or_cut_off_are_counted() -> None:
+def test_faults_that_hit_or_isolate_the_leader_are_counted() -> None:
     script = good_run()
     script.healed(6.0, "pause-1", PROVEN, targets=["n2"], parameters={"leader": "n2"})
     one_way = {"leader": "n1", "cut": [["n1", "n2"], ["n1", "n3"]]}
     script.healed(8.0, "partition-1", PROVEN, parameters=one_way)
-    stats = judge(script).stats
+    stats = check_run(script).stats
     assert (stats["leader_hits"], stats["leader_cut_off"]) == (1, 1)
 
 
-def test_the_rate_is_one_of_the_main_phase_outside_bands() -> None:
+def test_rate_covers_the_main_phase_outside_fault_intervals() -> None:
     script = Script()
-    script.phase(4.0, "main")  # the nodes needed four seconds to come up
+    script.phase(4.0, "main")  # the nodes took four seconds to start
     for number in range(60):
         script.call(4.05 + number * 0.1, number % 2, "read" if number % 4 else "write")
     script.fault(10.5, "start-kill", "kill-1", PROVEN, targets=["n1"])
@@ -278,8 +285,8 @@ def test_the_rate_is_one_of_the_main_phase_outside_bands() -> None:
     script.phase(20.0, "heal")
     script.call(21.0, 0, "read")
     script.phase(30.0, "end")
-    stats = judge(script).stats
-    # 4.0 to 20.0, less 10.5 to 12.1 and 3 s of recovery
+    stats = check_run(script).stats
+    # From 4.0 to 20.0, minus 10.5 to 12.1 and 3 s of recovery.
     assert stats["seconds_outside_bands"] == pytest.approx(16.0 - 4.6)
     assert stats["rate_outside_bands"] == pytest.approx(60 / 11.4, abs=0.05)
 
@@ -302,10 +309,10 @@ def test_the_rate_is_one_of_the_main_phase_outside_bands() -> None:
         ([], [], "no_effect"),
     ],
 )
-def test_what_a_heal_showed_is_no_proof_of_the_fault(
+def test_observations_of_a_heal_do_not_prove_the_fault(
     start: list[Any], stop: list[Any], counted: str
 ) -> None:
-    """Only the stop of a random fault, whose start observed nothing, proves the fault."""
+    """A stop proves only a probabilistic fault whose start observed nothing."""
     fault = "kill" if start else "loss"
 
     def proofs(effects: list[Any]) -> list[Any]:
@@ -318,9 +325,9 @@ def test_what_a_heal_showed_is_no_proof_of_the_fault(
 
     script = good_run()
     script.healed(7.0, f"{fault}-2", proofs(start), proofs(stop), targets=["n1"])
-    counts = Counter(judge(script).stats["faults"][fault])
+    counts = Counter(check_run(script).stats["faults"][fault])
     if fault == "kill":
-        counts -= Counter(applied=1, effective=1)  # that of the good run
+        counts -= Counter(applied=1, effective=1)  # the kill of the good run
     assert +counts == Counter({"applied": 1, counted: 1})
 
 
@@ -328,12 +335,16 @@ def test_what_a_heal_showed_is_no_proof_of_the_fault(
 @pytest.mark.parametrize(
     ("error", "fields", "why"),
     [
-        (None, {}, "only the heal"),
-        ("RuntimeError: no rights", {"throughout": True}, "ended in RuntimeError: no rights"),
+        (None, {}, "throughout=True"),
+        (
+            "RuntimeError: no rights",
+            {"throughout": True},
+            "failed with RuntimeError: no rights",
+        ),
         (None, {"throughout": True}, None),
     ],
 )
-def test_a_harm_that_was_never_seen_is_not_proven_by_its_end(
+def test_stop_proves_a_fault_only_if_its_proof_covers_the_interval(
     name: str, error: str | None, fields: dict[str, Any], why: str | None
 ) -> None:
     script = good_run()
@@ -343,15 +354,17 @@ def test_a_harm_that_was_never_seen_is_not_proven_by_its_end(
     script.add(3.1, NEMESIS, "info", f"start-{name}", value=value, error=error)
     proof = {"target": "n1", "effective": True, "observed": "seen no more", **fields}
     script.fault(5.0, f"stop-{name}", "x", [proof])
-    result = judge(script, msgspec.structs.replace(EXPECT, faults=(name,)))
+    result = check_run(script, msgspec.structs.replace(EXPECT, faults=(name,)))
     assert result.reason == (None if why is None else "no-effect")
     assert why is None or why in result.summary
     (band,) = bands_of(script.history())
-    assert band.effect == {None: "effective", "only the heal": "unproven"}.get(why, "no-effect")
+    assert band.effect == {None: "effective", "throughout=True": "unproven"}.get(
+        why, "no-effect"
+    )
 
 
 def run_with_pause(*nodes: str, served: float = 7.0, node: str = "n1") -> Script:
-    """A good run with a proven pause from 6.1 s to 8 s, and an operation by a client of ``node``."""
+    """Build a good run with a proven pause from 6.1 s to 8 s, and a read on ``node``."""
     script = good_run()
     proof = [
         {"target": name, "effective": True, "observed": "process stopped"} for name in nodes
@@ -363,27 +376,29 @@ def run_with_pause(*nodes: str, served: float = 7.0, node: str = "n1") -> Script
     return script
 
 
-def test_a_success_that_only_a_paused_node_can_have_served_denies_the_pause() -> None:
+def test_success_on_a_paused_node_disproves_the_pause() -> None:
     expect = msgspec.structs.replace(EXPECT, faults=("kill", "pause"))
-    all_nodes = judge(run_with_pause("n1", "n2", "n3"), expect)
+    all_nodes = check_run(run_with_pause("n1", "n2", "n3"), expect)
     assert (all_nodes.verdict, all_nodes.reason) == ("unknown", "no-effect")
-    assert "succeeded during pause-1 (1, the first at 7.000 s)" in all_nodes.summary
+    assert "during pause-1 succeeded before it ended, starting at 7.000 s" in all_nodes.summary
     assert all_nodes.stats["faults"]["pause"]["effective"] == 0
-    assert judge(run_with_pause("n1", "n2"), expect).verdict == "valid", "n3 may have served it"
+    assert check_run(run_with_pause("n1", "n2"), expect).verdict == "valid", (
+        "n3 may have served it"
+    )
     bound = msgspec.structs.replace(expect, bound=True)
-    assert judge(run_with_pause("n1", "n2"), bound).reason == "no-effect"
-    assert judge(run_with_pause("n1", "n2", node="n3"), bound).verdict == "valid"
+    assert check_run(run_with_pause("n1", "n2"), bound).reason == "no-effect"
+    assert check_run(run_with_pause("n1", "n2", node="n3"), bound).verdict == "valid"
 
 
 @pytest.mark.parametrize("served", [6.095, 7.995, 8.05])
-def test_what_began_before_the_proof_or_ended_after_the_thaw_denies_nothing(
+def test_operations_that_extend_beyond_a_pause_do_not_disprove_it(
     served: float,
 ) -> None:
     expect = msgspec.structs.replace(EXPECT, faults=("kill", "pause"))
-    assert judge(run_with_pause("n1", "n2", "n3", served=served), expect).verdict == "valid"
+    assert check_run(run_with_pause("n1", "n2", "n3", served=served), expect).verdict == "valid"
 
 
-def test_in_waves_a_few_kinds_may_be_hidden_by_others_and_are_told() -> None:
+def test_waves_may_mask_a_few_kinds_which_are_listed() -> None:
     script = good_run()
     hidden = [{"target": "n1", "masked": "kill", "observed": "n1 was held by kill"}]
     unseen = [{"target": "n1", "observed": "0 of 3 lost, 1 expected"}]
@@ -393,60 +408,68 @@ def test_in_waves_a_few_kinds_may_be_hidden_by_others_and_are_told() -> None:
         script.healed(5.0 + number, f"{name}-{number}", PROVEN, targets=["n1"])
     names = ("kill", "pause", "partition", "power")
     expectation = msgspec.structs.replace(EXPECT, faults=names)
-    assert judge(script, expectation).reason == "no-effect"
-    result = judge(script, msgspec.structs.replace(expectation, waves=True))
+    assert check_run(script, expectation).reason == "no-effect"
+    result = check_run(script, msgspec.structs.replace(expectation, waves=True))
     assert (result.verdict, result.stats["hidden"]) == ("valid", ["pause"])
     few = msgspec.structs.replace(expectation, faults=names[:3], waves=True)
-    assert judge(script, few).reason == "no-effect", "one of three is too much"
+    assert check_run(script, few).reason == "no-effect", "one kind in three is too many"
 
     script.healed(8.0, "power-9", ABSENT, targets=["n1"])
-    result = judge(script, msgspec.structs.replace(expectation, waves=True))
-    assert "2 of 6 applications of all faults lack proof" in result.summary
+    result = check_run(script, msgspec.structs.replace(expectation, waves=True))
+    assert "2 of 6 fault injections had no confirmed effect" in result.summary
 
 
 def run_under_all_faults(
     *faults: tuple[str, list[Any]], required: tuple[str, ...] = ()
 ) -> Result:
-    """A run under ``--nemesis all`` in which these faults came, each with its proof."""
+    """Check a run with ``--nemesis all`` in which these faults were injected with these proofs."""
     script = good_run()
     script.ops = [op for op in script.ops if "kill" not in op.f]
     for number, (name, proof) in enumerate(faults):
         script.healed(3.0 + number, f"{name}-{number}", proof, targets=["n1"])
     names = ("kill", "pause", "partition", "merge")
     expect = {"faults": names, "required": required, "awaited": frozenset({"merge"})}
-    return judge(script, msgspec.structs.replace(EXPECT, **expect, waves=True))
+    return check_run(script, msgspec.structs.replace(EXPECT, **expect, waves=True))
 
 
-def test_of_faults_that_nobody_named_not_each_has_to_come() -> None:
+def test_faults_that_were_not_named_are_optional() -> None:
     masked = [{"target": "n1", "masked": "kill"}]
     late = [{"target": "n1", "effective": False, "observed": "region 2 has not ended in 5"}]
     result = run_under_all_faults(("kill", PROVEN), ("pause", masked), ("merge", late))
     assert result.verdict == "valid"
     assert result.stats["not_shown"] == {
-        "pause": "hidden by other faults",
-        "partition": "never came",
+        "pause": "masked by other faults",
+        "partition": "never injected",
         "merge": "region 2 has not ended in 5",
     }
     assert run_under_all_faults(("kill", PROVEN), required=("kill",)).verdict == "valid"
 
 
 @pytest.mark.parametrize(
-    ("faults", "required", "words"),
+    ("faults", "required", "expected_text"),
     [
-        ([], (), "none of 4 faults was shown to take effect"),
-        ([("kill", ABSENT)], (), "none of 4 faults was shown to take effect: process running"),
+        ([], (), "none of the 4 faults had a confirmed effect"),
+        (
+            [("kill", ABSENT)],
+            (),
+            "none of the 4 faults had a confirmed effect: process running",
+        ),
         (
             [("kill", PROVEN), ("pause", ABSENT)],
             (),
             "1 of 2 faults were observed to have no effect",
         ),
-        ([("kill", PROVEN)], ("partition",), "the fault partition never came"),
-        ([("kill", PROVEN), ("merge", ABSENT)], ("merge",), "the fault merge was never shown"),
+        ([("kill", PROVEN)], ("partition",), "the partition fault was never injected"),
+        (
+            [("kill", PROVEN), ("merge", ABSENT)],
+            ("merge",),
+            "the merge fault had no confirmed effect",
+        ),
     ],
 )
-def test_a_run_under_all_faults_is_unknown_where(
-    faults: list[tuple[str, list[Any]]], required: tuple[str, ...], words: str
+def test_run_with_all_faults_is_unknown_without_enough_effect(
+    faults: list[tuple[str, list[Any]]], required: tuple[str, ...], expected_text: str
 ) -> None:
     result = run_under_all_faults(*faults, required=required)
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
-    assert words in result.summary
+    assert expected_text in result.summary

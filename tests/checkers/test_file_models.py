@@ -1,7 +1,7 @@
-"""File models against simple oracles, on seeded histories in the forms of Jepsen and Maelstrom.
+"""File models compared with simple oracles, on random histories in Jepsen and Maelstrom formats.
 
-Each generator simulates a system that is sometimes wrong, and returns its history with the verdict that
-a direct statement of the property gives.
+Each generator simulates a system that is sometimes wrong.  It records the history, and returns the
+verdict that follows directly from the definition of the property.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FINAL = {"final?": True}
 
 
 class Recorder:
-    """Records operations one after another; a client is replaced after an unknown outcome."""
+    """Records sequential operations.  A client gets a new process after an unknown outcome."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -37,7 +37,7 @@ class Recorder:
         return self.random.random() < probability
 
     def outcome(self) -> tuple[str, bool]:
-        """The type of a completion, and whether the operation took effect."""
+        """Draw the type of a completion, and whether the operation took effect."""
         kind = self.random.choice(["ok"] * 5 + ["fail", "info"])
         return kind, kind == "ok" or (kind == "info" and self.chance(0.5))
 
@@ -228,7 +228,7 @@ GENERATORS: dict[str, Callable[[Recorder], str]] = {
 
 
 @pytest.mark.parametrize("model", GENERATORS)
-def test_the_verdict_equals_that_of_the_oracle(model: str) -> None:
+def test_verdict_matches_the_oracle(model: str) -> None:
     verdicts = Counter[str]()
     for seed in range(200):
         recorder = Recorder(seed)
@@ -246,7 +246,7 @@ JUNK: list[Any] = [
 
 
 def damaged(value: Any, random: Random) -> Any:
-    """The value with one part, at any depth, replaced by junk."""
+    """Return the value with one part, at any depth, replaced by junk."""
     if isinstance(value, list | dict) and value and random.random() < 0.7:
         copy = value.copy()
         name = random.choice(list(value) if isinstance(value, dict) else range(len(value)))
@@ -271,6 +271,6 @@ def test_a_malformed_value_gives_a_verdict_or_names_its_event(model: str) -> Non
             msgspec.json.encode(MODELS[model]().check(history, {}, Budget()))
         except BadOperation as error:
             assert error.op == history[error.op.index], seed  # noqa: PT017
-            assert error.problem.startswith("field value: "), seed  # noqa: PT017
+            assert error.problem.startswith("invalid value "), seed  # noqa: PT017
             rejected += 1
     assert rejected

@@ -1,8 +1,8 @@
-"""Histories of an atomic register with crashed calls: no engine may call one invalid.
+"""No engine may reject a history of an atomic register with crashed calls.
 
-Most compare-and-swaps expect the present value, so that many succeed and form chains, and a crashed
-call may take effect much later.  Each history is then changed a little, and all engines must agree on
-the result.
+Most cas calls expect the current value, so many succeed and form chains, and a crashed call may
+take effect much later.  Each history is then changed slightly, and all engines must agree on the
+result.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ MIXES = [
     ("read", "append", "cas", "not"),
 ]
 Span = tuple[float, float, tuple[Any, ...]]
-"""Begin, end (OPEN if crashed), action."""
+"""The begin, the end (OPEN if crashed) and the action of a call."""
 
 
 class Atomic:
-    """Draws the calls of some clients of one register."""
+    """Simulates several clients of one register."""
 
     def __init__(self, stream: Stream) -> None:
         self.draw = stream
@@ -55,7 +55,7 @@ class Atomic:
         return kind, value
 
     def effect(self, action: tuple[Any, ...]) -> tuple[Any, ...]:
-        """What the call does now: an observation is of what is there."""
+        """Apply the action now, and return it with the result that it actually had."""
         kind = action[0]
         if kind == "read" or (kind == "not" and action[1] == self.state):
             return "read", self.state
@@ -92,7 +92,7 @@ class Atomic:
 
 
 def altered(spans: list[Span], stream: Stream) -> list[Span]:
-    """One call dropped, ended sooner, or of another argument."""
+    """Drop one call, make it end earlier, or change its argument."""
     i = stream.randrange(len(spans))
     begin, end, action = spans[i]
     rest = [*spans[:i], *spans[i + 1 :]]
@@ -108,7 +108,7 @@ def altered(spans: list[Span], stream: Stream) -> list[Span]:
 
 
 def calls_of_spans(spans: list[Span]) -> tuple[Call, ...]:
-    """Ends are made whole numbers, and kept apart from all begins."""
+    """Convert spans to calls, mapping their times to distinct integer indexes."""
     times = sorted({time for span in spans for time in span[:2] if time != OPEN})
     index_of = {time: index for index, time in enumerate(times)} | {OPEN: OPEN}
     return make_calls(
@@ -117,7 +117,7 @@ def calls_of_spans(spans: list[Span]) -> tuple[Call, ...]:
 
 
 def agree(seed: int) -> tuple[str, str]:
-    """The verdicts on the history of a seed, and on the changed one."""
+    """Return the common verdicts of all engines on a seed's history and on its altered copy."""
     stream = Random(seed).stream("atomic")
     spans = Atomic(stream).history(stream.randint(4, 16), stream.randint(2, 7))
     verdicts = []
@@ -136,12 +136,12 @@ def agree(seed: int) -> tuple[str, str]:
     return verdicts[0], verdicts[1]
 
 
-def test_what_a_register_made_is_valid() -> None:
+def test_histories_of_an_atomic_register_are_valid() -> None:
     second = [agree(seed)[1] for seed in range(700)]
     assert second.count(INVALID) > 85
 
 
 @pytest.mark.deep
 @pytest.mark.timeout(7200)
-def test_what_a_register_made_is_valid_a_quarter_of_a_million_times() -> None:
+def test_250_000_histories_of_an_atomic_register_are_valid() -> None:
     assert sum(agree(seed)[1] == INVALID for seed in range(1_000_000, 1_250_000)) > 30_000

@@ -1,4 +1,4 @@
-"""The public corpora: 102 logs of etcd and 6 of a key-value store, with known verdicts."""
+"""The public corpora with known verdicts: 102 logs of etcd and 6 of a key-value store."""
 
 import csv
 import os
@@ -25,18 +25,18 @@ def corpus():
         return [(root / row["path"], VERDICTS[row["expected"]]) for row in rows]
 
 
-def judge(path, engine, seconds):
+def check_file(path, engine, seconds):
     recorded = read(path)
     model = make_model(recorded.model, **recorded.options)
     checker = LinearizableChecker(model, engine=engine, key_seconds=seconds)
     return checker.check(recorded.history, {}, Budget(seconds))
 
 
-def test_fast_engines_give_every_listed_verdict(corpus):
+def test_fast_engines_match_every_known_verdict(corpus):
     assert len(corpus) == 108
     wrong = []
     for path, expected in corpus:
-        result = judge(path, "auto", 10)
+        result = check_file(path, "auto", 10)
         if result.verdict != expected:
             wrong.append((path.name, result.verdict, expected))
         if result.verdict == "invalid":
@@ -51,15 +51,15 @@ def test_the_reference_agrees_where_it_can_decide(corpus):
     for path, expected in corpus:
         if "c50" in path.name:
             continue
-        result = judge(path, "reference", 5)
+        result = check_file(path, "reference", 5)
         if result.verdict != "unknown":
             assert result.verdict == expected, path.name
             decided += 1
-    assert decided >= 94  # of 102 etcd logs at least 90, and the four small kv files
+    assert decided >= 94  # at least 90 of the 102 etcd logs, and the four small kv files
 
 
 @pytest.mark.parametrize("engine", ["wgl", "jit"])
-def test_each_engine_alone_on_the_etcd_logs(corpus, engine):
+def test_each_engine_decides_the_etcd_logs_alone(corpus, engine):
     for path, expected in corpus:
         if path.suffix == ".log":
-            assert judge(path, engine, 10).verdict == expected, path.name
+            assert check_file(path, engine, 10).verdict == expected, path.name

@@ -1,4 +1,4 @@
-"""Queues, stacks, sets and locks of distinct elements, against the engine that tries every order."""
+"""The engines for distinct elements, compared with the reference engine."""
 
 from collections import Counter
 
@@ -24,7 +24,7 @@ REFERENCE_STEPS = 20_000
 
 
 def few_elements(*functions):
-    """Elements are added again, and maybe removed; or the whole set is read."""
+    """Generate set operations on only three elements, so that elements repeat."""
 
     def make(stream):
         def next_operation(number, client):
@@ -43,14 +43,14 @@ OPERATIONS = DISTINCT | {
 
 
 def simulated(stream, name, shape):
-    """The model, and the calls of an object that works."""
+    """Return the model and the calls of a correct object."""
     model = OBJECTS[name if name in DISTINCT else "sequential-set"]()
     history = synthetic_object(stream, model, OPERATIONS[name](stream), shape)
     return model, calls_of(history, model)
 
 
 def with_errors(stream, calls):
-    """Some calls last shorter than they did, and some are told what others were, or nothing."""
+    """Shorten some calls, swap the results of others, and optionally drop some results."""
     share = stream.choice([0, 0.3, 0.9])
     silent = stream.choice([(), ("add", "remove")])
     spans = [
@@ -79,7 +79,7 @@ def with_errors(stream, calls):
 
 
 def compare(name, seeds):
-    """The verdicts of the engine, None for no answer, all of them right."""
+    """Check the engine against the reference, and return its verdicts (None if undecided)."""
     verdicts = []
     for seed in seeds:
         stream = Random(seed).stream(name)
@@ -110,7 +110,7 @@ def compare(name, seeds):
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_verdicts_are_those_of_brute_force(name):
+def test_verdicts_match_brute_force(name):
     verdicts = compare(name, range(1_000))
     assert verdicts.count(VALID) > 400
     assert verdicts.count(INVALID) > 50
@@ -120,12 +120,12 @@ def test_verdicts_are_those_of_brute_force(name):
 @pytest.mark.deep
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_verdicts_on_forty_thousand_histories(name):
+def test_verdicts_match_brute_force_on_40_000_histories(name):
     compare(name, range(1_000, 41_000))
 
 
 @pytest.mark.parametrize("name", OPERATIONS)
-def test_thirty_clients_and_thousands_of_calls(name):
+def test_thirty_clients_and_thousands_of_calls_need_no_search(name):
     stream = Random(1).stream(name)
     crash = 0.0 if name in ("lock", "mutex") else 0.05
     model, calls = simulated(stream, name, Shape(calls=3_000, processes=30, crash=crash))
@@ -134,78 +134,82 @@ def test_thirty_clients_and_thousands_of_calls(name):
     assert is_linearization(calls, outcome.order, model)
 
 
-SENTENCES = {
+EXPLANATIONS = {
     ("fifo-queue", "enqueue 3, enqueue 7, dequeue 7, dequeue 3"): (
-        "3 was enqueued before 7, but 7 was dequeued by process 2 at 0.500 s, and 3 only by "
-        "process 3 at 0.700 s"
+        "3 was enqueued before 7, but 7 was dequeued by process 2 at 0.500 s and 3 was "
+        "dequeued only later by process 3 at 0.700 s"
     ),
     ("fifo-queue", "enqueue 3, dequeue 3, dequeue 3"): (
-        "3 was taken out twice, by process 1 at 0.300 s and by process 2 at 0.500 s"
+        "3 was removed twice, by process 1 at 0.300 s and by process 2 at 0.500 s"
     ),
     ("fifo-queue", "enqueue 3, enqueue 4, dequeue? nil, dequeue nil"): (
-        "dequeue by process 3 at 0.700 s found nothing, although 4 was there at each moment; 1 "
-        "dequeue of unknown outcome had begun, but other elements are missing, too"
+        "the dequeue by process 3 at 0.700 s found nothing, although 4 was present "
+        "throughout that operation; 1 dequeue with an unknown outcome had begun, but that "
+        "only accounts for other missing elements"
     ),
     ("fifo-queue", "enqueue 3, enqueue 7, drain [7 3]"): (
         "3 was enqueued before 7, but the drain by process 2 at 0.500 s returned 7 first"
     ),
     ("unordered-queue", "enqueue 3, enqueue 7, drain [7]"): (
-        "drain by process 2 at 0.500 s found nothing, although 3 was there at each moment"
+        "the drain by process 2 at 0.500 s found nothing, although 3 was present throughout "
+        "that operation"
     ),
     ("fifo-queue", "enqueue? 3, enqueue 3, dequeue 3, dequeue 3, dequeue 3"): (
-        "3 was taken out 3 times, last by process 4 at 0.900 s, but by then it had been put in at "
-        "most 2 times"
+        "3 was removed 3 times, most recently by process 4 at 0.900 s, but by then it had "
+        "been inserted at most 2 times"
     ),
     ("fifo-queue", "enqueue 7, enqueue? 3, enqueue 3, dequeue 3, dequeue 7"): (
-        "7 was enqueued before 3, but 3 was dequeued by process 3 at 0.700 s, and 7 only by process "
-        "4 at 0.900 s; 3 was put in more than once, but no other choice among the copies fits either"
+        "7 was enqueued before 3, but 3 was dequeued by process 3 at 0.700 s and 7 was "
+        "dequeued only later by process 4 at 0.900 s; 3 was inserted more than once, but no "
+        "other choice among the copies works either"
     ),
     ("stack", "push 3, push 7, pop 3, pop 7"): (
         "3 was popped by process 2 at 0.500 s, although 7 had been pushed on top of it and was "
         "still there"
     ),
     ("stack", "push 3, 8 push 7 .., 9 push 5 .., 9 ok, pop 3, 8 ok, pop 5, pop 7"): (
-        "at each moment 3, 5 or 7 was on the stack, but none of them can have been pushed first "
-        "and popped last"
+        "the stack always held 3, 5 or 7, so one of them must have been pushed first and "
+        "popped last, but none can have been"
     ),
     ("sequential-set", "add 3, read []"): (
-        "3 had been added by process 0 at 0.100 s, before process 1 began a read that did not "
-        "find 3 at 0.200 s"
+        "3 had already been added by process 0 at 0.100 s before process 1 began a read "
+        "that did not find 3 at 0.200 s"
     ),
     ("sequential-set", "8 read .., add 3, add 7, 8 ok [7]"): (
-        "the read by process 8 at 0.500 s returned 7 and not 3, although 3 had been added by "
-        "process 1 at 0.200 s, before process 2 began to add 7 at 0.300 s"
+        "the read by process 8 at 0.500 s returned 7 but not 3, although 3 had been added "
+        "by process 1 at 0.200 s before process 2 began to add 7 at 0.300 s"
     ),
     ("lock", "7 acquire, 8 acquire, 7 release"): (
-        "owner 8 acquired it at 0.300 s, while owner 7 held it from 0.100 s until 0.400 s at "
-        "least"
+        "owner 8 acquired the lock at 0.300 s, although owner 7 had acquired it at 0.100 s "
+        "and started to release it only later at 0.400 s"
     ),
     ("mutex", "7 acquire, 8 acquire"): (
-        "it was acquired by process 8 at 0.300 s, although it had been acquired by process 7 at "
-        "0.100 s, and all releases that had begun by then belong to earlier acquires"
+        "the mutex was acquired by process 8 at 0.300 s, although it had already been "
+        "acquired by process 7 at 0.100 s; every release that had begun by then belongs to "
+        "an earlier acquire"
     ),
 }
 
 
-@pytest.mark.parametrize(("model", "script"), SENTENCES)
-def test_a_sentence_says_what_contradicts(model, script):
+@pytest.mark.parametrize(("model", "script"), EXPLANATIONS)
+def test_explanation_describes_the_contradiction(model, script):
     result = LinearizableChecker(model).check(scripted(script, step_s=0.1), {}, Budget(10))
     assert (result.verdict, result.kernel) == (INVALID, "distinct")
     (anomaly,) = result.anomalies
-    assert anomaly.explanation == SENTENCES[model, script]
+    assert anomaly.explanation == EXPLANATIONS[model, script]
     assert anomaly.picture["why"]
 
 
-def test_an_element_with_very_many_copies_is_searched():
+def test_element_with_many_copies_falls_back_to_the_search():
     history = scripted("enqueue 3, dequeue 3, " * 30)
     result = LinearizableChecker("fifo-queue").check(history, {}, Budget(10))
     assert (result.verdict, result.kernel) == (VALID, "wgl")
-    with pytest.raises(RequestError, match=r"few repeated elements.*use --engine auto"):
+    with pytest.raises(RequestError, match=r"few repeated elements.*Use --engine auto"):
         LinearizableChecker("fifo-queue", engine="distinct").check(history, {}, Budget(10))
 
 
 def with_retries(stream, name, retries):
-    """A history of 1,000 operations in which some puts repeat an element, mostly a recent one."""
+    """Generate 1,000 operations in which some puts repeat an element, usually a recent one."""
     model = OBJECTS[name]()
     put, take = model.functions
     retry_numbers = {stream.randrange(10, 1_000) for _ in range(retries)}
@@ -226,7 +230,7 @@ def with_retries(stream, name, retries):
 
 @pytest.mark.parametrize("name", ["fifo-queue", "unordered-queue", "stack"])
 def test_retried_elements_cost_a_few_runs_of_the_fast_engine(name):
-    """Twenty retries have a million matchings; 300,000 steps are 300 runs."""
+    """Twenty retries have a million matchings, but 300,000 steps allow only 300 runs."""
     verdicts = []
     for seed in range(6):
         stream = Random(seed).stream(name)
@@ -254,8 +258,8 @@ class BoundedQueue(OBJECTS["fifo-queue"]):
         return None if f == "enqueue" and len(state) == 2 else super().apply(state, f, value)
 
 
-def test_a_derived_model_is_searched():
-    """Its calls are those of a queue, but it may do something else."""
+def test_subclass_of_a_model_uses_the_general_search():
+    """It has the calls of a queue, but may behave differently."""
     history = scripted("enqueue 1, enqueue 2, enqueue 3, dequeue 1")
     for model, verdict in ((OBJECTS["fifo-queue"](), VALID), (BoundedQueue(), INVALID)):
         assert LinearizableChecker(model).check(history, {}, Budget(10)).verdict == verdict

@@ -1,4 +1,4 @@
-"""Every engine against the reference, which tries every order."""
+"""Every engine, compared with the reference engine, which tries every order."""
 
 import time
 
@@ -38,7 +38,7 @@ FUNCTIONS = [
 
 
 def mismatched(history):
-    """Failed cas without a value seen, marked as observed mismatches."""
+    """Mark failed cas calls that report no value as observed mismatches."""
     return History(
         msgspec.structs.replace(op, ext={"mismatch": True})
         if op.error == "cas-mismatch" and not op.ext
@@ -48,7 +48,7 @@ def mismatched(history):
 
 
 def histories(seed, calls_max):
-    """A linearizable history and two broken ones, of a shape drawn from the seed."""
+    """Return a linearizable history and two corrupted copies, with a shape drawn from the seed."""
     stream = Random(seed).stream("differential")
     shape = Shape(
         calls=stream.randrange(1, calls_max),
@@ -69,14 +69,16 @@ def histories(seed, calls_max):
 
 
 def compare(seed, calls_max):
-    """All engines on the histories of one seed; returns their verdicts."""
+    """Check that all engines agree on the histories of one seed, and return the verdicts."""
     verdicts = []
     for number, history in enumerate(histories(seed, calls_max)):
         calls = calls_of(history, MODEL)
         expected = check_reference(calls, MODEL, UNLIMITED, REFERENCE_STEPS)
         if expected.verdict == UNKNOWN:
-            continue  # rare, and only among the larger ones: the tests count the verdicts
-        assert number > 0 or expected.verdict == VALID, f"seed {seed}: made linearizable"
+            continue  # rare, and only for larger histories; the tests require enough verdicts
+        assert number > 0 or expected.verdict == VALID, (
+            f"seed {seed}: linearizable by construction"
+        )
         outcomes = [expected, *outcomes_of(calls, MODEL)]
         for outcome in outcomes:
             assert outcome.verdict == expected.verdict, (
@@ -124,7 +126,7 @@ def test_engines_agree_on_a_hundred_thousand_histories():
     assert decided > 95_000
 
 
-# --- histories that Hypothesis draws, and shrinks, event by event --------------------------------
+# --- histories that Hypothesis generates and shrinks ---------------------------------------------
 
 VALUES = st.integers(0, 2)
 TEXTS = st.sampled_from(["", "a", "b", "ab", "ba", "aa"])
@@ -142,7 +144,7 @@ MIXES = {
 
 @st.composite
 def drawn_calls(draw, actions):
-    """Calls with arbitrary overlap and arbitrary results."""
+    """Generate calls with arbitrary overlap and arbitrary results."""
     count = draw(st.integers(1, 7))
     bounds = {}
     for position, number in enumerate(draw(st.permutations([*range(count), *range(count)]))):
@@ -158,7 +160,7 @@ def drawn_calls(draw, actions):
 @pytest.mark.parametrize(
     ("name", "initials"), [("cas-register", [None, 0]), ("kv", [None, "", "a"])]
 )
-def test_engines_agree_on_drawn_calls(name, initials):
+def test_engines_agree_on_generated_calls(name, initials):
     @settings(max_examples=300, deadline=None)
     @given(drawn_calls(MIXES[name]), st.sampled_from(initials))
     def agree(calls, initial):
@@ -169,9 +171,10 @@ def test_engines_agree_on_drawn_calls(name, initials):
     agree()
 
 
-BY_HAND = {
-    # 1, write 16, then the crashed write of 1 once more, which hides 16, then the crashed cas
-    "a crashed write of what is there hides another": (
+EXAMPLES = {
+    # The order is write 1, write 16, the second crashed write of 1 (which hides 16), and the
+    # crashed cas.
+    "a crashed write of the current value hides another write": (
         VALID,
         (0, None, ("write", 1)),
         (1, None, ("cas", 1, 8)),
@@ -181,21 +184,21 @@ BY_HAND = {
         (6, 7, ("read", 8)),
         (9, 10, ("cas", 8, 17)),
     ),
-    "what nobody asks for is what a failed cas saw: appends": (
+    "a failed cas saw a value that no call expects: appends": (
         VALID,
         (1, 5, ("append", "b")),
         (2, 3, ("append", "c")),
         (4, 7, ("not", "ab")),
         (8, 9, ("not", "cb")),
     ),
-    "what nobody asks for is what a failed cas saw: a crashed cas": (
+    "a failed cas saw a value that no call expects: a crashed cas": (
         VALID,
         (0, None, ("cas", MODEL.init(), "b")),
         (1, 2, ("append", "c")),
         (3, 4, ("not", "c")),
     ),
 } | {
-    f"an append hides nothing that was acknowledged: {early} {inner}": (
+    f"an append does not hide an acknowledged call: {early} {inner}": (
         INVALID, (0, 3, (early, "b")), (1, 2, ("append", inner)), (4, 5, ("read", inner))
     )
     for early in ("append", "write")
@@ -203,27 +206,27 @@ BY_HAND = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("name", BY_HAND)
-def test_by_hand(name):
-    verdict, *spans = BY_HAND[name]
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_verdicts_of_examples(name):
+    verdict, *spans = EXAMPLES[name]
     calls = make_calls(*spans)
     assert check_reference(calls, MODEL, Budget(5)).verdict == verdict
     assert {outcome.verdict for outcome in outcomes_of(calls, MODEL)} == {verdict}
 
 
 def test_zones_that_touch_overlap():
-    """The indexes of events are never equal; if they were, the zones would overlap."""
+    """Real event indexes are never equal, but equal ones would count as overlapping."""
     for begin, verdict in ((5, VALID), (6, INVALID)):
         calls = make_calls((0, 5, ("write", 1)), (begin, 9, ("read", MODEL.init())))
         assert check_zones(calls, MODEL).verdict == verdict
 
 
-# --- bounds --------------------------------------------------------------------------------------
+# --- limits --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("crash", [0, 0.01, 0.1])
-def test_thirty_clients_and_few_values(crash):
-    """Nearly every order is possible, and no search can try them all."""
+def test_thirty_clients_with_few_values_are_decided(crash):
+    """Nearly every order is possible, so no search can try them all."""
     cas = ("read", "write", "cas")
     shape = Shape(calls=1500, processes=30, functions=cas, values=5, crash=crash)
     history = synthetic(Random(3).stream("hard"), shape)
@@ -240,7 +243,7 @@ def test_thirty_clients_and_few_values(crash):
 
 
 @pytest.mark.parametrize("engine", ["jit", "wgl", "reference"])
-def test_bounds_are_obeyed(engine):
+def test_engines_respect_their_limits(engine):
     shape = Shape(
         calls=1500, processes=30, functions=("read", "append", "delete"), values=3, crash=0.02
     )
@@ -249,7 +252,7 @@ def test_bounds_are_obeyed(engine):
     outcome = decide(calls, MODEL, engine, Budget(1.0))
     spent = time.process_time() - began
     assert (outcome.verdict, outcome.why) == (UNKNOWN, "time")
-    assert spent < 1.5  # of processor time, which others on the machine cannot take
+    assert spent < 1.5  # CPU time, so other load on the machine does not matter
     outcome = decide(calls[:400], MODEL, engine, Budget(60, megabytes=0.5))
     assert (outcome.verdict, outcome.why) == (UNKNOWN, "memory")
     outcome = decide(calls[:400], MODEL, engine, Budget(60), 500)
@@ -257,7 +260,7 @@ def test_bounds_are_obeyed(engine):
     assert outcome.explored < 2000
 
 
-def test_ten_thousand_operations_of_a_register_take_no_time():
+def test_register_with_10_000_operations_is_decided_quickly():
     shape = Shape(calls=10_000, processes=30, crash=0.05)
     calls = calls_of(synthetic(Random(4).stream("long"), shape), MODEL)
     outcome = decide(calls, MODEL, "auto", Budget(5))

@@ -1,4 +1,4 @@
-"""Golden explanations: each kind of violation, with its sentence."""
+"""The kind and the explanation of each type of linearizability violation."""
 
 import time
 
@@ -27,13 +27,14 @@ def check(script, model="cas-register", **options):
 STALE = "0 write 3, 1 write 9, 4 read 9, 7 read 3"
 
 
-def test_stale_read():
+def test_stale_read_is_explained():
     result = check(STALE)
     anomaly = result.anomalies[0]
     assert (result.verdict, anomaly.kind, anomaly.key) == ("invalid", "stale-read", "x")
     assert anomaly.explanation == (
-        'key "x": read 3 by process 7 at 0.700 s is stale: the write of 9 by process 1 had '
-        "finished at 0.300 s, before that read began at 0.600 s, and process 4 had seen 9 at 0.500 s"
+        'key "x": at 0.300 s, process 1 wrote 9. At 0.700 s, process 7 read 3, although its '
+        "read started after that write had completed. The newer value was not lost: process "
+        "4 read 9 at 0.500 s"
     )
     assert anomaly.ops == (0, 1, 2, 3, 4, 5, 6, 7)
     texts = [op["what"] for op in anomaly.picture["ops"]]
@@ -42,48 +43,49 @@ def test_stale_read():
 
 
 KINDS = {
-    "a write that was answered late came back after another": (
+    "a slow write reappears after another write": (
         "write-applied-twice", "1 write 5 .., 3 read 5, 3 write 7, 1 ok, 2 read 5"
     ),
     "a lagging replica among fresh ones": ("stale-read", "write 1, write 2, read 1, read 2"),
-    "nothing where something had been read": (
+    "nil is read after a value was read": (
         "stale-read", "0 write 1 .., 1 read 1, 2 read nil, 0 ok"
     ),
-    "what replaced it is what a later cas found": (
+    "a later cas observes the newer value": (
         "stale-read", "write 1, write 2, read 1, cas 2>3"
     ),
-    "of unknown outcome, seen, replaced, and what replaced it is there again later": (
+    "an indeterminate write is read again, and then the newer value is": (
         "stale-read", "write? 5, read 5, write 7, read 5, read 7"
     ),
-    "never seen, and the old value is back for good": (
+    "the newer value is never read, and the old one stays": (
         "lost-write", "write 1, write 2, read 1, read 1, read 1"
     ),
-    "the first write of all, nil again": ("lost-write", "write 1, read nil, read nil"),
-    "seen once, and then by nobody": (
+    "the first write is lost, and reads return nil": ("lost-write", "write 1, read nil, read nil"),
+    "the newer value is read only once": (
         "stale-read", "write 1, write 2, read 2, read 1, read 1, write 3, read 3"
     ),
-    "never seen, but only one read looked before the next write": (
+    "the newer value is never read, but there is only one read before the next write": (
         "stale-read", "write 1, write 2, read 1, write 3, read 3"
     ),
-    "the same value had been seen of an earlier write": (
+    "the lost value was read from an earlier write": (
         "lost-write", "write 2, read 2, write 1, write 2, read 1, read 1"
     ),
-    "a cas built on what was overwritten": ("lost-write", "write 1, write 2, cas 1>5"),
+    "a cas succeeds on an overwritten value": ("lost-write", "write 1, write 2, cas 1>5"),
     "phantom": ("garbage-read", "write 1, read 77"),
     "observed by a failed cas": ("garbage-read", "write 1, cas! 5>6 saw=8"),
     "failed": ("failed-write-visible", "write! 1, read 1"),
     "failed cas": ("failed-write-visible", "write 1, cas! 1>4, read 4"),
-    "refused, read, and written only then": (
+    "a failed write is read before it is retried": (
         "failed-write-visible", "write! 1, read 1, write 1"
     ),
     "future": ("future-read", "read 1, write 1"),
-    "refused, but only after it had been read": ("future-read", "read 1, write! 1"),
-    "two of one": ("not-linearizable", "write 1, 1 cas 1>2 .., 2 cas 1>3 .., 1 ok, 2 ok"),
+    "a write fails after its value was read": ("future-read", "read 1, write! 1"),
+    "two cas calls succeed on the same value": ("not-linearizable", (
+    "write 1, 1 cas 1>2 .., 2 cas 1>3 .., 1 ok, 2 ok")),
 }  # fmt: skip
 
 
 @pytest.mark.parametrize("name", KINDS)
-def test_kinds(name):
+def test_violations_get_the_expected_kind(name):
     kind, script = KINDS[name]
     result = check(script)
     anomaly = result.anomalies[0]
@@ -93,7 +95,7 @@ def test_kinds(name):
     assert check(script) == result
 
 
-def test_a_violation_among_many_operations_is_shown_by_few():
+def test_violation_in_a_long_history_is_shrunk():
     before = [f"0 write {n}, 1 read {n}" for n in range(100, 160)]
     for model in ("cas-register", "register"):
         anomaly = check(", ".join([*before, STALE]), model).anomalies[0]
@@ -103,20 +105,22 @@ def test_a_violation_among_many_operations_is_shown_by_few():
 
 
 def test_jit_violations_shrink_and_give_states_and_reasons():
-    """The engine zones does not apply, because a value is written twice."""
+    """The zones engine does not apply, because a value is written twice."""
     failed = [f"0 cas! {n}>{n + 1}" for n in range(30)]
     result = check(
         ", ".join(["5 write? 3", *failed, "0 write 9, 0 write 9, 2 read 9, 1 cas 4>5"])
     )
     anomaly = result.anomalies[0]
     assert (result.kernel, anomaly.kind) == ("jit", "failed-write-visible")
-    assert anomaly.explanation.startswith('key "x": cas of 4 to 5 by process 1')
+    assert anomaly.explanation.startswith(
+        'key "x": at 6.900 s, process 1 changed 4 to 5 with a cas'
+    )
     assert len(anomaly.picture["ops"]) <= 3
     assert any("cas 4 to 5 needs the value 4" in reason for reason in anomaly.picture["why"])
 
 
-def test_what_cannot_be_shrunk_in_time_is_explained_all_the_same():
-    """Without a budget the whole history is explained, and that must not take long."""
+def test_violation_is_explained_even_without_time_to_shrink():
+    """With an exhausted budget the whole history is explained, which must not take long."""
     shape = Shape(calls=20_000, functions=("read", "write", "cas"), values=7)
     model = make_model("cas-register")
     past = synthetic(Random(5).stream("long"), shape)
@@ -134,14 +138,14 @@ def test_what_cannot_be_shrunk_in_time_is_explained_all_the_same():
 def test_events_without_time_are_named_by_index():
     ops = [Op(process=0, type="invoke", f="read"), Op(process=0, type="ok", f="read", value=4)]
     result = LinearizableChecker("register").check(History(ops), {}, Budget(5))
-    assert "by process 0 at event 1 " in result.summary
+    assert "at event 1, process 0 read 4" in result.summary
 
 
-def test_valid_tells_which_unknown_outcomes_it_took():
+def test_valid_result_lists_the_indeterminate_operations_it_needs():
     result = check("write? 1, write? 5, read 1")
     assert result.verdict == "valid"
     assert (result.stats["crashed_needed"], result.stats["needed"]) == (1, [0])
-    assert "1 of unknown outcome took effect" in result.summary
+    assert "1 indeterminate operation must have taken effect" in result.summary
 
 
 @pytest.mark.parametrize(
@@ -157,30 +161,30 @@ def test_valid_tells_which_unknown_outcomes_it_took():
         ("write 1, cas! 5>6", "cas-register", "valid"),
     ],
 )
-def test_what_models_mean(script, model, verdict):
+def test_semantics_of_the_register_models(script, model, verdict):
     assert check(script, model).verdict == verdict
 
 
 def keys_of(*scripts):
-    """A history in which each script is one key's, one after the other."""
+    """Concatenate the scripts into one history, each on its own key."""
     ops = [op for n, script in enumerate(scripts) for op in scripted(script, key=f"k{n}")]
     return History(msgspec.structs.replace(op, index=-1) for op in ops)
 
 
-def test_all_broken_keys_are_told_by_when_it_showed():
+def test_invalid_keys_are_listed_in_order_of_detection():
     history = keys_of("write 1", "write 1, write 2, read 1", "read 4", "write 1")
     result = LinearizableChecker("register").check(history, {}, Budget(5))
     assert [(anomaly.key, anomaly.kind) for anomaly in result.anomalies] == [
         ("k1", "lost-write"), ("k2", "garbage-read"),
     ]  # fmt: skip
-    assert result.summary.endswith("; 2 keys broken")
+    assert result.summary.endswith("; 2 keys are not linearizable")
     assert not result.undecided
     late = LinearizableChecker("register").check(history[:2], {}, Budget(0.0))
     assert (late.verdict, late.reason) == ("unknown", "budget")
-    assert late.undecided == ('key "k0": not begun',)
+    assert late.undecided == ('key "k0": not attempted',)
 
 
-def test_a_thousand_broken_keys_are_counted_and_the_first_are_told():
+def test_invalid_keys_beyond_the_first_thousand_are_only_counted():
     history = keys_of(*["write 1, write 2, cas 2>3, read 1, read 1"] * 1100)
     began = time.monotonic()
     result = LinearizableChecker("cas-register").check(history, {}, Budget(60))
@@ -192,19 +196,19 @@ def test_a_thousand_broken_keys_are_counted_and_the_first_are_told():
     assert len(msgspec.json.encode(result)) < 1_000_000
 
 
-def test_what_the_model_does_not_know_hides_no_broken_key():
+def test_unsupported_function_does_not_hide_an_invalid_key():
     history = keys_of("read 4", "write 1, cas 1>2")
     result = LinearizableChecker("register").check(history, {}, Budget(5))
     assert [anomaly.key for anomaly in result.anomalies] == ["k0"]
-    assert "has no function 'cas'" in result.undecided[0]
+    assert "does not support the function 'cas'" in result.undecided[0]
 
 
-def test_requests_that_make_no_sense():
+def test_invalid_requests_are_rejected():
     with pytest.raises(UnknownName, match="did you mean zones"):
         LinearizableChecker("register", engine="zone")
     with pytest.raises(UnknownName, match="did you mean cas-register"):
         make_model("casregister")
-    with pytest.raises(RequestError, match="has no function 'cas'"):
+    with pytest.raises(RequestError, match="does not support the function 'cas'"):
         check("cas 1>2", "register")
     with pytest.raises(RequestError, match="\\[old, new\\]"):
         check("cas 1")

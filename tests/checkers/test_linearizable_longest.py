@@ -1,4 +1,4 @@
-"""The longest order that fits, against the reference on every beginning of small histories."""
+"""The longest order, compared with the reference engine on every prefix of small histories."""
 
 import pytest
 
@@ -21,7 +21,7 @@ MODEL = make_model("kv")
 
 
 @pytest.mark.parametrize("engine", ["auto", "wgl", "reference"])
-def test_it_ends_before_the_first_operation_that_fits_nowhere(engine):
+def test_order_ends_before_the_first_impossible_operation(engine):
     misfits = 0
     for seed in range(60):
         stream = Random(seed).stream("longest")
@@ -58,7 +58,7 @@ class Tickets(SequentialObject):
         return state + 1, state + 1
 
 
-def test_a_model_of_ones_own_names_the_operation_that_fits_nowhere():
+def test_custom_model_names_the_impossible_operation():
     history = scripted("take 1, take 2, take 2, take 4, take 5")
     result = LinearizableChecker(Tickets()).check(history, {}, Budget(5))
     assert result.verdict == INVALID

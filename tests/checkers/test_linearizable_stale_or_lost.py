@@ -1,8 +1,8 @@
-"""Registers with a replica that lags for a while, or that lose their newest writes: is the kind right?
+"""The classification of anomalies from lagging replicas and from registers that lose writes.
 
-Most lost writes look like reads from a replica that lags, and are called stale.  No read may have
-seen a write that is called lost.  A key has the same kind of anomaly alone, with other broken keys,
-and from each engine.
+Most lost writes look like reads from a lagging replica, and are classified as stale.  A write that
+is classified as lost must never have been read.  A key must get the same kind of anomaly from every
+engine, whether it is checked alone or with other invalid keys.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from splitbrain.history.op import Op
 
 KEYS, CLIENTS, OPS = 4, 5, 240
 LAGGING = (0, 1)
-"""Processes that read from the replica that may lag."""
+"""The processes that read from the replica that may lag."""
 
 
 class Registers:
-    """Writes take effect as they begin, reads as they begin or as they end."""
+    """Simulated registers.  Writes take effect when they begin, and reads when they begin or end."""
 
     def __init__(self, seed: int, fault: str) -> None:
         self.draw = Random(seed).stream("registers")
@@ -79,7 +79,7 @@ class Registers:
 
 
 @pytest.mark.parametrize("fault", ["stale", "lost"])
-def test_only_what_nobody_saw_is_called_lost(fault: str) -> None:
+def test_only_unread_writes_are_classified_as_lost(fault: str) -> None:
     kinds: Counter[str] = Counter()
     for seed in range(60):
         history = Registers(seed, fault).history()
@@ -88,7 +88,7 @@ def test_only_what_nobody_saw_is_called_lost(fault: str) -> None:
             if anomaly.kind == "lost-write":
                 events = [history.at(index) for index in anomaly.ops]
                 lost = [op for op in events if (op.type, op.f) == ("ok", "write")][-1]
-                assert f"the write of {lost.value}" in anomaly.explanation
+                assert f"no read ever returned {lost.value}" in anomaly.explanation
                 assert not any(
                     (op.type, op.f, op.key, op.value) == ("ok", "read", lost.key, lost.value)
                     for op in history
@@ -100,7 +100,7 @@ def test_only_what_nobody_saw_is_called_lost(fault: str) -> None:
         assert kinds["lost-write"] > 6, kinds
 
 
-def test_a_key_is_called_the_same_beside_others_and_by_each_engine() -> None:
+def test_classification_does_not_depend_on_other_keys_or_the_engine() -> None:
     compared = 0
     for seed in range(30):
         history = Registers(seed, "lost" if seed % 2 else "stale").history()
@@ -114,7 +114,7 @@ def test_a_key_is_called_the_same_beside_others_and_by_each_engine() -> None:
     assert compared > 75
 
 
-def test_honest_registers_are_valid() -> None:
+def test_correct_registers_are_valid() -> None:
     assert not any(broken_keys(Registers(seed, "none").history()) for seed in range(100))
 
 

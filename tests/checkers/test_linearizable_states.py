@@ -1,4 +1,4 @@
-"""The states possible before a failing call, against every linear extension of the order."""
+"""The possible states before a failing call, compared with an enumeration of all orders."""
 
 import msgspec
 import pytest
@@ -31,7 +31,7 @@ FUNCTIONS = [
 
 
 class Deque:
-    """A model of another family: a queue of at most two, whose reads are nothing special."""
+    """A model outside the register family: a queue of at most two elements, whose reads dequeue."""
 
     name, family = "pair", None
 
@@ -60,7 +60,7 @@ def history_of(stream):
 
 
 def until(calls, end):
-    """The calls begun before the event ``end``; those that had not ended by it are open."""
+    """Return the calls that began before the event ``end``, leaving unfinished ones open."""
     early = [call for call in calls if call.begin < end]
     return tuple(
         msgspec.structs.replace(call, number=n, end=call.end if call.end < end else OPEN)
@@ -69,7 +69,7 @@ def until(calls, end):
 
 
 def reachable(calls, model):
-    """Every state after an order that holds all completed calls, and some of the others."""
+    """Return the state after every order of all completed calls and any of the others."""
     before = [{other.number for other in calls if other.end < call.begin} for call in calls]
     completed = {call.number for call in calls if not call.crashed}
     visited, states, todo = set(), set(), [(frozenset(), model.init())]
@@ -89,7 +89,7 @@ def reachable(calls, model):
 
 
 def compare(calls, model):
-    """True if the calls are not linearizable and the possible states are right."""
+    """Check the possible states, and return whether the calls are not linearizable."""
     possibilities = possible_states(calls, model, Budget(20))
     for failed in sorted((c for c in calls if not c.crashed), key=lambda call: call.end):
         prefix = until(calls, failed.end + 1)
@@ -117,23 +117,23 @@ def compare(calls, model):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_states_are_those_of_every_order(seed):
+def test_states_match_an_enumeration_of_all_orders(seed):
     stream = Random(seed).stream("possible")
     invalid = 0
     for _ in range(250):
         for part in KV.split(history_of(stream)).values():
             invalid += compare(calls_of(part, KV), KV)
-    assert invalid >= 40, "too few broken histories to mean anything"
+    assert invalid >= 40, "too few invalid histories for a meaningful test"
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(100, 160))
-def test_the_states_are_those_of_every_order_more_often(seed):
-    test_the_states_are_those_of_every_order(seed)
+def test_states_match_an_enumeration_of_all_orders_for_more_seeds(seed):
+    test_states_match_an_enumeration_of_all_orders(seed)
 
 
-def test_a_model_of_another_family():
-    """The search does not use reductions that hold only for registers."""
+def test_states_are_correct_for_a_non_register_model():
+    """The search must not use reductions that hold only for registers."""
     invalid = 0
     stream = Random(4).stream("possible-other")
     for _ in range(120):
@@ -142,8 +142,8 @@ def test_a_model_of_another_family():
     assert invalid >= 20
 
 
-def test_observations_that_nobody_asked_about_are_left_out():
-    """Two stale reads, of which only the second is shown."""
+def test_impossible_observations_that_are_not_shown_are_skipped():
+    """There are two stale reads, and only the second is shown."""
     calls = make_calls(
         (0, 1, ("write", 1)),
         (2, 3, ("write", 2)),
@@ -159,12 +159,12 @@ def test_observations_that_nobody_asked_about_are_left_out():
         [each.state for each in possibilities.states],
     ) == (4, (2,), [3])
     assert possible_states(calls, CAS, Budget(5), about={3, 4}).failed == 4
-    # A cas changes the state: without it the rest would be another history.
+    # A cas changes the state, so it cannot be skipped.
     calls = make_calls((0, 1, ("cas", 7, 8)), (2, 3, ("read", 9)))
     assert possible_states(calls, CAS, Budget(5), about={1}).failed == 0
 
 
-def test_forty_writes_of_unknown_outcome_cost_little():
+def test_forty_indeterminate_writes_are_cheap():
     writes = [(n, None, ("write", n)) for n in range(1, 41)]
     calls = make_calls((0, 0.5, ("write", 0)), *writes, (60, 61, ("read", "never")))
     possibilities = possible_states(calls, CAS, Budget(5))
@@ -172,13 +172,15 @@ def test_forty_writes_of_unknown_outcome_cost_little():
 
 
 @pytest.mark.parametrize(
-    ("count", "seconds", "most", "why", "words"),
+    ("count", "seconds", "most", "why", "expected_text"),
     [
-        (14, 0.05, 50_000, "time", "within the time"),
-        (10, 10, 100, "size", "too many orders are possible"),
+        (14, 0.05, 50_000, "time", "ran out of time"),
+        (10, 10, 100, "size", "too many possible orders"),
     ],
 )
-def test_bounds_are_obeyed_and_said(monkeypatch, count, seconds, most, why, words):
+def test_search_stops_at_its_limits_and_reports_which(
+    monkeypatch, count, seconds, most, why, expected_text
+):
     monkeypatch.setattr(module, "CONFIGURATIONS_MAX", most)
     appends = [(n, 100 + n, ("append", str(n))) for n in range(count)]
     calls = make_calls(*appends, (90, 95, ("read", "never")))
@@ -186,36 +188,36 @@ def test_bounds_are_obeyed_and_said(monkeypatch, count, seconds, most, why, word
     assert (possibilities.failed, possibilities.states, possibilities.why) == (None, (), why)
     picture = states_picture(calls, calls, calls, KV, Budget(seconds))
     assert picture["states"] == []
-    assert words in picture["unstated"]
+    assert expected_text in picture["unstated"]
 
 
 @pytest.mark.parametrize(
     ("model", "state", "action", "reason"),
     [
-        (KV, 3, ("read", 5), "read 5 needs the value 5; here it is 3"),
-        (KV, NIL, ("read", "a"), 'read "a" needs the value "a"; here it is nil'),
-        (KV, 3, ("cas", 2, 4), "cas 2 to 4 needs the value 2; here it is 3"),
-        (KV, 2, ("not", 2), "a failed cas from 2 needs another value than 2; here it is 2"),
+        (KV, 3, ("read", 5), "read 5 needs the value 5, but it is 3"),
+        (KV, NIL, ("read", "a"), 'read "a" needs the value "a", but it is nil'),
+        (KV, 3, ("cas", 2, 4), "cas 2 to 4 needs the value 2, but it is 3"),
+        (KV, 2, ("not", 2), "a cas from 2 can fail only if the value is not 2, but it is 2"),
         (KV, 2, ("write", 2), None),
         (Deque(), (1,), ("read", 2), "read 2 is impossible in state [1]"),
     ],
 )
-def test_reasons(model, state, action, reason):
+def test_reason_why_an_action_is_impossible(model, state, action, reason):
     assert why_not(model, state, action) == reason
 
 
-# --- as a reader is told ------------------------------------------------------------------------
+# --- diagram data -------------------------------------------------------------------------------
 
 
 def picture_of(script):
-    """The picture of the one anomaly."""
+    """Return the diagram data of the script's only anomaly."""
     history = scripted(script, key="x")
     (anomaly,) = LinearizableChecker("cas-register").check(history, {}, Budget(10)).anomalies
     return {name: item for name, item in anomaly.picture.items() if name != "ops"}
 
 
-def test_golden_stale_read():
-    because = "read 3 needs the value 3; here it is"
+def test_diagram_data_of_a_stale_read():
+    because = "read 3 needs the value 3, but it is"
     assert picture_of("0 write 3, 5 write? 7, 1 write 9, 4 read 9, 7 read 3") == {
         "hidden": 0, "op": 9, "scope": "whole", "calls": 5, "left_out": 0, "more_states": 0,
         "order": [[0, "3"], [4, "9"], [6, "9"]],
@@ -231,23 +233,23 @@ def test_golden_stale_read():
     }  # fmt: skip
 
 
-def test_golden_lost_write_and_impossible_cas():
+def test_diagram_data_of_a_lost_write_and_an_impossible_cas():
     picture = picture_of("write 1, write 2, read 1, read 1")
     assert picture["order"] == [[0, "1"], [2, "2"]]
     assert [state["state"] for state in picture["states"]] == ["2"]
-    assert picture["why"] == ["read 1 needs the value 1; here it is 2"]
+    assert picture["why"] == ["read 1 needs the value 1, but it is 2"]
     assert (picture["op"], picture["left_out"]) in ((5, 0), (7, 1))
     picture = picture_of("0 write 3, 1 cas 2>4 .., 2 write! 2, 1 ok")
     assert picture["states"][0]["state"] == "3"
-    assert picture["why"] == ["cas 2 to 4 needs the value 2; here it is 3"]
+    assert picture["why"] == ["cas 2 to 4 needs the value 2, but it is 3"]
 
 
-def test_where_the_whole_is_too_much_the_few_are_looked_at():
-    """The first failing call of the history is a cas, which is not shown and cannot be left out."""
+def test_states_fall_back_to_the_shrunk_calls():
+    """The first failing call of the whole history is a cas that is not shown and cannot be skipped."""
     whole = make_calls(
         (0, 1, ("cas", 7, 8)), (2, 3, ("write", 1)), (4, 5, ("write", 2)), (6, 7, ("read", 1))
     )
     few = tuple(msgspec.structs.replace(call, number=n) for n, call in enumerate(whole[1:]))
     picture = states_picture(whole, few, few, CAS, Budget(5))
     assert (picture["scope"], picture["op"], picture["calls"]) == ("few", 6, 3)
-    assert picture["why"] == ["read 1 needs the value 1; here it is 2"]
+    assert picture["why"] == ["read 1 needs the value 1, but it is 2"]

@@ -1,4 +1,4 @@
-"""All fast engines against the reference, on histories of clients that follow no protocol.
+"""The fast engines, compared with the reference on histories of clients that follow no protocol.
 
 Intervals are arbitrary, several processes share an owner's name, clients continue after a timeout,
 and an operation that timed out may take effect much later.  Elements repeat, and drains interleave.
@@ -52,7 +52,7 @@ REFUSED = object()
 
 
 class PlainObject:
-    """Any of the objects, for a single client."""
+    """A simple sequential implementation of all the modeled objects."""
 
     def __init__(self, name, stream):
         self.name, self.stream = name, stream
@@ -116,7 +116,7 @@ def argument(stream, f, number, values):
 
 
 def take_effect(plain, operations, events):
-    """Fill in the results.  A drain takes one element at each effect, and the rest at its last."""
+    """Fill in the results.  A drain takes one element at each effect, and the rest at its last one."""
     last_effect = {number: time for time, number, event in sorted(events) if event == "effect"}
     for time, number, event in sorted(events):
         operation = operations[number]
@@ -132,7 +132,7 @@ def take_effect(plain, operations, events):
 
 
 def unruly_history(stream, name):
-    """Returns the history, and whether it is linearizable by construction."""
+    """Return a history, and whether it is linearizable by construction."""
     count, functions = stream.randrange(2, 11), stream.choice(MIXES[name])
     values, timeouts = stream.choice([0, 0, 1, 2, 3, 6]), stream.choice([0, 0.2, 0.5])
     errors, length = stream.choice([0, 0.15, 0.5]), stream.choice([0.5, 3, count])
@@ -162,7 +162,7 @@ def unruly_history(stream, name):
         )
         if (
             event == "invoke"
-        ):  # the lowest free number, so a process continues after its timeout
+        ):  # use the lowest free number, so that a process continues after its timeout
             process_of[number] = min(set(range(count)) - set(process_of.values()))
             ops.append(Op(process=process_of[number], type="invoke", f=f, value=value))
         elif event == "end":
@@ -175,7 +175,7 @@ def unruly_history(stream, name):
 
 
 def compare(name, seeds):
-    """Counts the verdicts of the fast engine; None is no answer."""
+    """Check the engines, and count the verdicts of the fast one (None if undecided)."""
     model = make_model(name) if name == "kv" else OBJECTS[name]()
     verdicts = Counter()
     for seed in seeds:

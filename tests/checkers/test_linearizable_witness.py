@@ -1,4 +1,4 @@
-"""Orders that explain valid histories, against the reference."""
+"""Witness orders of valid histories, checked against the reference engine."""
 
 import pytest
 
@@ -21,7 +21,7 @@ from .test_linearizable_engines import MODEL, REFERENCE_STEPS, histories
 
 
 def compare(seed):
-    """The witnesses of a seed's histories: how many there are, by zones, and operations they need."""
+    """Check a seed's witnesses, and count them, those from zones, and the needed operations."""
     witness_count = by_zones = needed = 0
     for history in histories(seed, 14):
         calls = calls_of(history, MODEL)
@@ -43,7 +43,7 @@ def compare(seed):
     return witness_count, by_zones, needed
 
 
-def test_each_valid_history_has_an_order_and_names_what_it_needs():
+def test_each_valid_history_has_a_witness_that_lists_needed_operations():
     shown, by_zones, needed = map(sum, zip(*map(compare, range(60_000, 60_700)), strict=True))
     assert shown > 1500
     assert by_zones > 600
@@ -52,11 +52,11 @@ def test_each_valid_history_has_an_order_and_names_what_it_needs():
 
 @pytest.mark.deep
 @pytest.mark.timeout(7200)
-def test_orders_of_a_hundred_thousand_histories():
+def test_witnesses_of_100_000_histories_are_correct():
     assert sum(compare(seed)[0] for seed in range(100_000, 140_000)) > 90_000
 
 
-def test_an_order_in_words():
+def test_witness_is_formatted_as_lines():
     def events(key, *steps):
         return [
             Op(process=process, type=kind, f=f, key=key, value=value, error=error)
@@ -76,14 +76,17 @@ def test_an_order_in_words():
     result = LinearizableChecker("register").check(history, {"witness": True}, UNLIMITED)
     assert witness_lines(result) == [
         'key "y": write 4 (outcome unknown), read 4',
-        "  write 4 by process 5 at event 4 (timeout) took effect in this order; another may do without",
+        (
+            "  write 4 by process 5 at event 4 (timeout) took effect in this order, but other "
+            "orders may not need that"
+        ),
         'key "z": write 4 (outcome unknown), read 4',
         "  valid only if write 4 by process 7 at event 10 took effect",
         'key "x": write 1, read 1',
     ]
 
 
-def test_of_a_long_order_the_ends_are_shown_and_what_it_needs():
+def test_long_witness_shows_its_ends_and_needed_operations():
     shape = Shape(calls=3000, processes=5, crash=0.002)
     history = synthetic(Random(8).stream("long"), shape)
     result = LinearizableChecker("register", witness=True).check(history, {}, UNLIMITED)

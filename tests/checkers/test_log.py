@@ -1,4 +1,4 @@
-"""Logs of messages: small histories, each with its anomalies."""
+"""Small histories of message logs, each with its expected anomalies."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def poll(begin: int, *messages: list[Any]) -> tuple[str, None, list[Any]]:
 
 
 @pytest.mark.parametrize(
-    ("answers", "expected"),
+    ("exchanges", "expected"),
     [
         ([*SENT, poll(0, [0, 7], [1, 8]), poll(2, [2, 9])], set()),
         ([*SENT, poll(0, [0, 7], [2, 9]), poll(1, [1, 8])], {"lost-element"}),
@@ -33,11 +33,11 @@ def poll(begin: int, *messages: list[Any]) -> tuple[str, None, list[Any]]:
         ([("send", 5, "info"), poll(0, [3, 5])], set()),
     ],
 )
-def test_what_is_wrong_with_a_log_is_named(answers: Any, expected: set[str]) -> None:
+def test_log_anomalies_get_the_expected_kind(exchanges: Any, expected: set[str]) -> None:
     ops: list[Op] = []
-    for number, (f, value, answer) in enumerate(answers):
-        kind: Any = answer if isinstance(answer, str) else "ok"
-        reply = value if isinstance(answer, str) else answer
+    for number, (f, value, response) in enumerate(exchanges):
+        kind: Any = response if isinstance(response, str) else "ok"
+        reply = value if isinstance(response, str) else response
         ops.append(Op(process=number, type="invoke", f=f, value=value))
         ops.append(Op(process=number, type=kind, f=f, value=reply))
     result = LogChecker().check(timed(ops), {}, Budget())

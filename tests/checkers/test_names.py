@@ -1,4 +1,4 @@
-"""One anomaly has one name, whichever checker finds it: small histories for each."""
+"""An anomaly has the same kind whichever checker finds it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ END = {"": "ok", "!": "fail", "?": "info"}
 
 
 def txn(start_ts: int, commit_ts: int = 0, **steps: Any) -> Footprint:
-    """Reads (``x=("get", 1)``) and writes (``x=1``) of keys."""
+    """Build the footprint of a transaction from reads (``x=("get", 1)``) and writes (``x=1``)."""
     listed = [
         Step(value[0], key, value[1], 0, *value[2:])
         if isinstance(value, tuple)
@@ -50,7 +50,7 @@ def txn(start_ts: int, commit_ts: int = 0, **steps: Any) -> Footprint:
 def txns(
     order: str, *footprints: Footprint, stored: tuple[WriteRecord, ...] | None = None
 ) -> History:
-    """``order`` tells the events of each: in ``a b b a!`` a lasts longer than b, and fails."""
+    """Build a history in the given event order.  In ``a b b a!``, a outlasts b and then fails."""
     ops: list[Op] = []
     open_names: set[str] = set()
     for token in order.split():
@@ -83,24 +83,24 @@ ONE, TWO = txn(1, 3, x=1), txn(5, 9, x=2)
 LATE, SAME = txn(1, 6, x=1), txn(1, 9, x=1)
 BOTH = (put("x", 1, 3, 1), put("x", 5, 9, 2))
 OLD = txn(12, x=("get", 1))
-"""It should have seen what TWO wrote."""
+"""A transaction that should have read the value that TWO wrote."""
 HALF = put("y", 5, 9, 2)
 VERSIONED = txn(12, x=("get", 1, 3))
-"""The same, and the system said of which version it was."""
+"""Like OLD, but the system also reported the version that was read."""
 NEW = txn(14, x=("get", 2))
 SOON = txn(11, x=("get", 2))
 PAIR = txn(5, 9, x=2, y=2)
 
 TABLE: list[tuple[str, Any, History]] = [
-    # an old value, and the newer one is still there
+    # an old value is read while the newer one still exists
     ("stale-read", KEYS, keys("write 1, write 2, read 1, read 2")),
     ("stale-read", REPLAY, txns("a a b b c c d d", ONE, TWO, OLD, NEW)),
     ("stale-read", REPLAY, txns("a a b b c c", ONE, TWO, OLD, stored=BOTH)),
     ("stale-read", STORED, txns("a a b b c c", ONE, TWO, VERSIONED, stored=BOTH)),
-    # seen before it was acknowledged: the commit was no secret
+    # the newer value was read before it was acknowledged, so its commit was visible
     ("stale-read", REPLAY, txns("a a b d d c c b", ONE, TWO, OLD, SOON)),
     ("stale-element", SET, keys("add 1, read [], read [1]")),
-    # ... and is gone
+    # an old value is read and the newer one is gone
     ("lost-write", KEYS, keys("write 1, write 2, read 1, read 1")),
     ("lost-write", REPLAY, txns("a a b b c c", ONE, TWO, OLD, stored=BOTH[:1])),
     ("lost-write", REPLAY, txns("a a b b c c d d", ONE, TWO, OLD, txn(14, x=("get", 1)))),
@@ -108,17 +108,17 @@ TABLE: list[tuple[str, Any, History]] = [
     ("lost-write", STORED, txns("a a b b", ONE, TWO, stored=BOTH[:1])),
     ("lost-element", SET, keys("add 1, read [], read []")),
     ("half-transaction", REPLAY, txns("a a b b c c", ONE, PAIR, OLD, stored=(BOTH[0], HALF))),
-    # the read was right, and what was committed later is below it
+    # the read was correct, but a later commit has a lower timestamp
     ("commit-below-read", REPLAY, txns("a a b c c b", ONE, TWO, OLD, stored=BOTH)),
     ("commit-below-read", REPLAY, txns("a a c b b c", ONE, TWO, OLD, stored=BOTH)),
     ("commit-below-read", STORED, txns("a a b c c b", ONE, TWO, VERSIONED, stored=BOTH)),
     ("fractured-read", REPLAY, txns("a a b c c b", ONE, PAIR, txn(12, x=("get", 1), y=("get", 2)))),
-    # too early
+    # a value is read before it is written
     ("future-read", KEYS, keys("read 1, write 1")),
     ("future-read", STALENESS, keys("read 1, write 1")),
     ("future-read", SET, keys("read [1], add 1, read [1]")),
     ("future-read", REPLAY, txns("a a b c b c", ONE, txn(4, x=("get", 2)), TWO)),
-    # written, as the writer was told, never
+    # a write that was reported as failed is visible
     ("failed-write-visible", KEYS, keys("write! 1, read 1")),
     ("failed-write-visible", STALENESS, keys("write! 1, read 1")),
     ("failed-write-visible", SET, keys("add! 1, read [1]")),
@@ -126,7 +126,7 @@ TABLE: list[tuple[str, Any, History]] = [
     ("failed-write-visible", REPLAY, txns("a a! b b", txn(1, x=2), NEW)),
     ("aborted-read", REPLAY, txns("a a! b b", txn(1, x=2), NEW, stored=())),
     ("ghost-commit", REPLAY, txns("a a! b b", txn(1, x=2), NEW, stored=(put("x", 1, 3, 2),))),
-    # written by nobody
+    # a value was never written
     ("garbage-read", KEYS, keys("write 1, read 7")),
     ("garbage-read", STALENESS, keys("write 1, read 7")),
     ("garbage-read", REPLAY, txns("a a b b", ONE, txn(12, x=("get", 7)))),
@@ -139,7 +139,7 @@ TABLE: list[tuple[str, Any, History]] = [
     ("write-overlap", STORED, txns("a b a b", LATE, TWO, stored=(put("x", 1, 6, 1), BOTH[1]))),
     ("duplicate-commit-ts", REPLAY, txns("a b a b", SAME, TWO)),
     ("duplicate-commit-ts", STORED, txns("a b a b", SAME, TWO, stored=(put("x", 1, 9, 1), BOTH[1]))),
-    # told wrongly
+    # a wrong commit timestamp is reported
     ("commit-ts-mistold", STORED, txns("a a", txn(1, 4, x=1), stored=BOTH[:1])),
 ]  # fmt: skip
 
@@ -151,12 +151,12 @@ TABLE: list[tuple[str, Any, History]] = [
         for n, row in enumerate(TABLE)
     ],
 )
-def test_it_has_one_name(kind: str, checker: Any, history: History) -> None:
+def test_every_checker_reports_the_same_kind(kind: str, checker: Any, history: History) -> None:
     result = checker.check(history, {}, Budget(10))
     assert not result_problems(result, history)
     assert {anomaly.kind for anomaly in result.anomalies} == {kind}, result.summary
 
 
-def test_the_replay_goes_by_what_is_stored_and_not_by_what_was_told() -> None:
+def test_replay_uses_stored_timestamps_instead_of_reported_ones() -> None:
     late = txns("a a b b", txn(1, 9, x=1), txn(4, x=("get", 1)), stored=BOTH[:1])
     assert REPLAY.check(late, {}, Budget(5)).verdict == VALID

@@ -1,4 +1,4 @@
-"""Each object that splitbrain ships, against a plain one whose every order of calls is tried."""
+"""Each bundled object model, compared with a simple implementation that tries every order."""
 
 import msgspec
 import pytest
@@ -18,7 +18,7 @@ EMPTY, SILENT = "empty", "silent"
 
 
 def container(leaves):
-    """A plain object that holds a list; ``leaves`` says which places may be emptied next."""
+    """Return the step function of a list.  ``leaves`` returns the positions that may leave next."""
 
     def step(elements, f, value):
         if f in ("enqueue", "push"):
@@ -26,8 +26,8 @@ def container(leaves):
         if not elements:
             return [(elements, EMPTY)]
         return [
-            (elements[:place] + elements[place + 1 :], elements[place])
-            for place in leaves(elements)
+            (elements[:position] + elements[position + 1 :], elements[position])
+            for position in leaves(elements)
         ]
 
     return step
@@ -46,7 +46,7 @@ def plain_set(elements, f, value):
 
 
 def plain_lock(times_max, owned):
-    """A lock held by a list of owners, the same one up to ``times_max`` times."""
+    """Return the step function of a lock that can be held up to ``times_max`` times."""
 
     def step(owners, f, value):
         if f == "acquire":
@@ -124,11 +124,11 @@ PLAIN = {
         {},
     ),
 }
-"""Per model: the first state, a function to the possible next states and results, calls, options."""
+"""For each model: the initial state, the step function, the possible calls, and the options."""
 
 
 def random_history(stream, name, calls):
-    """Of an object that works; in half of them a client is told what another one was."""
+    """Simulate a correct object.  In half of the histories, results are then mixed up."""
     state, step, menu, _ = PLAIN[name]
 
     def next_invocation():
@@ -150,11 +150,11 @@ def random_history(stream, name, calls):
 
     ops = list(atomic(stream, next_invocation, execute, calls))
     if stream.random() < 0.5:
-        asked = {op.process: (op.f, op.value) for op in ops if op.type == "invoke"}
+        requests = {op.process: (op.f, op.value) for op in ops if op.type == "invoke"}
         ends = [n for n, op in enumerate(ops) if op.type in ("ok", "fail")]
         for n in ends:
             same_invocations = [
-                ops[m] for m in ends if asked[ops[m].process] == asked[ops[n].process]
+                ops[m] for m in ends if requests[ops[m].process] == requests[ops[n].process]
             ]
             ops[n] = msgspec.structs.replace(
                 ops[n], type="ok", value=stream.choice(same_invocations).value, error=None
@@ -163,7 +163,7 @@ def random_history(stream, name, calls):
 
 
 def fits(history, name):
-    """Whether some order of the calls explains all results."""
+    """Return whether some order of the calls explains all results."""
     first, step, _, _ = PLAIN[name]
     pending = []
     for invoke, end in history.invocations():
@@ -210,7 +210,7 @@ def compare(name, seeds, calls):
 
 
 @pytest.mark.parametrize("name", OBJECTS)
-def test_each_object_does_what_a_plain_one_does(name):
+def test_each_model_matches_a_simple_implementation(name):
     verdicts = compare(name, range(200), 8)
     assert verdicts.count(VALID) > 40
     assert verdicts.count(INVALID) > 10
@@ -219,5 +219,5 @@ def test_each_object_does_what_a_plain_one_does(name):
 @pytest.mark.deep
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("name", OBJECTS)
-def test_each_object_on_ten_thousand_histories(name):
+def test_each_model_matches_on_10_000_histories(name):
     compare(name, range(1_000, 11_000), 9)

@@ -1,4 +1,4 @@
-"""Histories that are checked while they go on, against the check of the whole."""
+"""The check during a run, compared with the check of the whole history."""
 
 import pytest
 
@@ -14,7 +14,7 @@ from .test_linearizable_engines import MODEL, histories
 
 
 def event_of_violation(history, every):
-    """After how many events a violation was found; None if there was none."""
+    """Return the number of events after which a violation was found, or None."""
     check = OngoingCheck(MODEL)
     for number, op in enumerate(history, start=1):
         check.add(op)
@@ -24,7 +24,7 @@ def event_of_violation(history, every):
 
 
 def compare(seed):
-    """Whether each history of a seed is invalid, and whether that was noticed while it went on."""
+    """Return whether each of a seed's histories is invalid, and whether that was found early."""
     verdicts = []
     for history in histories(seed, 60):
         final_verdict = LinearizableChecker(MODEL).check(history, {}, UNLIMITED).verdict
@@ -38,7 +38,7 @@ def compare(seed):
     return verdicts
 
 
-def test_an_early_violation_is_no_false_alarm():
+def test_early_violations_are_real():
     verdicts = [verdict for seed in range(80_000, 80_130) for verdict in compare(seed)]
     missed, found = verdicts.count((True, False)), verdicts.count((True, True))
     assert found > 80
@@ -51,7 +51,7 @@ def test_no_false_alarm_in_a_hundred_thousand_histories():
     assert sum(len(compare(seed)) for seed in range(300_000, 334_000)) > 100_000
 
 
-def test_what_is_decided_is_forgotten():
+def test_checked_operations_are_discarded():
     shape = Shape(
         calls=20_000, processes=4, keys=2, functions=("read", "write", "cas"), values=5
     )

@@ -1,4 +1,4 @@
-"""Promises of queues: histories by hand, and FIFO order against a search through every order."""
+"""Queue guarantees in examples, and FIFO order compared with a search through every order."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def kinds(checker: QueueChecker, history: History) -> set[str]:
         ("fifo", "enqueue 1, enqueue 2, drain [2 1]", "out-of-order"),
         ("fifo", "7 enqueue 1 .., enqueue 2, 7 ok, drain [2 1]", ""),
         ("fifo", "enqueue 1, enqueue 2, dequeue 2", "out-of-order"),
-        # it may have been taken before the other, but not by who came later
+        # an indeterminate dequeue explains the gap only if it began early enough
         ("fifo", "enqueue 1, enqueue 2, dequeue?, dequeue 2", ""),
         ("fifo", "enqueue 1, enqueue 2, dequeue 2, dequeue?, drain []", "out-of-order"),
         ("exactly-once", "enqueue 1, enqueue 2, dequeue 2, dequeue?, drain []", ""),
@@ -47,13 +47,15 @@ def kinds(checker: QueueChecker, history: History) -> set[str]:
         ("at-least-once", "dequeue 1, enqueue 1", "future-read"),
     ],
 )
-def test_a_queue_is_held_to_its_promise(promise: str, script: str, expected: str) -> None:
+def test_queue_is_checked_against_its_guarantee(
+    promise: str, script: str, expected: str
+) -> None:
     assert kinds(checker_of_promise(promise), scripted(script, key=1)) == (
         {expected} if expected else set()
     )
 
 
-def test_what_came_out_unacknowledged_is_not_lost_and_may_come_again() -> None:
+def test_element_of_an_indeterminate_dequeue_is_not_lost_and_may_be_redelivered() -> None:
     script = "enqueue 1, enqueue 2, dequeue?, drain"
     for taken, left, expected in (
         ([1], [2], set()),
@@ -67,13 +69,13 @@ def test_what_came_out_unacknowledged_is_not_lost_and_may_come_again() -> None:
         assert kinds(QueueChecker(), History(ops)) == expected
 
 
-def test_an_unknown_promise_is_refused() -> None:
+def test_unknown_guarantee_is_rejected() -> None:
     with pytest.raises(UnknownName, match="at-least-once"):
         checker_of_promise("at-least-twice")
 
 
 def is_linearizable(history: History) -> bool:
-    """Whether the history has a linearization: tries every order."""
+    """Return whether the history has a linearization, by trying every order."""
     calls = []
     for invoke, end in history.invocations():
         is_completed = end is not None and end.type == "ok"
@@ -111,7 +113,7 @@ def is_linearizable(history: History) -> bool:
 
 
 def random_history(stream: Stream) -> History:
-    """Operations of a queue that sometimes loses an element, or returns another than the first."""
+    """Simulate a queue that sometimes loses an element or returns one out of order."""
     elements: list[int] = []
     numbers = iter(range(100))
 
@@ -138,7 +140,7 @@ def random_history(stream: Stream) -> History:
     return renumbered(msgspec.structs.replace(op, key=1) for op in ops)
 
 
-def test_order_in_real_time_is_what_trying_every_order_finds() -> None:
+def test_real_time_order_matches_brute_force() -> None:
     stream = Random(5).stream("queues")
     verdicts = [0, 0]
     for _ in range(1000):

@@ -1,4 +1,4 @@
-"""Replicated sets and counters: by hand, and sums against all subsets of the unknown adds."""
+"""Replicated sets and counters in examples, and sums compared with all subsets of adds."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ SET, COUNTER = ReplicatedSetChecker(settle_s=4), CounterChecker(settle_s=4)
         ("1 add! 5, 1 read [], 2 read []", "vacuous"),
     ],
 )
-def test_every_node_has_every_element_in_time(script: str, expected: str) -> None:
+def test_every_node_must_have_every_element_in_time(script: str, expected: str) -> None:
     result = SET.check(scripted(script), {}, Budget())
     assert (
         result.reason or "".join({anomaly.kind for anomaly in result.anomalies})
@@ -53,7 +53,7 @@ def test_every_node_has_every_element_in_time(script: str, expected: str) -> Non
         ("1 add! 5, 1 read 0", {"vacuous"}),
     ],
 )
-def test_every_node_has_the_sum_in_time(script: str, expected: set[str]) -> None:
+def test_every_node_must_have_the_sum_in_time(script: str, expected: set[str]) -> None:
     result = COUNTER.check(scripted(script), {}, Budget())
     assert (
         {result.reason} if result.reason else {anomaly.kind for anomaly in result.anomalies}
@@ -66,7 +66,7 @@ def test_every_node_has_the_sum_in_time(script: str, expected: set[str]) -> None
     ),
     st.integers(-20, 20),
 )
-def test_a_sum_is_right_if_some_choice_gives_it(
+def test_sum_is_valid_if_some_subset_of_indeterminate_adds_explains_it(
     adds: list[tuple[int, str]], total: int
 ) -> None:
     done = [number for number, end in adds if not end]

@@ -1,4 +1,4 @@
-"""set-full: against Jepsen's definition, applied to every element and every read, and by hand."""
+"""The set checker in examples, and compared with a direct implementation of Jepsen's set-full."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .scripts import atomic, scripted, timed
 
 
 def random_history(stream: Stream, calls: int) -> History:
-    """Adds and reads of a set in memory; some end unknown, some fail."""
+    """Simulate adds and reads of a set.  Some fail, and some have an unknown outcome."""
     elements: list[int] = []
     numbers = count(1)
 
@@ -50,14 +50,14 @@ def reads_of(history: History) -> list[tuple[Op, Op]]:
 
 
 def with_values(history: History, values: dict[int, list[Any]]) -> History:
-    """The history, with other values of some reads, by their completion's index."""
+    """Replace the values of some reads, which are identified by the index of their completion."""
     return History(
         msgspec.structs.replace(op, value=values.get(op.index, op.value)) for op in history
     )
 
 
 def with_errors(stream: Stream, history: History) -> History:
-    """Some reads lose elements or gain duplicates and phantoms; one element may be lost for good."""
+    """Make some reads miss elements or gain extra ones, and possibly lose one element for good."""
     adds = [op.value for op in history if op.f == "add" and op.type == "invoke"]
     lost_element = stream.choice(adds) if stream.random() < 0.3 and adds else None
     lost_from = stream.randrange(len(history))
@@ -75,7 +75,7 @@ def with_errors(stream: Stream, history: History) -> History:
 
 
 def by_definition(history: History) -> dict[Any, tuple[str, int]]:
-    """The outcome of each element, and its latency, straight from the definition."""
+    """Compute the outcome and latency of each element directly from the definition."""
     outcomes: dict[Any, tuple[str, int]] = {}
     adds = [(i, c) for i, c in history.invocations() if i.f == "add"]
     all_reads = reads_of(history)
@@ -94,7 +94,7 @@ def by_definition(history: History) -> dict[Any, tuple[str, int]]:
             continue
 
         def since(index: int, first: Op = first) -> int:
-            """From its being known until a read began."""
+            """Return the time from when the element became known until a read began."""
             return 0 if index < 0 else max(0, history.at(index).time_ns + 1 - first.time_ns)
 
         if absent < present:
@@ -105,7 +105,7 @@ def by_definition(history: History) -> dict[Any, tuple[str, int]]:
 
 
 def unexpected_elements(history: History) -> tuple[dict[Any, int], set[Any]]:
-    """Elements held too often, with the greatest number; elements that nobody can have added."""
+    """Return the duplicated elements with their highest counts, and the phantom elements."""
     duplicated: dict[Any, int] = {}
     phantoms: set[Any] = set()
     adds = [(i, c) for i, c in history.invocations() if i.f == "add"]
@@ -124,7 +124,7 @@ def check(history: History, **options: Any) -> Result:
     return SetFullChecker().check(history, options, Budget(20))
 
 
-def test_outcomes_are_those_of_the_definition() -> None:
+def test_outcomes_match_the_definition() -> None:
     for seed in range(100):
         stream = Random(seed).stream("set")
         history = random_history(stream, stream.choice((10, 30, 60)))
@@ -135,7 +135,7 @@ def test_outcomes_are_those_of_the_definition() -> None:
 
 
 def check_against_definition(history: History) -> None:
-    """The checker and the definition agree on every element."""
+    """Check that the checker and the definition agree on every element."""
     result = check(history)
     stats, outcomes = result.stats, by_definition(history)
     named = {
@@ -161,8 +161,8 @@ def check_against_definition(history: History) -> None:
     )
 
 
-def test_an_element_taken_from_all_later_reads_is_lost() -> None:
-    """By construction: known, and no read that begins later sees it."""
+def test_element_missing_from_all_later_reads_is_lost() -> None:
+    """The element is acknowledged, and no later read returns it."""
     for seed in range(30):
         stream = Random(seed).stream("lost")
         history = random_history(stream, 80)
@@ -176,27 +176,28 @@ def test_an_element_taken_from_all_later_reads_is_lost() -> None:
         assert result.stats["lost"] == [victim.value]
 
 
-# --- by hand ---------------------------------------------------------------------------------------
+# --- examples
+# --------------------------------------------------------------------------------------
 
 
-def test_a_lost_element_is_told_with_its_operations() -> None:
+def test_lost_element_names_its_operations() -> None:
     script = "0 add 17, 1 read [17], 3 add 18, 2 read [18], 1 read [18]"
     result = check(scripted(script))
     (anomaly,) = result.anomalies
     assert (result.verdict, anomaly.kind) == (INVALID, "lost-element")
     assert anomaly.explanation == (
-        "the add of 17 by process 0 was acknowledged at 1.000 s, but the read by process 2, which "
-        "began later at 6.000 s, misses it, as does the one read after it; process 1 was the last to "
-        "see it, at 3.000 s"
+        "at 1.000 s, process 0 added 17, and the add was acknowledged. At 3.000 s, process "
+        "1 was the last to read 17. At 6.000 s, process 2 started a read that did not "
+        "return 17, and neither did the read after it"
     )
     assert anomaly.ops == (0, 1, 2, 3, 6, 7, 8, 9)
     assert anomaly.picture == {"op": 7}
     by_key = check(scripted(script, key="b"))
     assert by_key.anomalies[0].key == "b"
-    assert by_key.anomalies[0].explanation.startswith('key "b": the add of 17')
+    assert by_key.anomalies[0].explanation.startswith('key "b": at 1.000 s, process 0 added 17')
 
 
-def test_a_stale_element_breaks_only_a_linearizable_set() -> None:
+def test_stale_element_is_an_anomaly_only_in_a_linearizable_set() -> None:
     history = scripted("add 17, read nil, read [17]")
     result = check(history)
     assert (result.verdict, result.stats["stale"]) == (VALID, [17])
@@ -208,59 +209,62 @@ def test_a_stale_element_breaks_only_a_linearizable_set() -> None:
 
 
 @pytest.mark.parametrize(
-    ("script", "words"),
+    ("script", "expected_text"),
     [
         (
             "add? 17, 1 read [17], read []",
-            "process 1 read 17 by 3.000 s",
+            "at 3.000 s, process 1 read a set that contained 17",
         ),
-        ("add 1, read [1 1]", "returned 1, 2 times, although only one add of it was attempted"),
-        ("add 1, read [1 2]", "returned 2, which nobody ever tried to add"),
-        ("add! 1, read [1]", "certainly failed at 1.000 s (no-leader: n1)"),
-        ("read [1], add 1, read [1]", "whose add began only later, at 2.000 s"),
+        ("add 1, read [1 1]", "contained 2 copies of 1, but it was added only once"),
+        ("add 1, read [1 2]", "contained 2, which no client tried to add"),
+        (
+            "add! 1, read [1]",
+            "at 1.000 s, process 0 tried to add 1, but the add failed (no-leader: n1)",
+        ),
+        ("read [1], add 1, read [1]", "At 2.000 s, process 1 started the first add of 1"),
     ],
 )
-def test_what_is_wrong_is_told(script: str, words: str) -> None:
+def test_explanation_describes_the_anomaly(script: str, expected_text: str) -> None:
     result = check(scripted(script, error="no-leader: n1"))
     assert result.verdict == INVALID
-    assert words in result.anomalies[0].explanation
+    assert expected_text in result.anomalies[0].explanation
 
 
-def test_values_of_every_kind() -> None:
+def test_elements_may_have_any_type() -> None:
     values = [[1, 2], {"a": [True]}, "x", 1, True, None, 2.5]
     given = [("add", value, value) for value in values]
     given += [("read", None, values), ("read", None, values[:-1])]
     ops = [
         Op(process=0, type=kind, f=f, value=value)  # type: ignore[arg-type]
-        for f, asked, answer in given
-        for kind, value in (("invoke", asked), ("ok", answer))
+        for f, request, response in given
+        for kind, value in (("invoke", request), ("ok", response))
     ]
     result = check(timed(ops))
     assert result.stats["attempt_count"] == 7
     assert result.stats["lost"] == [2.5]
 
 
-def test_what_is_no_test_is_unknown_and_what_is_no_set_is_refused() -> None:
+def test_vacuous_history_is_unknown_and_malformed_history_is_rejected() -> None:
     for script in ("", "add 1", "read []"):
         result = check(scripted(script))
         assert (result.verdict, result.reason) == (UNKNOWN, "vacuous")
     late = SetFullChecker().check(scripted("add 1, read [1]"), {}, Budget(0.0))
     assert (late.verdict, late.reason, late.undecided) == (UNKNOWN, "budget", ("the set",))
     for script, problem in (
-        ("write 1", "event 0: a set has no function 'write'"),
-        ("read 5", "event 1: a read of a set returns a list, not 5"),
+        ("write 1", "event 0: a set does not support the function 'write'"),
+        ("read 5", "event 1: a read of a set must return a list, not 5"),
     ):
         with pytest.raises(RequestError, match=problem):
             check(scripted(script))
 
 
-def test_many_elements_in_little_time() -> None:
-    """Half a million elements read; to look for each element in each read would take far longer."""
+def test_large_set_is_checked_quickly() -> None:
+    """The reads return half a million elements, which rules out a naive search."""
     ops = []
     for value in range(1000):
-        for f, answer in (("add", value), ("read", list(range(value + 1)))):
+        for f, response in (("add", value), ("read", list(range(value + 1)))):
             ops.append(Op(process=0, type="invoke", f=f, value=value if f == "add" else None))
-            ops.append(Op(process=0, type="ok", f=f, value=answer))
+            ops.append(Op(process=0, type="ok", f=f, value=response))
     budget = Budget(5, clock=time.process_time)
     result = SetFullChecker(linearizable=True).check(timed(ops), {}, budget)
     assert (result.verdict, budget.exceeded()) == (VALID, False)

@@ -1,4 +1,4 @@
-"""Staleness: against the definition, applied to every read and every pair of writes, and by hand."""
+"""Staleness in examples, and compared with a direct implementation of its definition."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def check(history: History, **options: Any) -> Result:
 
 
 def with_stale_reads(stream: Stream, history: History) -> History:
-    """Some reads return the value of an earlier read."""
+    """Make some reads return the value of an earlier read."""
     values: list[Any] = [None]
     ops = []
     for op in history:
@@ -45,7 +45,7 @@ def with_stale_reads(stream: Stream, history: History) -> History:
 
 
 def by_definition(history: History) -> dict[int, int]:
-    """Index of each stale read's end -> its age in ns, straight from the definition."""
+    """Compute the age in nanoseconds of each stale read, by the index of its completion."""
     calls = [(i, c) for i, c in history.invocations() if c is None or c.type != "fail"]
     reads = [(i, c) for i, c in calls if i.f == "read" and c is not None and c.type == "ok"]
     writes = [(i, c) for i, c in calls if i.f == "write"]
@@ -76,7 +76,7 @@ def by_definition(history: History) -> dict[int, int]:
     return ages
 
 
-def test_ages_are_those_of_the_definition() -> None:
+def test_ages_match_the_definition() -> None:
     for seed in range(200):
         stream = Random(seed).stream("lagging")
         fresh = synthetic(stream, SHAPE)
@@ -106,7 +106,7 @@ def key_history(script: str) -> History:
 STALE = key_history("0 write 1, 0 write 2, 1 read 2, 2 read 1")
 
 
-def test_a_stale_read_within_its_bound_is_a_figure() -> None:
+def test_stale_read_within_the_bound_is_only_measured() -> None:
     result = check(STALE, **{"staleness-bound": 3})
     assert result.verdict == VALID
     assert result.stats["ages_s"] == {"0.5": 3.0, "0.95": 3.0, "0.99": 3.0, "1": 3.0}
@@ -118,14 +118,15 @@ def test_a_stale_read_within_its_bound_is_a_figure() -> None:
     assert result.summary == "1 of 2 reads were stale, by at most 3.000 s"
 
 
-def test_a_stale_read_beyond_its_bound_is_told() -> None:
+def test_stale_read_beyond_the_bound_is_an_anomaly() -> None:
     result = check(STALE, **{"staleness-bound": 2.5})
     (anomaly,) = result.anomalies
     assert (result.verdict, anomaly.kind, anomaly.key) == (INVALID, "stale-beyond-bound", 3)
     assert anomaly.ops == (2, 3, 6, 7)
     assert anomaly.explanation == (
-        "key 3: the read by process 2 at 6.000 s returned 1, which process 0 had overwritten with 2 by "
-        "3.000 s: it was stale by 3.000 s, 2.500 s are allowed"
+        "key 3: at 3.000 s, process 0's write of 2 had taken effect. At 6.000 s, process 2 "
+        "started a read that returned the older value 1. The value was stale by 3.000 s, "
+        "and the bound is 2.500 s"
     )
 
 
@@ -138,8 +139,8 @@ def test_a_stale_read_beyond_its_bound_is_told() -> None:
         ("write 1, write 2, write 1, read 1, read 2", 0, 0.0),
     ],
 )
-def test_what_was_overwritten(script: str, stale: int, worst_s: float) -> None:
-    """Also the initial value; by acknowledged writes or those read; but not values written twice."""
+def test_which_values_count_as_overwritten(script: str, stale: int, worst_s: float) -> None:
+    """Acknowledged or observed writes overwrite any value, but repeated values are not checked."""
     stats = check(key_history(script)).stats
     assert (stats["stale"], stats["worst_s"]) == (stale, worst_s)
     assert stats["ambiguous"] == script.endswith("read 1, read 2")
@@ -148,20 +149,20 @@ def test_what_was_overwritten(script: str, stale: int, worst_s: float) -> None:
 @pytest.mark.parametrize(
     ("script", "why"),
     [
-        ("write 1, read 9", "which nobody ever tried to write"),
-        ("write! 1, read 1", "all writes of which had failed"),
-        ("read 1, write 1", "whose write began only later"),
+        ("write 1, read 9", "but no operation ever wrote 9"),
+        ("write! 1, read 1", "every write of that value had failed"),
+        ("read 1, write 1", "before any write of that value had started"),
     ],
 )
-def test_values_from_nowhere_are_wrong_under_any_promise(script: str, why: str) -> None:
+def test_unwritten_values_are_anomalies_without_a_bound(script: str, why: str) -> None:
     result = check(key_history(script))
     assert result.verdict == INVALID
     assert why in result.summary
 
 
-def test_budget_and_functions() -> None:
+def test_budget_is_respected_and_other_functions_are_rejected() -> None:
     assert StalenessChecker().check(STALE, {}, Budget(0.0)).verdict == UNKNOWN
     with pytest.raises(
-        RequestError, match="event 0: staleness is measured of reads and writes"
+        RequestError, match="event 0: the staleness checker supports only read and write"
     ):
         check(key_history("cas 1>2"))

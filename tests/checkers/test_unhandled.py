@@ -1,4 +1,4 @@
-"""Errors by class: which are expected, which are not, and which are bugs in the test."""
+"""The classification of errors as expected, unexpected, or bugs in the test."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def check(*errors: str, **options: str) -> Result:
         "2pc-conflict",
     ],
 )
-def test_codes_are_foreseen(error: str) -> None:
+def test_error_codes_are_expected(error: str) -> None:
     assert error_class(error) is None
     assert check(error).stats == {"unhandled": [], "harness_problems": 0}
 
@@ -50,12 +50,12 @@ def test_codes_are_foreseen(error: str) -> None:
         ("[:oops :x]", "other", False),
     ],
 )
-def test_exceptions_are_not(error: str, name: str, mistake: bool) -> None:
+def test_exceptions_are_unexpected(error: str, name: str, mistake: bool) -> None:
     assert error_class(error) == name
     assert is_mistake(name) == mistake
 
 
-def test_groups_most_frequent_first_with_the_first_example() -> None:
+def test_groups_are_sorted_by_frequency_and_keep_the_first_example() -> None:
     result = check("EOFError: a", "KeyError: 'x'", "timeout", "KeyError: 'y'")
     assert result.verdict == "valid"
     assert result.stats == {
@@ -68,13 +68,13 @@ def test_groups_most_frequent_first_with_the_first_example() -> None:
     assert "2 caused by bugs in the test itself" in result.summary
 
 
-def test_as_an_option_they_fail_the_run() -> None:
+def test_option_makes_unexpected_errors_an_anomaly() -> None:
     result = check("KeyError: 'x'", unhandled="fail")
     assert result.verdict == "invalid"
     assert [(a.kind, a.ops) for a in result.anomalies] == [("unhandled-error", (1,))]
     assert check("timeout", unhandled="fail").verdict == "valid"
 
 
-def test_the_nemesis_is_not_a_client() -> None:
+def test_nemesis_errors_are_ignored() -> None:
     ops = [Op(process=-1, type="info", f="start-kill", error="KeyError: 'n1'")]
     assert UnhandledChecker().check(History(ops), {}, Budget(5)).stats["unhandled"] == []

@@ -1,4 +1,4 @@
-"""unique-ids: against a comparison of every pair, and by hand."""
+"""The unique-ids checker in examples, and compared with a check of every pair."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def generated(*ids: Any, kind: str = "ok") -> list[Op]:
     return ops
 
 
-def test_as_a_count_of_all_pairs() -> None:
+def test_verdict_matches_a_comparison_of_all_pairs() -> None:
     for seed in range(100):
         stream = Random(seed).stream("ids")
         ids = [stream.randrange(stream.choice((20, 1000))) for _ in range(stream.randrange(40))]
@@ -53,13 +53,13 @@ def test_as_a_count_of_all_pairs() -> None:
         assert len(result.anomalies) == len(duplicates)
 
 
-def test_a_duplicate_is_told_with_its_operations() -> None:
+def test_duplicate_names_its_operations() -> None:
     result = check(History(generated(4, 7, 7)))
     (anomaly,) = result.anomalies
     assert anomaly.kind == "duplicate-id"
     assert anomaly.ops == (2, 3, 4, 5)
     assert anomaly.explanation == (
-        "the id 7 was given to process 1 at 3.000 s and to process 2 at 5.000 s"
+        "at 3.000 s, process 1 received the ID 7. At 5.000 s, process 2 received the same ID"
     )
     assert result.stats["range"] == [4, 7]
 
@@ -70,15 +70,17 @@ def test_unacknowledged_ids_do_not_count() -> None:
     assert result.verdict == VALID
 
 
-def test_ids_of_other_kinds() -> None:
+def test_ids_may_have_any_type() -> None:
     assert check(History(generated("a", ["n1", 1], ["n1", 1]))).stats["duplicated"] == [
         [["n1", 1], 2]
     ]
     assert check(History(generated("b", "a"))).stats["range"] == ["a", "b"]
     assert check(History(generated(True, 1))).verdict == VALID
-    assert check(History()).summary == "0 ids, no two alike"
+    assert check(History()).summary == "all IDs were unique; 0 IDs"
 
 
-def test_another_function_is_refused() -> None:
-    with pytest.raises(RequestError, match="event 0: unique-ids has no function 'read'"):
+def test_other_functions_are_rejected() -> None:
+    with pytest.raises(
+        RequestError, match="event 0: unique-ids does not support the function 'read'"
+    ):
         check(History([Op(process=0, type="invoke", f="read")]))

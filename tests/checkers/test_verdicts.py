@@ -1,4 +1,4 @@
-"""Composition, counts, node crashes, budgets."""
+"""Composing checkers, counting operations, node crashes, and times in explanations."""
 
 import re
 
@@ -23,7 +23,7 @@ from .scripts import scripted
 
 class Fixed:
     def __init__(self, verdict, **fields):
-        self.result = Result(verdict=verdict, summary=f"says {verdict}", **fields)
+        self.result = Result(verdict=verdict, summary=f"reports {verdict}", **fields)
 
     def check(self, history, options, budget):
         return self.result
@@ -38,23 +38,23 @@ def check(checker, ops=()):
     return checker.check(History(ops), {}, Budget(5))
 
 
-def test_worst():
+def test_invalid_is_worse_than_unknown_and_unknown_than_valid():
     assert worst([UNKNOWN, INVALID, VALID]) == INVALID
     assert worst([VALID, UNKNOWN]) == UNKNOWN
 
 
-def test_compose_keeps_the_worst_and_everybodys_evidence():
+def test_compose_keeps_the_worst_verdict_and_all_evidence():
     bad = Fixed(INVALID, anomalies=(Anomaly(kind="stale-read", explanation="e"),), kernel="k")
     result = check(compose({"a": Fixed(VALID), "b": Fixed(UNKNOWN, reason="budget"), "c": bad}))
     assert result.verdict == INVALID
-    assert result.summary == "says invalid"
+    assert result.summary == "reports invalid"
     assert [a.kind for a in result.anomalies] == ["stale-read"]
     assert list(result.checkers) == ["a", "b", "c"]
     assert result.kernel == "k"
     assert result.reason is None
 
 
-def test_a_crash_is_unknown_with_its_traceback_and_hides_nothing():
+def test_checker_crash_is_unknown_and_hides_no_anomaly():
     result = check(compose({"x": Crashing(), "y": Fixed(VALID)}))
     assert (result.verdict, result.reason) == (UNKNOWN, "checker-crashed")
     assert "KeyError" in result.checkers["x"].stats["traceback"]
@@ -64,25 +64,28 @@ def test_a_crash_is_unknown_with_its_traceback_and_hides_nothing():
     assert check(compose({"x": Crashing(), "y": bad})).verdict == INVALID
 
 
-class Answers:
-    def __init__(self, answer):
-        self.answer = answer
+class Returning:
+    def __init__(self, returned):
+        self.returned = returned
 
     def check(self, history, options, budget):
-        return self.answer
+        return self.returned
 
 
 EVIDENCE = (Anomaly(kind="stale-read", explanation="e", ops=(0,)),)
 
 
 @pytest.mark.parametrize(
-    ("answer", "words"),
+    ("returned", "expected_text"),
     [
         (None, "it returned None, not a Result"),
         ({"valid?": True}, "not a Result"),
-        (Result(verdict="fine", summary="s"), "'fine' is none of valid"),  # type: ignore[arg-type]
-        (Result(verdict=INVALID, summary="s"), "invalid without an anomaly"),
-        (Result(verdict=UNKNOWN, summary="s"), "unknown without a reason"),
+        (
+            Result(verdict="fine", summary="s"),
+            ("must be valid, invalid or unknown, not 'fine'"),
+        ),  # type: ignore[arg-type]
+        (Result(verdict=INVALID, summary="s"), "an invalid verdict needs at least one anomaly"),
+        (Result(verdict=UNKNOWN, summary="s"), "an unknown verdict needs a reason"),
         (Result(verdict=VALID, summary="s", stats={"a": object()}), "stats cannot be written"),
         (
             Result(
@@ -90,7 +93,7 @@ EVIDENCE = (Anomaly(kind="stale-read", explanation="e", ops=(0,)),)
                 summary="s",
                 anomalies=(Anomaly(kind="", explanation="", ops=(7,), key=object()),),
             ),
-            "does not hold: 7",
+            "are not in the history: 7",
         ),
         (
             Result(
@@ -98,34 +101,40 @@ EVIDENCE = (Anomaly(kind="stale-read", explanation="e", ops=(0,)),)
                 summary="s",
                 checkers={"inner": Result(verdict=INVALID, summary="s")},
             ),
-            "part inner: invalid without an anomaly",
+            "part inner: an invalid verdict needs at least one anomaly",
         ),
     ],
 )
-def test_an_answer_that_is_none_is_told_and_whose_it_is(answer, words):
+def test_malformed_result_is_reported_with_its_checker(returned, expected_text):
     ops = [Op(process=0, type="invoke", f="read")]
-    broken = Answers(answer)
+    broken = Returning(returned)
     with pytest.raises(HarnessError) as caught:
         check(compose({"theirs": broken, "y": Fixed(VALID)}), ops)
-    assert words in str(caught.value)
-    assert "checker theirs, Answers (" in str(caught.value)
+    assert expected_text in str(caught.value)
+    assert "checker theirs, Returning (" in str(caught.value)
     assert "test_verdicts.py:" in str(caught.value)
     result = check(compose({"theirs": broken, "y": Fixed(INVALID, anomalies=EVIDENCE)}), ops)
     assert (result.verdict, result.anomalies) == (INVALID, EVIDENCE)
     assert result.checkers["theirs"].reason == "broken-contract"
 
 
-def test_all_that_is_wrong_is_told_at_once():
+def test_malformed_steps_are_reported():
+    anomaly = Anomaly(kind="stale-read", explanation="e", steps=("process 1 read 3",))
+    with pytest.raises(HarnessError, match="the steps of anomaly 0 must be Step objects"):
+        check(compose({"theirs": Fixed(INVALID, anomalies=(anomaly,))}))
+
+
+def test_all_problems_of_results_are_reported_together():
     anomaly = Anomaly(kind="", explanation="", ops=(7, 8), key=object())
     broken = Result(verdict=INVALID, summary="s", anomalies=(anomaly,), stats={"a": object()})
     with pytest.raises(HarnessError) as caught:
-        check(compose({"one": Answers(broken), "two": Answers(None)}))
-    for words in ("no kind", "no explanation", "does not hold: 7, 8", "key of anomaly 0",
-                 "stats cannot", "checker two"):  # fmt: skip
-        assert words in str(caught.value)
+        check(compose({"one": Returning(broken), "two": Returning(None)}))
+    for expected_text in ("needs a kind", "no explanation", "are not in the history: 7, 8",
+                          "key of anomaly 0", "stats cannot", "checker two"):  # fmt: skip
+        assert expected_text in str(caught.value)
 
 
-def test_a_malformed_request_is_passed_on():
+def test_request_error_is_raised_again():
     ops = [Op(process=0, type="invoke", f="frobnicate")]
     with pytest.raises(RequestError, match="frobnicate"):
         check(compose({"l": LinearizableChecker("register")}), ops)
@@ -142,12 +151,12 @@ def test_a_malformed_request_does_not_hide_an_anomaly():
         assert "frobnicate" in result.checkers["l"].summary
 
 
-def test_nothing_to_check():
+def test_composition_of_no_checkers_is_valid():
     assert merge({}).verdict == VALID
     assert check(compose({})).summary == "nothing to check"
 
 
-def test_stats():
+def test_stats_count_operations_by_function_and_outcome():
     ops = [
         Op(process=0, type="invoke", f="read"),
         Op(process=1, type="invoke", f="write", value=1),
@@ -164,7 +173,7 @@ def test_stats():
     assert "3 operations" in result.summary
 
 
-def test_node_crash():
+def test_node_crash_is_reported_with_its_log():
     assert check(NodeCrashChecker()).verdict == VALID
     log = [f"line {n}" for n in range(50)]
     ops = [
@@ -179,14 +188,14 @@ def test_node_crash():
     assert first.kind == "node-crash"
     assert first.ops == (1,)
     assert first.explanation == (
-        "node n2 crashed by itself at 12.410 s (exit status 1): commit beyond the last index"
+        "node n2 crashed at 12.410 s (exit status 1): commit beyond the last index"
     )
     assert first.picture["log"][-1] == "line 49"
     assert len(first.picture["log"]) == 20
     assert result.stats["crashes"] == {"n2": 2}
 
 
-def test_a_node_that_no_longer_knows_the_table_that_it_served_has_lost_it():
+def test_table_is_lost_only_on_a_node_that_had_served_it():
     def end(node, type_, error=None):
         call = Op(process=0, type="invoke", f="read", node=node)
         return call, Op(process=0, type=type_, f="read", node=node, error=error, time_ns=10**9)
@@ -201,8 +210,8 @@ def test_a_node_that_no_longer_knows_the_table_that_it_served_has_lost_it():
     assert 'relation "kv" does not exist' in anomaly.explanation
 
 
-def test_a_node_that_does_not_start_again_after_a_loss_of_power_says_why():
-    """But one that serves again has only crashed."""
+def test_failure_to_restart_after_a_power_loss_quotes_the_log():
+    """A node that serves again afterward is reported as an ordinary crash."""
     loss = {"id": "p", "targets": ["n1"]}
     crash = {"reason": "exit code 1", "log": ["PANIC:  no valid checkpoint", "shut down"]}
     read = Op(process=0, type="invoke", f="read", node="n1")
@@ -221,15 +230,15 @@ def test_a_node_that_does_not_start_again_after_a_loss_of_power_says_why():
         return [it.explanation for it in check(NodeCrashChecker(), ops).anomalies]
 
     assert explained(serves=False) == [
-        "node n1 did not start again after its loss of power at 1.000 s: PANIC:  no valid checkpoint"
+        "node n1 failed to restart after a power loss at 1.000 s: PANIC:  no valid checkpoint"
     ]
     assert explained(serves=True) == [
-        f"node n1 crashed by itself at {at_s}.000 s: exit code 1" for at_s in (5, 6)
+        f"node n1 crashed at {at_s}.000 s: exit code 1" for at_s in (5, 6)
     ]
 
 
-def test_an_end_for_want_of_a_sound_disk_is_no_crash():
-    """Only during the fault, only on a node that it hit, and only if its log or its disk says so."""
+def test_exit_caused_by_a_disk_fault_is_not_a_crash():
+    """This applies only to a target during the fault, and only if its log or disk shows the error."""
     crash_log = ["1.0 -- start 1 of store", "DiskFailed: [Errno 5] Input/output error"]
 
     def ends(node: str, at_s: float, reason: str, log: list[str], **more: str) -> str:
@@ -255,24 +264,26 @@ def test_an_end_for_want_of_a_sound_disk_is_no_crash():
         ends("n1", 2, "SIGABRT", [], disk_error="[Errno 28] No space left on device") == INVALID
     )
     later = [*crash_log, "2.0 -- start 2 of store", "AssertionError: gap before entry 7"]
-    assert ends("n1", 2, "AssertionError: gap", later) == INVALID, "of an earlier life"
+    assert ends("n1", 2, "AssertionError: gap", later) == INVALID, (
+        "the disk error is from an earlier start"
+    )
 
 
-def test_two_times_never_read_the_same():
+def test_different_times_are_printed_differently():
     begin_ns = 1_790_000_000_123_456_789
     script = ["write 1", "write 2", "read 2", "read 1"]
-    for step_ns, digits in ((1, 9), (40, 8), (1_000, 6), (7_000_000, 3), (10**9, 3)):
+    for step_ns, digits in ((1, 9), (10, 8), (40, 7), (1_000, 6), (7_000_000, 3), (10**9, 3)):
         history = scripted(", ".join(script))
         ops = [replace(op, time_ns=begin_ns + op.index * step_ns) for op in history]
         (anomaly,) = (
             LinearizableChecker("register").check(History(ops), {}, Budget(5)).anomalies
         )
         times = re.findall(r"(\d+\.\d+) s", anomaly.explanation)
-        assert len(set(times)) == len(times) == 4
+        assert len(set(times)) == len(times) == 3
         assert {len(time.partition(".")[2]) for time in times} == {digits}
 
 
-def test_a_step_of_a_cycle_and_the_sentence_tell_the_same_times():
+def test_cycle_explanation_distinguishes_close_times():
     ops = [
         Op(process=n, type=kind, f="txn", value=[value], time_ns=10**9 + 10 * time)
         for time, (n, kind, value) in enumerate([
@@ -282,13 +293,16 @@ def test_a_step_of_a_cycle_and_the_sentence_tell_the_same_times():
         ])
     ]  # fmt: skip
     (anomaly,) = ListAppendChecker().check(History(ops), {}, Budget(5)).anomalies
-    why = "T1 was acknowledged at 1.00000001 s, before T2 began at 1.00000002 s"
+    why = "T1 was acknowledged before T2 began"
     assert why in anomaly.explanation
     assert why in [step["why"] for step in anomaly.picture["graph"]["steps"]]
+    assert "1.00000000 s to 1.00000001 s" in anomaly.explanation
+    assert "1.00000002 s to 1.00000003 s" in anomaly.explanation
 
 
-def test_what_came_first_at_the_same_moment_is_told_by_the_numbers_of_events():
+def test_equal_times_are_not_mixed_with_event_numbers():
     history = scripted("write 1, write 2, read 1", step_s=0)
     (anomaly,) = LinearizableChecker("register").check(history, {}, Budget(5)).anomalies
-    assert "was acknowledged at event 3, yet" in anomaly.explanation
-    assert "which began later at event 4," in anomaly.explanation
+    assert "at 0.000 s, process 1 wrote 2" in anomaly.explanation
+    assert "its read started after that write had completed" in anomaly.explanation
+    assert "event" not in anomaly.explanation

@@ -1,4 +1,4 @@
-"""The ages of stale reads, against a quadratic count, and by hand."""
+"""The ages of stale reads in examples, and compared with a quadratic implementation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from splitbrain.history.op import NEMESIS, Op
 
 
 def history(*events):
-    """(process, type, time in s, ext) of each event; the nemesis' ext is its f."""
+    """Build a history from (process, type, seconds, ext).  For the nemesis, ext is the function."""
     ops = []
     for index, (process, type_, time_s, ext) in enumerate(events):
         nemesis = process == NEMESIS
@@ -45,18 +45,18 @@ def check(*events, bound_s=1.0):
     return checker.check(history(*events), {}, Budget())
 
 
-def test_a_version_is_past_once_somebody_has_a_larger_timestamp():
+def test_version_is_outdated_once_a_client_has_a_larger_timestamp():
     early, late = read(1, 3, 3.1, 80), read(2, 3.2, 3.3, 95)
     result = check(*txn(0, 0, 1, 90), *early, *late)
     assert result.verdict == "invalid"
     (anomaly,) = result.anomalies
     assert anomaly.kind == "stale-beyond-bound"
-    assert "stale by 2.000 s, 1.000 s are allowed" in anomaly.explanation
+    assert "stale by 2.000 s, and the bound is 1.000 s" in anomaly.explanation
     assert result.stats["nodes"] == {"n1": {"reads": 2, "worst_s": 2.0}}
     assert check(*txn(0, 0, 1, 90), *early, *late, bound_s=2.0).verdict == "valid"
 
 
-def test_a_fault_excuses_its_age_and_what_it_leaves_behind():
+def test_fault_excuses_stale_reads_until_recovery():
     cut = ((NEMESIS, "info", 0.5, "start-partition"), (NEMESIS, "info", 0.6, "start-partition"))
     heal = ((NEMESIS, "info", 4.0, "stop-partition"), (NEMESIS, "info", 4.1, "stop-partition"))
     newer = txn(0, 0, 0.4, 90)
@@ -67,7 +67,7 @@ def test_a_fault_excuses_its_age_and_what_it_leaves_behind():
 
 
 def naive(ops):
-    """For each stale read, the ages of its version by the clock of the history; quadratic."""
+    """Compute the age of each stale read's version in quadratic time."""
     pairs = [(i, e) for i, e in ops.invocations() if e is not None]
     ages = []
     for invoke, end in pairs:
@@ -85,7 +85,7 @@ def naive(ops):
 
 
 @given(st.lists(st.tuples(st.booleans(), st.integers(1, 30), st.integers(0, 3)), max_size=30))
-def test_ages_are_as_counted_one_by_one(drawn):
+def test_ages_match_the_quadratic_implementation(drawn):
     events, open_ = [], []
     for number, (stale, at, later) in enumerate(drawn):
         begun, ended = (read if stale else txn)(number, number, 0, at)

@@ -1,4 +1,4 @@
-"""Orders told by versions, against all orders."""
+"""Orders given by server-reported versions, compared with a search through all orders."""
 
 import msgspec
 import pytest
@@ -20,7 +20,7 @@ from .test_linearizable_engines import MODEL, histories
 
 
 def has_ascending_order(calls, model, versions):
-    """Whether some linearization has ascending versions, by trying all."""
+    """Return whether some linearization has ascending versions, by trying every order."""
     completed = {call.number for call in calls if not call.crashed}
 
     def possible(placed, state):
@@ -47,7 +47,7 @@ def has_ascending_order(calls, model, versions):
 
 
 def with_versions(stream, history):
-    """A linearizable history with a version for some calls, of which a few may be wrong."""
+    """Add versions to some calls of a history.  One of them may be wrong."""
     calls = calls_of(history, MODEL)
     order = check_wgl(calls, MODEL, UNLIMITED).order
     if order is None:
@@ -84,7 +84,7 @@ def compare(seed):
     return verdicts
 
 
-def test_versions_fit_if_and_only_if_an_order_has_them_ascending():
+def test_versions_fit_exactly_if_some_order_has_them_ascending():
     verdicts = [verdict for seed in range(70_000, 71_500) for verdict in compare(seed)]
     assert verdicts.count((True, VALID)) > 1500
     assert verdicts.count((True, INVALID)) > 400
@@ -92,12 +92,12 @@ def test_versions_fit_if_and_only_if_an_order_has_them_ascending():
 
 @pytest.mark.deep
 @pytest.mark.timeout(7200)
-def test_versions_of_a_hundred_thousand_histories():
+def test_version_verdicts_match_on_100_000_histories():
     assert sum(len(compare(seed)) for seed in range(200_000, 234_000)) > 100_000
 
 
-def test_the_revisions_of_a_correct_register_grow_with_each_change():
-    """Also if writes repeat a value; but no two different values can have the same revision."""
+def test_revisions_of_a_correct_register_increase_with_each_change():
+    """This holds even if writes repeat a value, but two different values cannot share a revision."""
     shape = Shape(
         calls=30,
         functions=("read", "write", "cas", "delete"),
@@ -119,7 +119,7 @@ def test_the_revisions_of_a_correct_register_grow_with_each_change():
 
 
 def check(*steps, **options):
-    """``steps``: process, type, f, value, revision."""
+    """Check a history of (process, type, f, value, revision) events."""
     ops = [
         Op(process=process, type=kind, f=f, value=value, ext={"revision": r} if r else None)
         for process, kind, f, value, r in steps
@@ -139,27 +139,31 @@ MIXED = [
 
 
 LATE_TEXT = (
-    "write 4 by process 1 (revision 6) began at event 2, after write 3 by process 0 (revision 7) had "
-    "ended at event 1"
+    "at event 1, process 0 wrote 3 (revision 7). At event 3, process 1 wrote 4 (revision "
+    "6). The second operation started after the first had completed, but its revision is "
+    "lower"
 )
-MIXED_TEXT = "read 4 by process 2 (no revision) at event 5 does not fit the order by revision"
+MIXED_TEXT = (
+    "at event 5, process 2 read 4 (no revision). The result of process 2's read is "
+    "impossible if operations take effect in revision order"
+)
 
 
 @pytest.mark.parametrize(("steps", "text"), [(LATE, LATE_TEXT), (MIXED, MIXED_TEXT)])
-def test_versions_that_contradict_a_linearizable_history(steps, text):
+def test_versions_can_contradict_a_linearizable_history(steps, text):
     assert check(*steps).verdict == VALID
     result = check(*steps, order="revision")
     assert (result.verdict, [a.kind for a in result.anomalies]) == (INVALID, ["version-order"])
     assert result.anomalies[0].explanation == text
 
 
-def test_what_no_order_explains_is_no_matter_of_versions():
+def test_non_linearizable_history_is_not_blamed_on_versions():
     lost = [(3, "invoke", "read", None, None), (3, "ok", "read", 3, None)]
     kinds = [anomaly.kind for anomaly in check(*LATE, *lost, order="revision").anomalies]
     assert kinds == ["lost-write"]
 
 
-def test_a_value_may_stand_beside_its_version():
+def test_response_may_hold_both_value_and_version():
     given = {"value": 4, "revision": 6}
     steps = [(0, "invoke", "write", 4, None), (0, "ok", "write", {"revision": 6}, None)]
     read = [(0, "invoke", "read", None, None), (0, "ok", "read", given, None)]
@@ -177,8 +181,8 @@ class Tickets(SequentialObject):
         return state + 1, state + 1
 
 
-def test_elements_have_the_version_with_which_they_were_put_there():
-    """Those of a queue; but a model of one's own may say that all operations are numbered."""
+def test_dequeued_element_may_carry_the_version_of_its_enqueue():
+    """A custom model can instead declare that every operation has its own version."""
 
     def verdict(model, put, take):
         steps = [(put, 1, 1), (put, 2, 2), (take, 1, 1), (put, 3, 3), (take, 2, 2)]
@@ -201,15 +205,21 @@ def test_elements_have_the_version_with_which_they_were_put_there():
     assert (result.verdict, result.kernel) == (VALID, "versions")
 
 
-def test_wrong_fields_are_refused():
-    with pytest.raises(RequestError, match="no completion has a field 'revisoin'"):
+def test_invalid_order_fields_are_rejected():
+    with pytest.raises(
+        RequestError,
+        match="cannot order operations by 'revisoin': no completion has that field",
+    ):
         check(*LATE, order="revisoin")
     odd = [(0, "invoke", "write", 3, None), (0, "ok", "write", 3, "x")]
-    with pytest.raises(RequestError, match="event 1: revision is 'x'; only numbers"):
+    with pytest.raises(
+        RequestError,
+        match=r"event 1: revision must be a number or a list of numbers .* but it is 'x'",
+    ):
         check(*odd, order="revision")
 
 
-def test_revisions_decide_what_is_hard_without_them():
+def test_revisions_make_a_hard_history_easy():
     shape = Shape(
         calls=10_000, processes=30, functions=("read", "write", "cas"), values=5, crash=0.01,
         revisions=True,

@@ -1,4 +1,4 @@
-"""The sentence for a verdict."""
+"""The text of a verdict: its headline, evidence and totals."""
 
 from __future__ import annotations
 
@@ -8,145 +8,203 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
+import splitbrain
+from splitbrain.checkers import kinds as ranking
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import merge
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
 from splitbrain.checkers.isolation.levels import FORBIDS
-from splitbrain.checkers.kinds import rank
+from splitbrain.checkers.kind_descriptions import (
+    DESCRIPTIONS,
+    UNKNOWN_REASONS,
+    description_of,
+    title_of,
+)
+from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.result_text import because
 from splitbrain.checkers.transactions.invariants import NAMES as INVARIANTS
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, Result, Step
+from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.results.bands import bands_of
 from splitbrain.results.report import ReportData
+from splitbrain.results.runs import read_run
 from splitbrain.results.stored_result import TriedFault, with_tried_faults
-from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.results.verdict_text import (
+    LINE_MAX,
+    VerdictText,
+    advice_for,
+    anomaly_text,
+    verdict_sentence,
+    verdict_text,
+)
+from splitbrain.runner import catalog
+from tests.checkers.scripts import scripted
+from tests.checkers.test_file_models import GENERATORS, Recorder
 
 SECOND = 1_000_000_000
-ROOT = Path(__file__).parents[2]
+SOURCE = Path(splitbrain.__file__).parent
+SPEC = TestSpec(workload="register", nodes=("n1", "n2", "n3"), seed=1)
+PARTITIONED = "n2 was partitioned from the other nodes"
 
 
-def stale_read(
-    history_end_s: float = 13.0, heal_s: float | None = None
-) -> tuple[Result, History]:
+def invalid(*anomalies: Anomaly, **fields: Any) -> Result:
+    return Result(verdict="invalid", summary="", anomalies=anomalies, **fields)
+
+
+def check(script: str, model: str = "cas-register", **options: Any) -> VerdictText:
+    history = scripted(script, **options)
+    return verdict_text(LinearizableChecker(model).check(history, {}, Budget(10)), history)
+
+
+def lines_labeled(text: VerdictText, label: str) -> list[str]:
+    return [line for name, line in text.evidence if name == label]
+
+
+def assert_well_formed(text: VerdictText, history: Any = ()) -> None:
+    """Check the headline's length, the order of the events, and the single count of operations."""
+    assert len(text.sentence.split()) <= 15, text
+    assert not text.sentence.endswith("."), text
+    assert len(str(text).splitlines()) == 1 + len(text.details), text
+    assert all(0 < len(line) <= LINE_MAX for _, line in text.evidence), text
+    labels = [label for label, _ in text.evidence]
+    times = [float(label[:-2]) for label in labels if label.endswith(" s")]
+    events = [int(label[6:]) for label in labels if label.startswith("event ")]
+    assert times == sorted(times), text
+    assert events == sorted(events), text
+    assert not (times and re.search(r"\bevent \d", str(text))), text
+    assert not (events and re.search(r"\bat [\d.]+ s\b", str(text))), text
+    invocations = sum(op.type == "invoke" and op.process != NEMESIS for op in history)
+    counts = re.findall(r"([\d,]+) operations?\b", str(text))
+    assert counts == ([f"{invocations:,}"] if len(history) else []), text
+
+
+# --- invalid verdicts -----------------------------------------------------------------------------
+
+
+def lost_write(heal_s: float | None = None) -> tuple[Result, History]:
+    """Return the result and history of a write that is lost during a partition."""
     cut = [[a, b] for n in ("n1", "n3") for a, b in (("n2", n), (n, "n2"))]
     value = {"id": "p", "targets": ["n2"], "parameters": {"cut": cut}}
 
     def nemesis(at_s: float, f: str) -> Op:
-        return Op(time_ns=int(at_s * SECOND), process=NEMESIS, type="info", f=f, value=value)
+        return Op(time_ns=round(at_s * SECOND), process=NEMESIS, type="info", f=f, value=value)
 
-    def client(at_s: float, process: int, kind: str, f: str, value: object = None) -> Op:
+    def client(at_s: float, process: int, kind: Any, f: str, value: object = None) -> Op:
         return Op(
-            time_ns=int(at_s * SECOND),
-            process=process,
-            type=kind,
-            f=f,
-            key=17,
-            value=value,  # type: ignore[arg-type]
+            time_ns=round(at_s * SECOND), process=process, type=kind, f=f, key=5, value=value
         )
 
     events = [
         nemesis(1.0, "start-partition"), nemesis(1.1, "start-partition"),
-        client(12.0, 4, "invoke", "write", 9), client(12.02, 4, "ok", "write", 9),
-        client(12.4, 7, "invoke", "read"), client(12.41, 7, "ok", "read", 3),
+        client(2.0, 2, "invoke", "write", 85), client(2.1, 2, "ok", "write", 85),
+        client(3.0, 6, "invoke", "write", 103), client(3.07, 6, "ok", "write", 103),
+        client(4.1, 0, "invoke", "read"), client(4.136, 0, "ok", "read", 85),
     ]  # fmt: skip
     if heal_s is not None:
         events += [nemesis(heal_s, "stop-partition"), nemesis(heal_s, "stop-partition")]
     history = History(sorted(events, key=lambda op: op.time_ns))
-    ops = tuple(op.index for op in history if op.process != NEMESIS and op.type == "ok")
-    anomaly = Anomaly(
-        kind="stale-read", key=17, ops=ops,
-        explanation="process 7 read 3 at 12.41 s although 9 had been written by 12.02 s. More.",
-    )  # fmt: skip
-    result = Result(verdict="invalid", summary="not linearizable", anomalies=(anomaly,))
-    return result, history
+    return LinearizableChecker("register").check(history, {}, Budget(10)), history
 
 
-SPEC = TestSpec(workload="register", nodes=("n1", "n2", "n3"))
-
-
-def test_invalid_says_what_when_and_under_which_fault() -> None:
-    result, history = stale_read()
-    assert verdict_sentence(result, history, SPEC) == (
-        "INVALID: a stale read of key 17: process 7 read 3 at 12.41 s although 9 had been written "
-        "by 12.02 s; in force: n2 was cut off from the others."
-    )
-
-
-def with_partition_tried(result: Result, clean: bool, until_s: float = 12.41) -> Result:
-    fault = TriedFault(fault="partition", op=0, until_ns=int(until_s * SECOND), clean=clean)
+def with_partition_tried(result: Result, clean: bool, until_s: float = 4.136) -> Result:
+    fault = TriedFault(fault="partition", op=0, until_ns=round(until_s * SECOND), clean=clean)
     return with_tried_faults(result, (fault,))
+
+
+def test_invalid_verdict_has_a_headline_evidence_and_totals() -> None:
+    result, history = lost_write()
+    assert str(verdict_text(result, history, SPEC)).splitlines() == [
+        "INVALID: lost write on key 5",
+        "  3.070 s  process 6 wrote 103, and the write was acknowledged",
+        "  4.136 s  process 0 read 85; no read ever returned 103",
+        f"  fault    {PARTITIONED}",
+        "1 anomaly in 3 operations (4.1 s run, seed 1)",
+    ]
+    assert verdict_sentence(result, history, SPEC) == "INVALID: lost write on key 5"
+
+
+def test_history_file_has_no_duration_in_its_totals() -> None:
+    assert verdict_text(*lost_write()).totals == "1 anomaly in 3 operations"
+
+
+def test_evidence_does_not_need_the_history() -> None:
+    text = verdict_text(lost_write()[0])
+    assert [label for label, _ in text.evidence] == ["3.070 s", "4.136 s"]
+    assert text.totals == "1 anomaly"
 
 
 @pytest.mark.parametrize(
     ("clean", "until_s", "label"),
-    [(True, 12.41, "trigger"), (False, 12.41, "in force"), (True, 12.0, "in force")],
+    [(True, 4.136, "trigger"), (False, 4.136, "fault"), (True, 4.0, "fault")],
 )
-def test_a_fault_is_the_trigger_only_if_the_run_without_it_was_clean_so_long(
+def test_fault_is_a_trigger_only_if_the_run_without_it_stayed_clean(
     clean: bool, until_s: float, label: str
 ) -> None:
-    result, history = stale_read()
-    sentence = verdict_sentence(with_partition_tried(result, clean, until_s), history, SPEC)
-    assert sentence.endswith(f"; {label}: n2 was cut off from the others.")
+    result, history = lost_write()
+    text = verdict_text(with_partition_tried(result, clean, until_s), history, SPEC)
+    assert text.evidence[2:] == ((label, PARTITIONED),)
 
 
-def test_a_trigger_is_named_though_it_had_ended() -> None:
-    """A lost write shows only when the key is read later."""
-    result, history = stale_read(heal_s=12.1)
-    sentence = verdict_sentence(with_partition_tried(result, clean=True), history, SPEC)
-    assert sentence.endswith("; trigger: n2 was cut off from the others until 310 ms before.")
-    assert "cut off" not in verdict_sentence(
-        with_partition_tried(result, clean=False), history, SPEC
+def test_trigger_is_named_even_if_it_had_ended() -> None:
+    """A lost write becomes visible only when the key is read later."""
+    result, history = lost_write(heal_s=3.79)
+    text = verdict_text(with_partition_tried(result, clean=True), history, SPEC)
+    assert text.evidence[2:] == (
+        ("trigger", f"{PARTITIONED} (ended 310 ms before the anomaly)"),
     )
+    assert not verdict_text(with_partition_tried(result, clean=False), history, SPEC).evidence[
+        2:
+    ]
 
 
-def test_a_crash_stands_beside_the_anomaly_that_it_may_have_caused() -> None:
-    result, history = stale_read()
+@pytest.mark.parametrize("heal_s", [1.5, 3.79])
+def test_fault_that_had_ended_is_named_only_as_an_aftermath(heal_s: float) -> None:
+    """This holds even if it was active during another operation of the evidence."""
+    result, history = lost_write(heal_s=heal_s)
+    assert not lines_labeled(verdict_text(result, history, SPEC), "fault")
+    text = anomaly_text(
+        result.anomalies[0], history, bands_of(history), SPEC.nodes, aftermath_ns=SECOND
+    )
+    assert len(lines_labeled(text, "fault")) == (heal_s > 3.1)
+
+
+def test_fault_without_effect_is_not_named() -> None:
+    result, history = lost_write()
+    value = {**history[1].value, "proof": [{"target": "n2->n1", "effective": False}]}
+    history = history.with_ops({1: replace(history[1], value=value)})
+    assert not lines_labeled(verdict_text(result, history, SPEC), "fault")
+
+
+def test_crash_is_listed_with_the_anomaly_that_it_may_have_caused() -> None:
+    result, history = lost_write()
     crash = Anomaly(
-        kind="node-crash", explanation="node n1 crashed by itself at 3.000 s: odd term"
+        kind="node-crash",
+        explanation="node n1 crashed at 3.000 s: odd term",
+        picture={"node": "n1"},
     )
     total = Anomaly(kind="wrong-total", explanation="the total is 7")
-    results = {
-        name: Result(verdict="invalid", summary=anomaly.explanation, anomalies=(anomaly,))
-        for name, anomaly in (("crash", crash), ("bank", total), ("reads", result.anomalies[0]))
-    }
-    merged = merge(results)
+    merged = merge({"crash": invalid(crash), "bank": invalid(total), "reads": result})
     assert [each.kind for each in merged.anomalies] == [
-        "stale-read",
+        "lost-write",
         "node-crash",
         "wrong-total",
     ]
     assert merged.evidence == merged.anomalies
-    assert merged.summary == result.anomalies[0].explanation
-    sentence = verdict_sentence(merged, history, SPEC)
-    assert "; node n1 crashed by itself at 3.000 s: odd term; in force: n2 was" in sentence
-    crash_sentence = verdict_sentence(merge({"crash": results["crash"]}), history, SPEC)
-    assert (
-        crash_sentence
-        == "INVALID: a node crash: node n1 crashed by itself at 3.000 s: odd term."
-    )
-
-
-@pytest.mark.parametrize("heal_s", [3.0, 12.1])
-def test_a_fault_that_had_ended_when_it_showed_is_not_named(heal_s: float) -> None:
-    """This holds even if it was in force during another operation of the evidence."""
-    result, history = stale_read(heal_s=heal_s)
-    assert verdict_sentence(result, history, SPEC).endswith("written by 12.02 s.")
-
-
-def test_a_fault_that_was_seen_to_do_nothing_is_not_named() -> None:
-    result, history = stale_read()
-    value = {**history[1].value, "proof": [{"target": "n2->n1", "effective": False}]}
-    events = [replace(history[1], value=value) if i == 1 else op
-              for i, op in enumerate(history)]  # fmt: skip
-    assert "cut off" not in verdict_sentence(result, History(events), SPEC)
+    assert merged.summary == result.summary
+    text = verdict_text(merged, history, SPEC)
+    assert text.evidence[2:] == (("fault", PARTITIONED), ("crash", crash.explanation))
+    assert verdict_sentence(invalid(crash)) == "INVALID: node n1 crashed"
 
 
 @pytest.mark.parametrize(("culprit", "fault"), [(None, "n3 was killed"), (4, "n1 was paused")])
-def test_the_first_anomaly_is_told_with_the_count_of_all(culprit: Any, fault: str) -> None:
-    """The anomaly showed at its culprit, or else at the end of its evidence."""
+def test_first_anomaly_is_shown_and_all_are_counted(culprit: Any, fault: str) -> None:
+    """An anomaly occurs at its offending operation, or else at the end of its evidence."""
 
     def event(at_s: float, process: int, kind: Any, f: str, *node: str) -> Op:
         value = {"id": f[-4:], "targets": node} if node else None
@@ -162,226 +220,118 @@ def test_the_first_anomaly_is_told_with_the_count_of_all(culprit: Any, fault: st
         event(9, 4, "invoke", "txn"), event(10, 4, "ok", "txn"),
     ])  # fmt: skip
     picture = None if culprit is None else {"op": culprit}
-    late = Anomaly(kind="g0", explanation="late", ops=(12, 13))
-    first = Anomaly(kind="g1", explanation="first", ops=(2, 3, 4, 5, 10, 11), picture=picture)
-    checkers = {
-        "a": Result(verdict="invalid", summary="", anomalies=(late,), stats={"anomalies": 70}),
-        "b": Result(verdict="invalid", summary="", anomalies=(first,)),
-    }
-    result = Result(verdict="invalid", summary="", anomalies=(late, first), checkers=checkers)
-    assert verdict_sentence(result, history, SPEC) == (
-        f"INVALID: a g1: first; in force: {fault} (one of 71 anomalies)."
+    late = Anomaly(kind="late-problem", explanation="late", ops=(12, 13))
+    first = Anomaly(
+        kind="early-problem", explanation="first", ops=(2, 3, 4, 5, 10, 11), picture=picture
     )
-
-
-def test_without_a_history_the_anomaly_still_speaks() -> None:
-    result, _ = stale_read()
-    assert "although 9 had been written" in verdict_sentence(result)
-
-
-def test_a_key_in_the_explanation_is_not_said_twice() -> None:
-    anomaly = Anomaly(kind="lost-write", key="k", explanation="key k: write 5 was lost")
-    result = Result(verdict="invalid", summary="", anomalies=(anomaly, anomaly))
-    assert verdict_sentence(result) == "INVALID: a lost write of key k: write 5 was lost."
+    checkers = {"a": invalid(late, stats={"anomalies": 70}), "b": invalid(first)}
+    assert verdict_text(invalid(late, first, checkers=checkers), history, SPEC) == VerdictText(
+        verdict="invalid",
+        headline="early problem",
+        evidence=(("details", "first"), ("fault", fault)),
+        totals="71 anomalies in 4 operations (10.0 s run, seed 1)",
+    )
 
 
 @pytest.mark.parametrize(
-    ("result", "sentence"),
+    ("times", "labels"),
     [
-        (Result(verdict="valid", summary="linearizable"), "VALID: linearizable."),
-        (Result(verdict="valid", summary=""), "VALID: no anomaly was found."),
-        (Result(verdict="invalid", summary="a checker said so"), "INVALID: a checker said so."),
-        (Result(verdict="unknown", summary="no write ever succeeded", reason="vacuous"),
-         "UNKNOWN: vacuous: no write ever succeeded."),
-        (Result(verdict="unknown", summary="", reason="budget"),
-         "UNKNOWN: the checker's budget ran out before it could decide."),
-        (Result(verdict="unknown", summary=""), "UNKNOWN: no reason was given."),
-        (Result(verdict="unknown", summary="", checkers={
-            "a": Result(verdict="valid", summary="fine"),
-            "b": Result(verdict="unknown", summary="2 keys left", reason="budget")}),
-         "UNKNOWN: budget: 2 keys left."),
+        ((9 * SECOND, 10 * SECOND), ["9.000 s", "10.000 s"]),
+        ((60_000_100, 60_000_400), ["0.0600001 s", "0.0600004 s"]),
+        ((-1, -1), ["event 3", "event 8"]),
+        ((-1, SECOND), ["event 3", "event 8"]),
+        ((2 * SECOND, SECOND), ["event 3", "event 8"]),
     ],
-)  # fmt: skip
-def test_each_verdict_has_its_sentence(result: Result, sentence: str) -> None:
-    assert verdict_sentence(result) == sentence
-
-
-def test_valid_counts_what_was_done(recorded: Callable[[str], ReportData]) -> None:
-    data = recorded("valid")
-    ok_count = sum(op.type == "ok" for op in data.history)
-    length_s = f"{data.history[-1].time_ns / 1e9:.2f}"
-    sentence = verdict_sentence(data.result, data.history, data.spec, data.faults)
-    assert sentence.startswith(
-        f"VALID: {ok_count:,} successful operations on 5 nodes in {length_s} s under "
+)
+def test_labels_are_all_times_or_all_event_numbers(
+    times: tuple[int, int], labels: list[str]
+) -> None:
+    steps = (because("no order fits"), Step(8, times[1], "second"), Step(3, times[0], "first"))
+    text = verdict_text(invalid(Anomaly(kind="stale-read", explanation="unused", steps=steps)))
+    assert text.evidence == tuple(
+        zip([*labels, "because"], ["first", "second", "no order fits"], strict=True)
     )
-    for verdict in ("valid", "invalid", "unknown"):
-        result = replace(data.result, verdict=verdict)
-        assert verdict_sentence(result, data.history).startswith(f"{verdict.upper()}: ")
 
 
-def test_a_full_stop_inside_a_value_does_not_end_it() -> None:
-    sentence = 'read "a. b" by process 1 at 3.000 s saw a value that nobody wrote'
-    anomaly = Anomaly(kind="garbage-read", explanation=f"{sentence}. More in the report")
-    result = Result(verdict="invalid", summary="", anomalies=(anomaly,))
-    assert verdict_sentence(result) == f"INVALID: a garbage read: {sentence}."
+def test_history_whose_clock_stands_still_gets_event_numbers() -> None:
+    text = check("write 1, write 2, read 1", step_s=0)
+    assert [label for label, _ in text.evidence] == ["event 3", "event 5"]
 
 
-def test_it_is_one_line_whatever_the_explanation_holds() -> None:
-    anomaly = Anomaly(kind="odd\u202e", explanation="first\nline\x00 and\r\nmore")
-    sentence = verdict_sentence(Result(verdict="invalid", summary="", anomalies=(anomaly,)))
-    assert "\n" not in sentence
-    assert "\u202e" not in sentence
-    assert "\x00" not in sentence
+def test_long_evidence_keeps_its_beginning_and_end() -> None:
+    steps = tuple(Step(n, n * SECOND, f"step {n}") for n in range(40))
+    text = verdict_text(invalid(Anomaly(kind="stale-read", explanation="unused", steps=steps)))
+    assert [line for _, line in text.evidence] == [
+        "step 0", "step 1", "step 2", "... 33 more lines ...",
+        "step 36", "step 37", "step 38", "step 39",
+    ]  # fmt: skip
+    assert text.details[0] == "   0.000 s  step 0"
 
 
-NOUNS = {
-    "G-monotonic": "a G-monotonic of key 3",
-    "G-nonadjacent": "a G-nonadjacent of key 3",
-    "G-nonadjacent-process": "a G-nonadjacent-process of key 3",
-    "G-single": "a G-single of key 3",
-    "G-single-realtime": "a G-single-realtime of key 3",
-    "G0": "a G0 of key 3",
-    "G1a": "a G1a of key 3",
-    "G1b": "a G1b of key 3",
-    "G1c": "a G1c of key 3",
-    "G2-item": "a G2-item of key 3",
-    "aborted-read": "an aborted read of key 3",
-    "causality-violation": "a causality violation of key 3",
-    "causality-violation-process": "a causality violation of key 3 in session order",
-    "commit-below-read": "a commit of key 3 below an earlier read",
-    "commit-order": "commits of key 3 out of order",
-    "commit-ts-mistold": "a wrongly reported commit timestamp of key 3",
-    "commit-ts-too-early": "a commit timestamp of key 3 that is too early",
-    "committed-and-rolled-back": "a transaction of key 3 both committed and rolled back",
-    "cyclic-versions": "cyclic versions of key 3",
-    "dirty-update": "a dirty update of key 3",
-    "divergence": "a divergence of key 3",
-    "duplicate-commit-ts": "a duplicate commit timestamp of key 3",
-    "duplicate-element": "a duplicate element of key 3",
-    "duplicate-elements": "duplicate elements of key 3",
-    "duplicate-id": "a duplicate id of key 3",
-    "duplicate-value": "a duplicate value of key 3",
-    "failed-write-visible": "a failed write of key 3 that became visible",
-    "foreign-commit": "a foreign commit of key 3",
-    "fractured-read": "a fractured read of key 3",
-    "fractured-read-process": "a fractured read of key 3 in session order",
-    "future-read": "a future read of key 3",
-    "garbage-read": "a garbage read of key 3",
-    "ghost-commit": "a ghost commit of key 3",
-    "half-transaction": "half a transaction of key 3",
-    "impossible-sum": "an impossible sum of key 3",
-    "incompatible-order": "an incompatible order of key 3",
-    "insert-over-value": "an insert of key 3 over an existing value",
-    "intermediate-read": "an intermediate read of key 3",
-    "internal": "an internal contradiction of key 3",
-    "lock-left": "a lock of key 3 left behind",
-    "long-fork": "a long fork of key 3",
-    "lost-element": "a lost element of key 3",
-    "lost-table": "a lost table of key 3",
-    "lost-update": "a lost update of key 3",
-    "lost-write": "a lost write of key 3",
-    "missing-element": "a missing element of key 3",
-    "negative-balance": "a negative balance of key 3",
-    "node-crash": "a node crash of key 3",
-    "non-repeatable-read": "a non-repeatable read of key 3",
-    "not-linearizable": "a history of key 3 that is not linearizable",
-    "offset-conflict": "an offset conflict of key 3",
-    "out-of-order": "an element of key 3 out of order",
-    "phantom-element": "a phantom element of key 3",
-    "replicas-differ": "replicas of key 3 that differ",
-    "snapshot-changed": "a snapshot of key 3 that changed",
-    "stale-beyond-bound": "a read of key 3 older than the staleness bound",
-    "stale-element": "a stale element of key 3",
-    "stale-read": "a stale read of key 3",
-    "stale-snapshot": "a stale snapshot of key 3",
-    "timestamp-order": "timestamps of key 3 out of order",
-    "torn-commit": "a torn commit of key 3",
-    "two-holders": "two holders of key 3",
-    "two-locks": "two locks of key 3",
-    "unhandled-error": "an unhandled error of key 3",
-    "value-missing": "a missing value of key 3",
-    "value-order": "values of key 3 out of order",
-    "value-went-back": "a value of key 3 that went back",
-    "version-changed": "a version of key 3 that changed",
-    "version-order": "versions of key 3 out of order",
-    "write-applied-twice": "a write of key 3 that was applied twice",
-    "write-overlap": "overlapping writes of key 3",
-    "write-skew": "a write skew of key 3",
-    "wrong-accounts": "wrong accounts of key 3",
-    "wrong-echo": "a wrong echo of key 3",
-    "wrong-offset": "a wrong offset of key 3",
-    "wrong-sum": "a wrong sum of key 3",
-    "wrong-total": "a wrong total of key 3",
-}
-
-
-@pytest.mark.parametrize("kind", NOUNS)
-def test_every_kind_makes_a_noun(kind: str) -> None:
-    for key, noun in ((3, NOUNS[kind]), (None, NOUNS[kind].replace(" of key 3", ""))):
-        anomaly = Anomaly(kind=kind, key=key, explanation="so it is")
-        result = Result(verdict="invalid", summary="s", anomalies=(anomaly,))
-        assert verdict_sentence(result) == f"INVALID: {noun}: so it is."
-
-
-def test_no_kind_is_forgotten() -> None:
-    """All kinds that isolation levels forbid, the manual lists, or checkers have in their code."""
-    manual = (ROOT / "docs/checking.md").read_text()
-    manual_section = manual.partition("What an anomaly is called")[2].partition("\n## ")[0]
-    rows = [
-        line.split("|")[1] for line in manual_section.splitlines() if line.startswith("| `")
+def test_anomaly_without_steps_shows_its_explanation() -> None:
+    explanation = 'key k: a read returned "a. b". The write of 5 was lost'
+    anomaly = Anomaly(kind="lost-write", key="k", explanation=explanation)
+    assert str(verdict_text(invalid(anomaly, anomaly))).splitlines() == [
+        "INVALID: lost write on key k",
+        '  details  a read returned "a. b"',
+        "           the write of 5 was lost",
+        "1 anomaly",
     ]
-    kinds = set(re.findall(r"`([a-z-]+)`", " ".join(rows)))
-    kinds |= {kind for kind in FORBIDS if not kind.endswith(("-process", "-realtime"))}
-    kind_pattern = re.compile(
-        r"""(?:anomaly|_bad|_find|Violation|Diagnosis)\(\s*"([\w-]+)"|[( ]kind="([\w-]+)",? exp"""
-    )
-    for file in (ROOT / "src/splitbrain").glob("**/checkers/**/*.py"):
-        kinds |= {name or quoted for name, quoted in kind_pattern.findall(file.read_text())}
-    kinds |= set(INVARIANTS.values())
-    assert len(kinds) > 60
-    assert kinds <= NOUNS.keys()
-    assert {kind for kind in kinds if rank(kind) == rank("of-a-plug-in")} == set()
 
 
-def test_it_is_told_of_what_it_is_a_key_of() -> None:
-    explanation = (
-        "lock 0: process 3 held it since 1.000 s when process 4 was given it at 2.000 s"
-    )
-    anomaly = Anomaly(kind="two-holders", key=0, explanation=explanation)
-    sentence = verdict_sentence(Result(verdict="invalid", summary="", anomalies=(anomaly,)))
-    assert sentence.startswith("INVALID: two holders of lock 0: process 3 held it")
+@pytest.mark.parametrize(
+    ("kind", "noun", "headline"),
+    [
+        ("two-holders", "lock", "mutual exclusion violation on lock 0"),
+        ("lost-element", "queue", "lost element in queue 0"),
+    ],
+)
+def test_headline_names_the_type_of_object(kind: str, noun: str, headline: str) -> None:
+    anomaly = Anomaly(kind=kind, key=0, explanation=f"{noun} 0: something happened")
+    assert verdict_text(invalid(anomaly)).headline == headline
 
 
-def test_other_broken_keys_are_named_and_those_left_open() -> None:
-    anomalies_of_keys = [
+def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
+    anomalies = [
         Anomaly(kind="lost-write", key=key, explanation=f"key {key}: gone") for key in range(14)
     ]
 
-    def sentence(count: int, *undecided: str, **stats: int) -> str:
-        anomalies = tuple(anomalies_of_keys[:count])
-        checker_result = Result(
-            verdict="invalid", summary="", anomalies=anomalies, undecided=undecided, stats=stats
-        )
-        run_result = merge({"linearizable": checker_result})
-        assert verdict_sentence(run_result) == verdict_sentence(checker_result)
-        return verdict_sentence(checker_result).removeprefix(
-            "INVALID: a lost write of key 0: gone"
-        )
+    def details(count: int, *undecided: str, **stats: int) -> tuple[Any, ...]:
+        result = invalid(*anomalies[:count], undecided=undecided, stats=stats)
+        text = verdict_text(result)
+        assert verdict_text(merge({"linearizable": result})) == text
+        return *text.evidence[1:], text.totals
 
-    assert sentence(1) == "."
-    assert sentence(2) == " (one of 2 anomalies; key 1 is broken, too)."
-    assert sentence(3) == " (one of 3 anomalies; keys 1 and 2 are broken, too)."
-    assert "; keys 1, 2, 3, 4, 5, 6, 7, 8, 9, 10 and 3 more are broken, too)" in sentence(14)
-    assert "9, 10 and others are broken, too)" in sentence(14, anomalies=1000)
-    assert sentence(1, 'key "b: c": time', "key 7: event 3: no") == (
-        ' (key "b: c" and key 7 are undecided).'
+    ten = "anomalies on keys 1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
+    assert details(1) == ("1 anomaly",)
+    assert details(2) == (("also", "anomalies on key 1"), "2 anomalies on 2 keys")
+    assert details(14) == (("also", f"{ten} and 3 more"), "14 anomalies on 14 keys")
+    assert details(14, anomalies=1000) == (
+        ("also", f"{ten} and others"),
+        "1,000 anomalies on at least 14 keys",
     )
+    assert details(1, 'key "b: c": time', "key 7: event 3: no") == (
+        ("undecided", 'key "b: c" and key 7'),
+        "1 anomaly",
+    )
+
+
+def test_hint_in_the_summary_gets_its_own_line() -> None:
+    result, history = lost_write()
+    hint = "if the values are [key value] pairs, use --independent"
+    text = verdict_text(replace(result, summary=f"{result.summary}; {hint}"), history)
+    assert text.evidence[-1] == ("hint", hint)
+    merged = merge({"linearizable": result})
+    merged = replace(merged, summary=f"{merged.summary}. The clocks may be wrong")
+    assert verdict_text(merged, history).evidence[-1] == ("hint", "the clocks may be wrong")
 
 
 @pytest.mark.parametrize("length", [2, 3, 5, 8, 20, 60])
 @pytest.mark.parametrize("registers", [False, True])
-def test_a_cycle_is_told_with_the_step_that_closes_it(length: int, registers: bool) -> None:
-    """Each transaction does not see what the next one writes."""
+def test_cycle_is_short_and_includes_the_edge_that_closes_it(
+    length: int, registers: bool
+) -> None:
+    """Each transaction misses the write of the next one."""
     f, unwritten = ("w", None) if registers else ("append", [])
     invocations = [[["r", n, None], [f, (n + 1) % length, 1]] for n in range(length)]
     results = [[["r", n, unwritten], write] for n, (_, write) in enumerate(invocations)]
@@ -391,15 +341,37 @@ def test_a_cycle_is_told_with_the_step_that_closes_it(length: int, registers: bo
         for process, value in enumerate(values)
     )
     checker = RwRegisterChecker() if registers else ListAppendChecker()
-    sentence = verdict_sentence(checker.check(history, {}, Budget(20)), history)
-    assert "T1 before T2, because T1 read key" in sentence
-    assert re.search(
-        rf"; (… )?but T{length} before T1, because T{length} read key .*1", sentence
-    )
-    assert len(sentence) < 500
+    text = verdict_text(checker.check(history, {}, Budget(20)), history)
+    assert_well_formed(text, history)
+    name = "write skew" if length == 2 else "anti-dependency cycle"
+    assert text.headline.startswith(f"{name} (G2-item)")
+    assert re.search(rf"T{length}\b.*\bT1\b", str(text))
+    assert lines_labeled(text, "level") == ["the history violates strong-serializable"]
+    assert len(text.evidence) <= 12
 
 
-def test_valid_claims_no_fault_that_never_showed() -> None:
+# --- valid and unknown verdicts -------------------------------------------------------------------
+
+
+def test_valid_verdict_lists_its_assumptions() -> None:
+    assert str(check("write? 1, read 1")).splitlines() == [
+        "VALID: the history is linearizable",
+        "  checked  1 indeterminate operation must have taken effect",
+        "  assumed  the object follows the cas-register model and starts as nil",
+        "2 operations",
+    ]
+
+
+def test_old_summary_does_not_add_a_second_count() -> None:
+    history = scripted("write 1, read! 1")
+    old = Result(verdict="valid", summary="linearizable: 1 operations on 1 key")
+    assert str(verdict_text(old, history)) == "VALID: the history is linearizable\n2 operations"
+    summary = "the run was interrupted; no anomaly in 2 operations"
+    unfinished = Result(verdict="unknown", reason="unfinished", summary=summary)
+    assert_well_formed(verdict_text(unfinished, history, SPEC), history)
+
+
+def test_valid_verdict_lists_only_faults_that_took_effect() -> None:
     def fault(at_s: float, name: str, proof: dict[str, object]) -> list[Op]:
         value = {"id": name, "targets": ["n1"], "parameters": {}}
         event = Op(time_ns=int(at_s * SECOND), process=NEMESIS, type="info", f=f"start-{name}")
@@ -409,8 +381,204 @@ def test_valid_claims_no_fault_that_never_showed() -> None:
         [
             *fault(1, "kill", {"target": "n1", "effective": True, "observed": "absent"}),
             *fault(2, "pause", {"target": "n1", "masked": "kill", "observed": "held by kill"}),
-            *fault(3, "transfer", {"target": "cluster", "observed": "no region is led"}),
+            *fault(3, "transfer", {"target": "cluster", "observed": "no region has a leader"}),
         ]
     )
-    sentence = verdict_sentence(Result(verdict="valid", summary="fine"), history)
-    assert sentence == "VALID: under 1 kill: fine."
+    text = verdict_text(Result(verdict="valid", summary="fine"), history)
+    assert text.evidence == (("faults", "1 kill"),)
+
+
+@pytest.mark.parametrize(
+    ("result", "sentence"),
+    [
+        (Result(verdict="valid", summary="all sums are right."), "VALID: all sums are right"),
+        (Result(verdict="valid", summary=""), "VALID: all checks passed"),
+        (Result(verdict="invalid", summary="the sums differ"), "INVALID: the sums differ"),
+        (Result(verdict="unknown", summary="no write ever succeeded: timeout", reason="vacuous"),
+         "UNKNOWN: no write ever succeeded"),
+        (Result(verdict="unknown", summary="", reason="budget"),
+         "UNKNOWN: the checker ran out of time"),
+        (Result(verdict="unknown", summary="too few samples", reason="sparse"),
+         "UNKNOWN: too few samples"),
+        (Result(verdict="unknown", summary=""), "UNKNOWN: the check was inconclusive"),
+        (Result(verdict="unknown", summary="", checkers={
+            "a": Result(verdict="valid", summary="fine"),
+            "b": Result(verdict="unknown", summary="it ran out of memory", reason="budget")}),
+         "UNKNOWN: the checker ran out of memory"),
+    ],
+)  # fmt: skip
+def test_headline_of_each_verdict(result: Result, sentence: str) -> None:
+    assert verdict_sentence(result) == sentence
+
+
+@pytest.mark.parametrize("spec", [None, SPEC])
+@pytest.mark.parametrize("reason", UNKNOWN_REASONS)
+def test_every_unknown_reason_has_advice(reason: str, spec: TestSpec | None) -> None:
+    result = Result(verdict="unknown", summary="", reason=reason)
+    text = verdict_text(result, (), spec)
+    assert_well_formed(text)
+    assert text.evidence == (("advice", advice_for(result, spec)),)
+
+
+def test_budget_advice_names_the_flag_that_applies() -> None:
+    time = Result(verdict="unknown", summary="the search ran out of time", reason="budget")
+    assert "--option check-seconds" in advice_for(time, SPEC)
+    assert advice_for(time).startswith("raise --budget-seconds")
+    assert "--budget-mb" in advice_for(replace(time, summary="the search ran out of memory"))
+    assert advice_for(Result(verdict="valid", summary="")) == ""
+
+
+def test_advice_names_only_flags_and_options_that_exist() -> None:
+    def output(*arguments: str) -> str:
+        return CliRunner().invoke(main, arguments).output
+
+    run_help, check_help = output("run", "--help"), output("check", "--help")
+    options = output("list", "options")
+    for reason in UNKNOWN_REASONS.values():
+        run_advice = reason.advice.replace("splitbrain check --budget-seconds", "")
+        for advice, help_text in ((run_advice, run_help), (reason.file_advice, check_help)):
+            for flag in re.findall(r"--[a-z-]+", advice):
+                assert re.search(rf"{flag}[ ,]", help_text), flag
+        for option in re.findall(r"--option ([a-z-]+)", reason.advice):
+            assert re.search(rf"^ +{option}\b", options, re.MULTILINE), option
+
+
+# --- limits that hold for every verdict -----------------------------------------------------------
+
+
+LONG = "word " * 5_000
+HOSTILE = "first\nline\x00 and\r\nmore\x1b[31m\u202e"
+
+
+@pytest.mark.parametrize(
+    "text", [LONG, HOSTILE, "x" * 50_000, "a b c d e f g h i j k l m n"], ids=range(4)
+)
+def test_text_from_users_is_bounded_and_inert(text: str) -> None:
+    results = [
+        invalid(Anomaly(kind=text, explanation=text, key=text)),
+        invalid(
+            Anomaly(kind="lost-write", explanation="e", key=text, steps=(Step(0, 0, text),))
+        ),
+        Result(verdict="invalid", summary=text),
+        Result(verdict="valid", summary=text, assumed=(text,)),
+        Result(verdict="unknown", summary=text, reason=text),
+        Result(verdict="unknown", summary=text, reason="vacuous"),
+    ]
+    for result in results:
+        verdict = verdict_text(result)
+        assert_well_formed(verdict)
+        assert len(str(verdict)) < 1_000
+        assert not re.search("[\x00\r\x1b\u202e]", str(verdict))
+
+
+@pytest.mark.parametrize("model", GENERATORS)
+@pytest.mark.parametrize("has_times", [False, True])
+def test_verdicts_of_history_files_are_well_formed(model: str, has_times: bool) -> None:
+    for seed in range(40):
+        recorder = Recorder(seed)
+        GENERATORS[model](recorder)
+        history = History(
+            replace(op, time_ns=n * 1_000 if has_times else -1)
+            for n, op in enumerate(recorder.ops)
+        )
+        result = catalog.builtin().models[model]().check(history, {}, Budget())
+        assert_well_formed(verdict_text(result, history), history)
+        assert all(anomaly.steps for anomaly in result.anomalies), result.summary
+
+
+@pytest.mark.parametrize(
+    ("model", "script"),
+    [
+        ("cas-register", "0 write 3, 1 write 9, 4 read 9, 7 read 3"),
+        ("cas-register", "write 1, write 2, read 1, write 3, read 3"),
+        ("cas-register", "1 write 5 .., 3 read 5, 3 write 7, 1 ok, 2 read 5"),
+        ("cas-register", "write 1, 1 cas 1>2 .., 2 cas 1>3 .., 1 ok, 2 ok"),
+        ("cas-register", "write! 1, read 1"),
+        ("cas-register", "read 1, write 1"),
+        ("cas-register", "write 1, cas! 5>6 saw=8"),
+        ("fifo-queue", "enqueue 3, enqueue 7, dequeue 7, dequeue 3"),
+        ("lock", "7 acquire, 8 acquire, 7 release"),
+        ("counter", "add 1, add? 2, read 5"),
+    ],
+)
+def test_linearizability_violations_have_timed_steps(model: str, script: str) -> None:
+    text = check(script, model)
+    assert_well_formed(text, scripted(script))
+    assert text.evidence[0][0].endswith(" s")
+    assert not any(re.search(r"\d s\b", line) for _, line in text.evidence)
+
+
+@pytest.mark.parametrize(
+    ("workload", "bug"),
+    [
+        ("bank", "no-conflict-check"),
+        ("append", "tells-later-ts"),
+        ("append", "long-value-cut"),
+        ("bank", "start-ts-cached"),
+    ],
+)
+def test_verdicts_of_seeded_bugs_are_well_formed(
+    workload: str, bug: str, tmp_path: Path
+) -> None:
+    arguments = (
+        f"run {workload} --on sim --bug {bug} --time-limit 3 --seed 1 -o commit-path=2pc"
+    )
+    assert (
+        CliRunner().invoke(main, [*arguments.split(), "--store", str(tmp_path)]).exit_code == 1
+    )
+    run = read_run(next(tmp_path.glob("**/result.json")).parent)
+    assert run.result is not None
+    text = verdict_text(run.result, run.history, run.spec, run.faults)
+    assert_well_formed(text, run.history)
+    assert text.totals.endswith(
+        f"{run.operations:,} operations ({run.seconds:.1f} s run, seed 1)"
+    )
+
+
+@pytest.mark.parametrize("verdict", ["valid", "invalid", "unknown"])
+def test_verdicts_of_a_recorded_run_are_well_formed(
+    recorded: Callable[[str], ReportData], verdict: Any
+) -> None:
+    data = recorded("valid")
+    text = verdict_text(
+        replace(data.result, verdict=verdict), data.history, data.spec, data.faults
+    )
+    assert text.sentence.startswith(f"{verdict.upper()}: ")
+    assert len(text.sentence.split()) <= 15
+    if verdict == "valid":
+        assert_well_formed(text, data.history)
+        assert lines_labeled(text, "faults")
+
+
+# --- descriptions ---------------------------------------------------------------------------------
+
+
+def test_described_kinds_and_ranked_kinds_are_the_same() -> None:
+    ranked = {kind for group in ranking._ORDER for kind in group if " " not in kind}
+    assert ranked == DESCRIPTIONS.keys()
+
+
+def test_every_kind_in_the_source_is_described() -> None:
+    kinds = {*FORBIDS, *INVARIANTS.values()}
+    pattern = re.compile(
+        r"""(?:anomaly|_from_steps|problem|[vV]iolation|Diagnosis)\(\s*"([\w-]+)",|\bkind="([\w-]+)",\s+exp"""
+    )
+    for file in SOURCE.glob("**/checkers/**/*.py"):
+        kinds |= {name or keyword for name, keyword in pattern.findall(file.read_text())}
+    assert len(kinds) > 60
+    assert {kind for kind in kinds if description_of(kind) is None} == set()
+
+
+def test_every_unknown_reason_in_the_source_is_described() -> None:
+    pattern = re.compile(r"""(?:\bunknown\(\s*|UNKNOWN,\s+(?:reason=)?)"([a-z-]+)\"""")
+    files = [*SOURCE.glob("**/checkers/**/*.py"), *SOURCE.glob("runner/*.py")]
+    reasons = {reason for file in files for reason in pattern.findall(file.read_text())}
+    assert len(reasons) > 8
+    assert reasons <= UNKNOWN_REASONS.keys()
+
+
+@pytest.mark.parametrize("kind", [*DESCRIPTIONS, "G-single-realtime", "fractured-read-process"])
+def test_headline_is_the_title_and_the_key(kind: str) -> None:
+    for key, suffix in ((3, " on key 3"), (None, "")):
+        anomaly = Anomaly(kind=kind, key=key, explanation="something happened")
+        assert verdict_sentence(invalid(anomaly)) == f"INVALID: {title_of(kind)}{suffix}"

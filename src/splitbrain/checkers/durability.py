@@ -525,8 +525,8 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     if present_on:
         steps.append(
             because(
-                f"{present_on[0]} has the write, and {read.invoke.node} is not just lagging, since "
-                "it has later writes"
+                f"node {present_on[0]} has the write, and node {read.invoke.node} is not just "
+                "lagging, since it has later writes"
             )
         )
     ops = (write.invoke, write.end, read.invoke, read.end)

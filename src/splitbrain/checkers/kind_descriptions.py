@@ -112,10 +112,10 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "can have committed first.",
         ),
         "G-single": _Entry(
-            "read skew (G-single)",
-            "A transaction missed a write by another transaction, but also depends on that "
-            "transaction. The dependency cycle has exactly one anti-dependency (a read that "
-            "missed a write).",
+            "dependency cycle (G-single)",
+            "A dependency cycle has exactly one anti-dependency (a read that missed a write). "
+            "Read skew is an example: a transaction misses one write of another transaction, "
+            "but observes a second one.",
         ),
         "G-nonadjacent": _Entry(
             "dependency cycle (G-nonadjacent)",
@@ -479,7 +479,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     "refused": UnknownReason(
         "too many operations failed while no fault was active",
         "lower `--rate` or raise `--option op-timeout`; if these failures are expected, lower "
-        "`--option answered-share`",
+        "`--option min-response-fraction`",
     ),
     "no-progress": UnknownReason(
         "the system did not recover after the last fault was healed",

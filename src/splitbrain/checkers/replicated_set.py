@@ -109,8 +109,9 @@ class ReplicatedSetChecker:
         }
         if not count and absent_counts:
             node, number = next(iter(absent_counts.items()))
+            reader = f"on node {node}" if last_reads[node].invoke.node else f"by process {node}"
             text = (
-                f"the last read on {node} is missing {number:,} of "
+                f"the last read {reader} is missing {number:,} of "
                 f"{counted(len(known), 'element')}, but they may still have been in transit"
             )
             return unknown("too-early", text, stats=stats, kernel="everywhere")
@@ -122,10 +123,13 @@ class ReplicatedSetChecker:
         latencies = set_result.stats["stable_latencies_s"] or {}
         summary = (
             f"every node had every element at the end; {counted(len(known), 'element')} on "
-            f"{counted(len(last_reads), 'node')}; "
-            f"elements reached all nodes in {latencies.get('0.5', 0):.3f} s (median) and at most "
-            f"{latencies.get('1', 0):.3f} s"
+            f"{counted(len(last_reads), 'node')}"
         )
+        if history[-1].time_ns >= 0:
+            summary += (
+                f"; elements reached all nodes in {latencies.get('0.5', 0):.3f} s (median) and at "
+                f"most {latencies.get('1', 0):.3f} s"
+            )
         return result(
             "everywhere", anomalies, stats, summary, more=more if missing else None, count=count
         )

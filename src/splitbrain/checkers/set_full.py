@@ -381,7 +381,10 @@ class _Outcomes:
             element = show(self.elements[number])
             remark = "; this was the last read"
             if later:
-                remark = f", and neither did the {counted(later, 'read')} after it"
+                remark = (
+                    f", and neither did the {'read' if later == 1 else counted(later, 'read')} "
+                    "after it"
+                )
             steps = [origin, self._missed_step(number, missing, remark)]
             if present >= 0:
                 invoke, end = reads[present]
@@ -415,7 +418,7 @@ class _Outcomes:
         """Report elements that reads returned too often, or should not have returned at all."""
         for extra in islice(self.observations.duplicated, ANOMALIES_MAX):
             attempts = "once" if len(extra.attempts) == 1 else f"{len(extra.attempts)} times"
-            remark = f" {extra.count} times, but it was added only {attempts}"
+            remark = f", but it was added only {attempts}"
             yield self._extra("duplicate-element", extra, remark)
         for extra in islice(self.observations.phantoms, ANOMALIES_MAX):
             kind, cause = _classify_phantom(extra)
@@ -437,7 +440,11 @@ class _Outcomes:
         self, kind: str, extra: Extra, remark: str, cause: Step | None = None
     ) -> Anomaly:
         read = extra.read
-        text = f"process {read.invoke.process} read a set that contained {show(extra.element)}{remark}"
+        copies = f"{extra.count} copies of " if kind == "duplicate-element" else ""
+        text = (
+            f"process {read.invoke.process} read a set that contained "
+            f"{copies}{show(extra.element)}{remark}"
+        )
         steps = [step(read.completion, text), *([cause] if cause else [])]
         attempted_ops = [
             op for attempt in extra.attempts[:5] for op in attempt if op is not None

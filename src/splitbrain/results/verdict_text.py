@@ -308,6 +308,10 @@ def _printable(lines: Iterable[Line]) -> tuple[Line, ...]:
 
 _OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair|account) ")
 """The start of an explanation that names the affected object, such as ``lock 3: ...``."""
+_CYCLE_NAME: Final = re.compile(
+    r"(?:key [^:]+: )?(write skew|read skew|lost update|long fork|stale read): "
+)
+"""The common name of a dependency cycle, which starts its explanation if the cycle has that shape."""
 _UNDECIDED_OBJECT: Final = re.compile(r'(key ".*?"|[^":]+): ')
 """The start of an entry of ``undecided``.  The reason follows it."""
 _INDEPENDENT_HINT: Final = re.compile(r"; ([^;]*--independent\b.*)$")
@@ -337,24 +341,14 @@ def _title(anomaly: Anomaly, history: Sequence[Op]) -> str:
     picture = anomaly.picture if isinstance(anomaly.picture, Mapping) else {}
     if anomaly.kind == NODE_CRASH and isinstance(picture.get("node"), str):
         return f"node {_short_key(picture['node'])} crashed"
-    if _is_write_skew(anomaly, picture):
-        return "write skew (G2-item)"
+    if anomaly.kind.startswith("G") and (name := _CYCLE_NAME.match(anomaly.explanation)):
+        return f"{name[1]} ({anomaly.kind})"
     title = title_of(anomaly.kind)
     if description_of(anomaly.kind) is None:
         events = pick(history, anomaly.ops[:1]).values()
         if any(op.process == NEMESIS and op.f == BROKEN for op in events):
             return f"invariant violated: {title}"
     return title
-
-
-def _is_write_skew(anomaly: Anomaly, picture: Mapping[str, Any]) -> bool:
-    """Return whether a cycle consists of two transactions that missed writes to different keys."""
-    edges, versions = picture.get("steps"), picture.get("versions")
-    if anomaly.kind != "G2-item" or not (
-        isinstance(edges, list) and isinstance(versions, list)
-    ):
-        return False
-    return len(edges) == 2 and len(versions) == 2
 
 
 def _anomaly_headline(anomaly: Anomaly, history: Sequence[Op]) -> tuple[str, list[Line]]:
@@ -417,7 +411,7 @@ def _other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line
     if anomalies[0].key is None or not names:
         return []
     has_more = count_found(result) > len(anomalies) and len(names) > NAMES_MAX
-    noun = "key" if len(names) == 1 else "keys"
+    noun = _split_object(anomalies[0])[0] + "s" * (len(names) > 1)
     return [("also", f"anomalies on {noun} {_name_list(names, has_more=has_more)}")]
 
 
@@ -441,11 +435,12 @@ def _hints(result: Result) -> list[str]:
     """Return what the runner appended to the summary of the checker that decided the verdict."""
     if match := _INDEPENDENT_HINT.search(result.summary[-LINE_MAX:]):
         return [match[1]]
-    return [
-        result.summary[len(part.summary) + 2 :]
-        for part in result.checkers.values()
-        if part.verdict == result.verdict and result.summary.startswith(f"{part.summary}; ")
-    ][:1]
+    for part in result.checkers.values():
+        if part.verdict == result.verdict and result.summary.startswith(part.summary):
+            addition = result.summary.removeprefix(part.summary)
+            if addition.startswith(("; ", ". ")):
+                return _clauses(addition[2:])
+    return []
 
 
 def circumstances(
@@ -631,13 +626,13 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
 
 KEYS_MAX: Final = 20
 UNSHORTENED_MAX: Final = 16
-"""An order of at most so many operations is shown completely."""
+"""An order with at most this many operations is shown in full."""
 END_LENGTH: Final = 3
 UNCERTAIN_MAX: Final = 5
 
 
 def with_witness_text(result: Result) -> Result:
-    """The result with its orders as lines of text."""
+    """Return the result with its witness orders formatted as lines of text."""
     checkers = {name: with_witness_text(inner) for name, inner in result.checkers.items()}
     stats = result.stats
     if "witness" in stats:
@@ -646,13 +641,13 @@ def with_witness_text(result: Result) -> Result:
 
 
 def witness_lines(result: Result) -> list[str]:
-    """The orders that the checkers of a result found."""
+    """Return the witness orders that the checkers of a result found, as lines of text."""
     results = map(with_witness_text, (result, *result.checkers.values()))
     return [line for inner in results for line in inner.stats.get("witness", ())]
 
 
 def _order_lines(witnesses: Sequence[Mapping[str, Any]], keys: int) -> list[str]:
-    """An order for each key; first the keys that need operations of unknown outcome."""
+    """Format the order of each key, starting with the keys that need indeterminate operations."""
     lines: list[str] = []
     for witness in sorted(witnesses, key=lambda witness: not witness["uncertain"])[:KEYS_MAX]:
         order = key_prefix(witness["key"]) + _order_text(witness)
@@ -660,7 +655,7 @@ def _order_lines(witnesses: Sequence[Mapping[str, Any]], keys: int) -> list[str]
     unlisted, unexplained = len(witnesses) - KEYS_MAX, keys - len(witnesses)
     if unlisted > 0:
         lines.append(
-            f"{plural(unlisted, 'more key')}: check --witness --json has the order of each"
+            f"{plural(unlisted, 'more key')} not shown; use check --witness --json to see all orders"
         )
     if unexplained > 0:
         lines.append(f"no order was found within the budget for {plural(unexplained, 'key')}")
@@ -699,7 +694,10 @@ def _uncertain_lines(operations: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     if needed:
         yield f"  valid only if {_operations_text(needed)} took effect"
     if optional:
-        yield f"  {_operations_text(optional)} took effect in this order; another may do without"
+        yield (
+            f"  {_operations_text(optional)} took effect in this order, but other orders may not "
+            "need that"
+        )
 
 
 def _operations_text(operations: Sequence[Mapping[str, Any]]) -> str:

@@ -46,6 +46,14 @@ OBSERVERS_MAX: Final = 50
 """How many of the last observers are tried if shrinking ran out of time.  Each costs O(calls)."""
 
 
+_PAST_TENSE: Final = {
+    "enqueue": "enqueued",
+    "dequeue": "dequeued",
+    "push": "pushed",
+    "pop": "popped",
+}
+
+
 class Diagnosis(NamedTuple):
     """The kind of a violation, its explanation, the calls that prove it, and its evidence lines."""
 
@@ -157,7 +165,7 @@ def call_text(call: Call, model: Model) -> str:
         status = "outcome unknown" if call.last.type == "info" else "not yet completed"
         return f"{process} started {model.describe(action)} ({status})"
     if model.family != "register":
-        return f"{process} completed {model.describe(action)}"
+        return f"{process} {_object_call_text(call, model)}"
     value = show(action[1])
     if call.last.type == "fail":
         found = f"a value other than {value}" if action[0] == "not" else value
@@ -170,6 +178,22 @@ def call_text(call: Call, model: Model) -> str:
     return (
         f"{process} {verb} {value}" if verb else f"{process} completed {model.describe(action)}"
     )
+
+
+def _object_call_text(call: Call, model: Model) -> str:
+    if model.family == "lock":
+        f, owner, _ = call.action
+        is_own = owner is None or owner == call.invoke.process
+        return f"{f}d the lock" + ("" if is_own else f" as {show(owner)}")
+    if model.family in ("queue", "unordered-queue", "stack"):
+        f, value, result = call.action
+        verb = _PAST_TENSE.get(f, f)
+        if value is not None:
+            return f"{verb} {show(value)}"
+        if result is None:
+            return f"found the {'stack' if model.family == 'stack' else 'queue'} empty"
+        return f"{verb} {show(result)}"
+    return f"completed {model.describe(call.action)}"
 
 
 def call_step(call: Call, model: Model, remark: str = "") -> Step:

@@ -63,6 +63,7 @@ ORDER_MAX: Final = 60
 NEXT_MAX: Final = 8
 TEXT_MAX: Final = 200
 CONTEXT_STEPS_MAX: Final = 5
+COMPLETED_STEPS_MIN: Final = 3
 NAMED_STATES_MAX: Final = 3
 
 NO_STATES_REASONS: Final[Mapping[str | None, str]] = {
@@ -133,7 +134,11 @@ def _generic_steps(
     failed = next((call for call in completed if call.last.index == picture.get("op")), None)
     failed = failed or max(completed, key=lambda call: call.end)
     others = [call for call in calls if call is not failed and call.begin < failed.end]
-    lines = sorted((call_step(call, model) for call in others), key=lambda line: line.op)
+    # The last completed calls determine the state, so crashed calls must not crowd them out.
+    recent = sorted(others, key=lambda call: -(call.begin if call.crashed else call.end))
+    kept = [call for call in recent if not call.crashed][:COMPLETED_STEPS_MIN]
+    kept += [call for call in recent if call not in kept][: CONTEXT_STEPS_MAX - len(kept)]
+    lines = sorted((call_step(call, model) for call in kept), key=lambda line: line.op)
     conclusion = (
         f"{model.describe(failed.action)} is impossible in every order of the operations"
     )
@@ -147,7 +152,7 @@ def _generic_steps(
         names = " or ".join(dict.fromkeys(state["state"] for state in states))
         conclusion += f"; the state could only be {names}"
     last_lines = (start_step(failed), call_step(failed, model), because(conclusion))
-    return (*lines[-CONTEXT_STEPS_MAX:], *last_lines)
+    return (*lines, *last_lines)
 
 
 def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) -> Calls:

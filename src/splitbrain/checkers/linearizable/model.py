@@ -161,7 +161,7 @@ class Register:
             if completion.value is None and self._wildcard:
                 return None
             return ("read", as_state(completion.value))
-        if is_refusal(invoke, completion):
+        if is_rejection(invoke, completion):
             return ("not", as_state(_pair(invoke)[0])) if function == "cas" else None
         if function == "delete":
             return ("write", NIL)
@@ -262,7 +262,7 @@ def is_echo(invoke: Op, completion: Op) -> bool:
     return bool(request == response and freeze(request) == freeze(response))
 
 
-def is_refusal(invoke: Op, completion: Op | None) -> bool:
+def is_rejection(invoke: Op, completion: Op | None) -> bool:
     """Return whether an update returned false, and therefore had no effect."""
     return (
         completion is not None

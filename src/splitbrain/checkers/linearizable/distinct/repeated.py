@@ -171,7 +171,7 @@ class _Search:
                 solver.add_clause([-variable for variable in at_fault])
 
     def _clauses(self, value: Any, element: _Repeated, likely: set[int]) -> Iterator[list[int]]:
-        """Each put and each take is in exactly one pair.  Adds the most likely pairs to ``likely``."""
+        """Yield clauses that put each call in exactly one pair.  Add the best guesses to ``likely``."""
         puts, takes = element
         certain_first = sorted(puts, key=lambda put: put.crashed)
         returned = sorted(certain_first[: len(takes)], key=lambda put: put.number)

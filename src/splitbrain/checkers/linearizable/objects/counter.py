@@ -13,7 +13,7 @@ from splitbrain.checkers.linearizable.model import (
     NilReads,
     State,
     is_acknowledgement,
-    is_refusal,
+    is_rejection,
     require_no_argument,
     succeeded,
     unusable,
@@ -71,7 +71,7 @@ class Counter(BundledObject):
         added = 1 if invoke.value is None else invoke.value
         if not _is_number(added):
             raise unusable(invoke, self.name, "the value of an add must be a number")
-        if is_refusal(invoke, completion):
+        if is_rejection(invoke, completion):
             return None
         if completion is None or result is ANY:
             return f, added, ANY

@@ -23,7 +23,7 @@ from splitbrain.checkers.linearizable.model import (
     State,
     is_acknowledgement,
     is_echo,
-    is_refusal,
+    is_rejection,
     succeeded,
     unusable,
 )
@@ -62,7 +62,7 @@ class Mutex(BundledObject):
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """Return the action of a call, as described in :mod:`.objects`."""
         action = super().action(invoke, completion)
-        if action is None or is_refusal(invoke, completion):
+        if action is None or is_rejection(invoke, completion):
             return None
         return invoke.f, self.owner(invoke), ANY
 
@@ -301,7 +301,7 @@ class Semaphore(Mutex):
         return invoke.f, None if permits == 1 else permits, ANY
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a separate semaphore.  A request id is not a permit count."""
+        """Each key is a separate semaphore.  A request ID is not a permit count."""
         return super().split(
             without_request_ids(history) if has_request_ids(history) else history
         )

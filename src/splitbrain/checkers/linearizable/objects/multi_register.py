@@ -9,7 +9,7 @@ from splitbrain.checkers.linearizable.model import (
     Action,
     NilReads,
     State,
-    is_refusal,
+    is_rejection,
     succeeded,
     unusable,
 )
@@ -67,7 +67,7 @@ class MultiRegister(BundledObject):
         if action is None:
             return None
         micros = self._micros(invoke)
-        if is_refusal(invoke, completion):
+        if is_rejection(invoke, completion):
             return None
         if completion is None or completion.type != "ok" or _is_bare(completion):
             return "txn", tuple((f, x, ANY if f == "r" else v) for f, x, v in micros), ANY

@@ -16,7 +16,7 @@ from typing import Any
 from splitbrain.checkers.linearizable.model import (
     Action,
     State,
-    is_refusal,
+    is_rejection,
     require_acknowledgement,
     require_no_argument,
     succeeded,
@@ -71,12 +71,12 @@ class FifoQueue(BundledObject):
                 f"this {insert} has no value. An element cannot be nil, because a {remove} "
                 "that returns nil means that there was no element",
             )
-        if action is None or is_refusal(invoke, completion):
+        if action is None or is_rejection(invoke, completion):
             return None
         return insert, action[1], ANY
 
     def drained(self, invoke: Op, completion: Op) -> list[Action]:
-        """The steps of a drain that are known.  One that did not succeed may list what it got."""
+        """Return the known steps of a drain, which may list elements even if it did not succeed."""
         self.action(invoke, None)  # rejects the drain of a stack
         elements = completion.value
         if not isinstance(elements, list | tuple):
@@ -133,7 +133,7 @@ class UnorderedQueue(FifoQueue):
         return state
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are bags: a dequeue of unknown outcome may have taken any element."""
+        """Apply an action.  The state is a bag, in which unknown dequeues may take any element."""
         f, element, result = action
         if f == "enqueue":
             return bag_put(state, element)
