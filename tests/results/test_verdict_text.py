@@ -24,9 +24,13 @@ from splitbrain.checkers.kind_descriptions import (
     title_of,
 )
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.lock import HoldersChecker
+from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.checkers.result_text import because
+from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.invariants import NAMES as INVARIANTS
 from splitbrain.checkers.verdict import Anomaly, Result, Step
+from splitbrain.checkers.write_skew import WriteSkewChecker
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
@@ -44,7 +48,7 @@ from splitbrain.results.verdict_text import (
     verdict_text,
 )
 from splitbrain.runner import catalog
-from tests.checkers.scripts import scripted
+from tests.checkers.scripts import scripted, timed
 from tests.checkers.test_file_models import GENERATORS, Recorder
 
 SECOND = 1_000_000_000
@@ -506,6 +510,34 @@ def test_linearizability_violations_have_timed_steps(model: str, script: str) ->
     assert_well_formed(text, scripted(script))
     assert text.evidence[0][0].endswith(" s")
     assert not any(re.search(r"\d s\b", line) for _, line in text.evidence)
+
+
+@pytest.mark.parametrize(
+    ("checker", "calls", "headline"),
+    [
+        (HoldersChecker(), [("acquire", 1), ("acquire", 2)], "mutual exclusion violation on lock 7"),
+        (MonotonicChecker(), [("inc", 1), ("inc", 1)], "duplicate increment result on counter 7"),
+        (MonotonicChecker(), [("inc", 2), ("inc", 1)], "decreasing value on counter 7"),
+        (SnapshotChecker(), [("read", [[1, 2]])], "fractured read in group 7"),
+        (SnapshotChecker(), [("read", [[1, 1], [2, 2]])], "non-repeatable read in group 7"),
+        (VersionedChecker(), [("read-at", [9, 1]), ("read-at", [9, 2])],
+         "inconsistent historical reads on key 7"),
+        (WriteSkewChecker(lawful=False), [("leave", 0), ("leave", 1), ("read", [False, False])],
+         "write skew in pair 7"),
+    ],
+)  # fmt: skip
+def test_workload_anomalies_have_timed_steps(checker: Any, calls: Any, headline: str) -> None:
+    types: Any = ("invoke", "ok")
+    ops = [
+        Op(process=process, type=kind, f=f, value=value)
+        for process, (f, value) in enumerate(calls)
+        for kind in types
+    ]
+    history = timed(ops, key=7)
+    text = verdict_text(checker.check(history, {}, Budget()), history)
+    assert_well_formed(text, history)
+    assert text.headline == headline
+    assert [label[-2:] for label, _ in text.evidence] == [" s"] * len(calls)
 
 
 @pytest.mark.parametrize(
