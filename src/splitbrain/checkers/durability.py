@@ -525,7 +525,7 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     if present_on:
         steps.append(
             because(
-                f"node {present_on[0]} has the write, and node {read.invoke.node} is not just "
+                f"node {present_on[0]} has the write, and {read.invoke.node} is not just "
                 "lagging, since it has later writes"
             )
         )
