@@ -101,7 +101,7 @@ def test_unknown_names_are_rejected_with_suggestions(arguments: str, message: st
         ),
         ("--option op-timeout=-1", "-1 for option op-timeout: expected a number"),
         ("--option check-seconds=long", "long for option check-seconds: expected a number"),
-        ("--option ops-per-key-min=300", "the first must not be larger"),
+        ("--option ops-per-key-min=300", "must not exceed ops-per-key-max"),
         ("--option snapshot-every=many", "snapshot-every"),
         (
             "--option entries-per-append=0",
@@ -146,10 +146,10 @@ def test_invalid_values_are_rejected(arguments: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("--nemesis loss", "'loss' is not possible on local: on a TCP proxy a lost packet"),
-        ("--nemesis kill,reordering", "use --on sim, or --on docker or ssh"),
-        ("--nemesis partition -o proxies=false", "its proxies are off; drop --option proxies"),
-        ("--nemesis delay -o proxies=false", "its proxies are off"),
+        ("--nemesis loss", "'loss' is not supported on local: the local substrate uses TCP"),
+        ("--nemesis kill,reordering", "Use --on sim, --on docker or --on ssh"),
+        ("--nemesis partition -o proxies=false", "Remove --option proxies=false"),
+        ("--nemesis delay -o proxies=false", "proxies, which are disabled"),
     ],
 )
 def test_unsupported_fault_is_rejected_before_the_run_starts(

@@ -259,7 +259,7 @@ def test_after():
     result = pytester.runpytest_subprocess(*NO_PLUGINS)
     assert result.ret == 2
     result.stdout.fnmatch_lines(
-        ["*interrupted during *::test_long; <UNKNOWN: unfinished*report.html)*"]
+        ["*interrupted during *::test_long; <UNKNOWN: the run was interrupted*report.html)*"]
     )
     assert "passed" not in result.stdout.str()
     assert len(list(pytester.path.glob("store/register/*/report.html"))) == 1

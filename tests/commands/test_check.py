@@ -169,7 +169,7 @@ READS = """\
 
 
 @pytest.mark.parametrize(
-    ("reads", "verdict", "args"),
+    ("reads", "verdict", "expected"),
     [
         ([(9000, 2)], "valid", ""),
         (
@@ -178,17 +178,21 @@ READS = """\
             "the history is invalid if the clock was correct before that point",
         ),
         ([(1, 2)], "unknown", "invalid only if that client's timestamps are trusted"),
-        ([(9000, 2), (9100, 1)], "invalid", "read 1 by process 1"),
+        (
+            [(9000, 2), (9100, 1)],
+            "invalid",
+            "process 1 read 1, although 1 had been overwritten",
+        ),
     ],
 )
 def test_client_order_is_kept_when_its_clock_is_set_back(
-    reads: list[tuple[int, int]], verdict: str, args: str, invoke: Invoke, tmp_path: Path
+    reads: list[tuple[int, int]], verdict: str, expected: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text(WRITES + "".join(READS % (at, value, at + 50) for at, value in reads))
     result = invoke("check", path, "--model", "register", "--json")
     row = json.loads(result.stdout)
-    assert (row["verdict"], args in verdict_of(row)) == (verdict, True), verdict_of(row)
+    assert (row["verdict"], expected in verdict_of(row)) == (verdict, True), verdict_of(row)
     if reads:
         assert "the clock of process a was set back at line 3" in result.stderr
 
@@ -210,14 +214,14 @@ def test_cas_that_returned_false_observed_a_different_value(
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "args"),
+    ("key", "value", "expected"),
     [
-        ("1", 5, 'key "1" is text, and one before it is a number'),
-        (1, "5", 'value "5" is text, and one before it is a number'),
+        ("1", 5, 'key "1" is a string here, but a number in an earlier event'),
+        (1, "5", 'value "5" is a string here, but a number in an earlier event'),
     ],
 )
 def test_mixing_numbers_and_numeric_strings_is_rejected(
-    key: object, value: object, args: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
+    key: object, value: object, expected: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = tmp_path / "h.jsonl"
     write = [event(0, kind, "write", key=1, value=5) for kind in ("invoke", "ok")]
@@ -225,9 +229,11 @@ def test_mixing_numbers_and_numeric_strings_is_rejected(
     path.write_text("".join((*write, *read)))
     result = invoke("check", path, "--model", "kv")
     message = one_line(result)
-    assert (result.exit_code, args in message, "h.jsonl:4:" in message) == (2, True, True), (
-        message
-    )
+    assert (result.exit_code, expected in message, "h.jsonl:4:" in message) == (
+        2,
+        True,
+        True,
+    ), message
 
 
 def test_several_paths_give_the_worst_exit_code_and_one_json_object(
@@ -301,7 +307,7 @@ def test_file_descriptor_paths_are_checked_in_this_process(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        (JSONL.replace("READ", "1") + "{nonsense\n", ":5: not JSON"),
+        (JSONL.replace("READ", "1") + "{nonsense\n", ":5: invalid JSON"),
         (JSONL.replace("READ", "1").replace('"ok"', '"okay"', 1), ":2: not an operation"),
         (
             JSONL.replace("READ", "1").replace('"process":0', '"process":true', 1),
@@ -355,7 +361,7 @@ def test_unrecognized_file_format_is_reported(
     path = tmp_path / "picture"
     path.write_bytes(b"\x89PNG\r\n\x1a\n" + bytes(50))
     result = invoke("check", path, "--model", "register")
-    assert "not a history in any known form" in one_line(result)
+    assert "cannot detect the format of this history" in one_line(result)
     assert result.exit_code == 2
 
 
@@ -444,7 +450,7 @@ def test_truncated_run_is_invalid_or_unfinished(
             remaining_lines = full_history[: cut + 1].count(b"\n")
             assert row["ops"] <= remaining_lines <= lines
             if cut and full_history[cut - 1 : cut] != b"\n" != full_history[cut : cut + 1]:
-                assert "the last line has no newline and was dropped" in result.stderr
+                assert "ignored an incomplete last line" in result.stderr
             verdicts.add((run, row["verdict"]))
     assert (invalid_run, "invalid") in verdicts
     assert (invalid_run, "unknown") in verdicts
@@ -464,10 +470,10 @@ def test_a_run_without_a_history_is_unfinished(invoke: Invoke, valid_run: Path) 
 @pytest.mark.parametrize(
     ("spec", "message"),
     [
-        *((text, "spec.json: not a test's spec") for text in ("", "[]", "{", '{"workload":3}')),
+        *((text, "spec.json: invalid test spec") for text in ("", "[]", "{", '{"workload":3}')),
         (
             {"format": 99, "of_the_future": [1]},
-            "by a newer splitbrain (format 99, this one reads",
+            "newer version of splitbrain (format 99; this version reads",
         ),
         ({"workload": "nosuch"}, "unknown workload"),
         ({"system": "nosuch"}, "unknown system"),
@@ -496,7 +502,7 @@ def test_path_that_is_not_a_run_is_reported(
 ) -> None:
     (tmp_path / "empty").mkdir()
     result = invoke(verb, tmp_path / "empty")
-    assert "not a run directory (it has no spec.json)" in one_line(result)
+    assert re.search(r"not a run directory \(.*no spec.json\)", one_line(result))
     assert result.exit_code == 2
     result = invoke(verb, tmp_path / "nowhere")
     assert str(tmp_path / "nowhere") in one_line(result)
@@ -564,8 +570,8 @@ IDS_EDN = """\
 """
 
 
-def write_history(path: Path, text: str, **args: str) -> Path:
-    for name, value in args.items():
+def write_history(path: Path, text: str, **replacements: str) -> Path:
+    for name, value in replacements.items():
         text = text.replace(name, value)
     path.write_text(text)
     return path
@@ -613,7 +619,8 @@ def test_set_history_in_json_lines_with_a_report(invoke: Invoke, tmp_path: Path)
     )
     result = invoke("check", path, "--model", "set", "--report", tmp_path / "r.html")
     assert result.exit_code == 1, result.output
-    assert "INVALID: a lost element of key 3: the add of 1 by process 0" in result.stdout
+    assert "INVALID: lost element on key 3\n" in result.stdout
+    assert "process 0 added 1" in result.stdout
     assert "lost element" in (tmp_path / "r.html").read_text()
 
 
@@ -634,7 +641,7 @@ def test_unique_ids(other: str, code: int, invoke: Invoke, tmp_path: Path) -> No
         ("--model set --initial 3", "--initial does not apply to --model set"),
         ("--model set --engine wgl", "--engine does not apply to --model set"),
         ("--model sett", "unknown model 'sett'; did you mean set"),
-        ("--model unique-ids", "h.edn:1: unique-ids has no function 'add'"),
+        ("--model unique-ids", "h.edn:1: unique-ids does not support the function 'add'"),
     ],
 )
 def test_options_and_operations_of_other_models_are_rejected(

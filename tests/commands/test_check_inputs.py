@@ -105,15 +105,18 @@ PACKED = gzip.compress(BANK.encode())
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (PACKED + PACKED, "VALID: 2 successful operations"),
+        (PACKED + PACKED, "\n2 operations\n"),
         (gzip.compress(BANK.encode("utf-16")), "VALID"),
-        (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: field value"),
-        (gzip.compress(b'\n{"process":0,"type":"invoke","f":"x"}\n'), "h.gz:2: a bank has no"),
+        (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: invalid value"),
+        (
+            gzip.compress(b'\n{"process":0,"type":"invoke","f":"x"}\n'),
+            "h.gz:2: a bank does not support",
+        ),
         (gzip.compress(BANK.encode() + b"{:type"), "h.gz:3: "),
-        (PACKED[:-9], "h.gz: the gzip data are truncated"),
-        (PACKED[:-8] + bytes(8), "h.gz: the gzip data are damaged"),
-        (gzip.compress(PACKED), "h.gz: is compressed with gzip"),
-        (gzip.compress(b" " * (1 << 20)) * 10_000, "expands to more than 200 times"),
+        (PACKED[:-9], "h.gz: the gzip data is truncated"),
+        (PACKED[:-8] + bytes(8), "h.gz: the gzip data is corrupt"),
+        (gzip.compress(PACKED), "h.gz: the file is compressed with gzip"),
+        (gzip.compress(b" " * (1 << 20)) * 10_000, "decompresses to more than 200 times"),
     ],
     ids=range(9),
 )
@@ -121,13 +124,15 @@ def test_gzip_files_are_read_or_rejected(data: bytes, message: str, invoke: Invo
     Path("h.gz").write_bytes(data)
     result = invoke("check", "h.gz", "--model", "bank")
     assert message in result.output
-    assert result.exit_code == (0 if "VALID" in message else 2)
+    assert result.exit_code == (0 if message in ("VALID", "\n2 operations\n") else 2)
 
 
 def test_the_expanded_size_is_limited(invoke: Invoke, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copies, "EXPANDED_BYTES_MAX", 1 << 20)
     Path("h.gz").write_bytes(gzip.compress(b" " * (2 << 20)))
-    assert "expands to more than 1 MiB" in invoke("check", "h.gz", "--model", "bank").stderr
+    assert (
+        "decompresses to more than 1 MiB" in invoke("check", "h.gz", "--model", "bank").stderr
+    )
 
 
 def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
@@ -136,7 +141,7 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
     writer.start()
     result = invoke("check", "pipe", "--model", "g-counter")
     writer.join()
-    assert "pipe:2: field value" in result.stderr
+    assert "pipe:2: invalid value" in result.stderr
 
 
 # --- the format of Plume, AWDIT and PolySI --------------------------------------------------------
@@ -149,16 +154,16 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
         ("w(1,1,0,0) r(1,0,0,1)", "", 1, "INVALID"),
         ("w(1,1,0,0) r(1,0,0,1)", "--level serializable", 0, "VALID"),
         ("r(1,0,0,1) r(2,0,1,1) w(2,1,0,1) w(1,1,1,1)", "", 1, "write skew"),
-        ("w(1,0,0,0) w(2,0,0,0) r(1,0,0,1) w(1,1,0,1)", "", 0, "taken as the initial state"),
+        ("w(1,0,0,0) w(2,0,0,0) r(1,0,0,1) w(1,1,0,1)", "", 0, "treated as the initial state"),
         ("w(1,5,0,-1) r(1,5,1,1)", "--level read-committed", 1, "G1a"),
         ("w(1,5,0,-1) w(1,5,0,-1) w(1,5,0,1) r(1,5,1,2) r(1,9,1,-1)", "", 0, "VALID"),
-        ("w(1,5,0,0) r(1,6,1,1)", "", 1, "garbage read"),
-        ("w(1,0,0,0) w(2,1,0,0) r(1,0,1,1)", "", 2, "h.txt:3: this read of 0 may have seen"),
+        ("w(1,5,0,0) r(1,6,1,1)", "", 1, "read of an unwritten value"),
+        ("w(1,0,0,0) w(2,1,0,0) r(1,0,1,1)", "", 2, "h.txt:3: this read of 0 is ambiguous"),
         ("w(1,5,0,0) r(1,5,1,1) w(1,5,1,2)", "", 2, "h.txt:3: "),
-        ("w(1,5,0,0) r(1,5,1)", "", 2, "h.txt:2: expected r(key,value,session,transaction)"),
+        ("w(1,5,0,0) r(1,5,1)", "", 2, "h.txt:2: invalid line 'r(1,5,1)': expected r(key,"),
         ("w(1,5,0,0)", "--level strict-serializable", 2, "depends on real time"),
         ("w(1,5,0,0)", "--versions realtime", 2, "depends on real time"),
-        ("w(1,5,0,0)", "--independent", 2, "--independent does not apply"),
+        ("w(1,5,0,0)", "--independent", 2, "--independent is not supported"),
     ],
 )
 def test_plume_format(lines: str, args: str, code: int, message: str, invoke: Invoke) -> None:

@@ -50,9 +50,9 @@ def test_custom_model_is_used(second, code, invoke, tmp_path):
 @pytest.mark.parametrize(
     ("returned", "problem"),
     [
-        ("5", "apply returned 5, not (state, result), nor None"),
+        ("5", "apply returned 5; expected (state, result), or None"),
         ("[], 1", "it returned [], not a hashable state"),
-        ("state + 1, 1", "take is observing, and changed the state to 1"),
+        ("state + 1, 1", "take is listed in observing, but it changed the state to 1"),
         ("1 / 0", "mine.py:18: ZeroDivisionError: division by zero"),
     ],
 )
@@ -65,7 +65,7 @@ def test_model_bug_is_reported_with_the_operation(
     assert result.exit_code == 2
     message = one_line(result)
     assert message.startswith(f"{path}:1: model tickets, Odd (")
-    assert "broke its contract in step, asked for take -> 1 in state 0: " in message
+    assert "failed in step for take -> 1 in state 0: " in message
     assert problem in message
 
 
@@ -76,25 +76,30 @@ def test_looping_model_is_stopped_by_the_budget(loop, invoke, tmp_path):
     limits = ["--budget-seconds", 0.5, "--budget-mb", 300]
     result = invoke("check", path, "--load", tmp_path / "mine.py", "--model", "odd", *limits)
     assert result.exit_code == 3, result.output
-    assert "UNKNOWN: undecided within the budget" in result.stdout
+    assert "UNKNOWN: the checker ran out of " in result.stdout
 
 
 @pytest.mark.parametrize(
     ("model", "events", "line", "problem"),
     [
-        ("fifo-queue", TAKE, 1, "has no function 'take'; it knows dequeue, drain, enqueue"),
-        ("stack", [("invoke", "push", None)], 1, "push without a value"),
+        (
+            "fifo-queue",
+            TAKE,
+            1,
+            "does not support the function 'take', only dequeue, drain, enqueue",
+        ),
+        ("stack", [("invoke", "push", None)], 1, "this push has no value"),
         (
             "sequential-set",
             [("invoke", "contains", 3), ("ok", "contains", 3)],
             2,
-            "contains returns true or false, not 3",
+            "contains must return true or false, not 3",
         ),
         (
             "lock",
             [("invoke", "acquire", 3), ("ok", "acquire", 3), ("invoke", "release", None)],
             3,
-            "names the owner 3, and the release at event 2 names none",
+            "names the owner 3, but the release at event 2 names no owner",
         ),
     ],
 )
@@ -128,4 +133,4 @@ def test_error_in_a_run_names_its_history_file(invoke, one_line, finished):
     assert result.exit_code == 2
     message = one_line(result)
     assert message.startswith(f"{run}/history.jsonl:")
-    assert "model stack has no function" in message
+    assert "model stack does not support the function" in message

@@ -50,7 +50,8 @@ def test_verdict_depends_on_the_level(
     args = ("check", path, "--txn", model)
     result = invoke(*args, "--level", "serializable")
     assert result.exit_code == 1
-    assert "write skew: T1 before T2, because T1 read key " in result.stdout
+    assert "INVALID: write skew (G2-item)\n" in result.stdout
+    assert "T1 must precede T2: T1 read key " in result.stdout
     result = invoke(*args, "--level", "snapshot-isolation", "--json")
     row = json.loads(result.stdout)
     assert (result.exit_code, row["verdict"]) == (0, "valid")
@@ -63,23 +64,23 @@ def test_verdict_depends_on_the_level(
 @pytest.mark.parametrize(
     ("old", "new", "line", "problem"),
     [
-        ('"x",1', '"x",1],["w","x",1', 4, '1 is written to key "x" a second time'),
+        ('"x",1', '"x",1],["w","x",1', 4, '1 is written to key "x" twice'),
         ('["r","x",', '["append","x",', 3, 'unknown micro-operation "append"'),
         (
             '"ok","f":"txn","value":[["r","x",null',
             '"ok","f":"txn","value":[["r","x",[7]',
             3,
-            "must hold",
+            "must be a number, a string or null",
         ),
-        ('["w","y",1]', '["w","y",null]', 3, "null is the state before all writes"),
+        ('["w","y",1]', '["w","y",null]', 3, "null is the initial state"),
         (
             '"ok","f":"txn","value":[["r","x",null],["w","y",1]]',
             '"ok","f":"txn","value":[["r","x",null],["w","y",2]]',
             3,
-            '["w","y",2] is the answer',
+            'the completion has ["w","y",2]',
         ),
-        ('"value":[["r","x",null],["w","y",1]]', '"value":3', 3, "is no transaction"),
-        ('["r","y",', '["r",5,', 4, "key 5 is a number, and one before it is text"),
+        ('"value":[["r","x",null],["w","y",1]]', '"value":3', 3, "invalid value 3 for txn"),
+        ('["r","y",', '["r",5,', 4, "key 5 is a number, but an earlier key is a string"),
         ('"process":1,"type":"invoke"', '"process":2,"type":"invoke"', 4, "without an open"),
     ],
 )
@@ -100,27 +101,32 @@ def test_malformed_register_transactions_are_rejected(
 @pytest.mark.parametrize(
     ("old", "new", "line", "problem"),
     [
-        ('"x",1', '"x",1],["append","x",1', 4, '1 is appended to key "x" a second time'),
+        ('"x",1', '"x",1],["append","x",1', 4, '1 is appended to key "x" twice'),
         ('["r","x",', '["w","x",', 3, 'unknown micro-operation "w"'),
-        ('["r","x",[]]', '["r","x",7]', 3, "a read must hold a list or null"),
-        ('[]],["append","y",1]', '[]],["append","y",2]', 3, '["append","y",2] is the answer'),
+        ('["r","x",[]]', '["r","x",7]', 3, "a read must be a list or null"),
+        (
+            '[]],["append","y",1]',
+            '[]],["append","y",2]',
+            3,
+            'the completion has ["append","y",2]',
+        ),
         (
             '[]],["append","y",1]',
             "[]]",
             3,
-            '["append","y",1] was invoked, and the answer lacks it',
+            '["append","y",1], which is missing from the completion',
         ),
         (
             '["r","y",[]]',
             '["r","y",["1"]]',
             4,
-            'element "1" is text, and one before it is a number',
+            'element "1" is a string here, but a number in an earlier event',
         ),
-        ('["r","x",[]]', '["r","x"]', 3, "is not [function, key, value]"),
-        ('"value":[["r","x",[]],["append","y",1]]', '"value":3', 3, "is no transaction"),
-        ('["r","x",[]]', '["r","x",[[1]]]', 3, "holds something that is neither number nor"),
-        ('["r","y",', '["r",5,', 4, "key 5 is a number, and one before it is text"),
-        ('["r","y",', '["r",null,', 4, "key null is neither a whole number nor text"),
+        ('["r","x",[]]', '["r","x"]', 3, "expected [function, key, value]"),
+        ('"value":[["r","x",[]],["append","y",1]]', '"value":3', 3, "invalid value 3 for txn"),
+        ('["r","x",[]]', '["r","x",[[1]]]', 3, "an element that is neither a number nor"),
+        ('["r","y",', '["r",5,', 4, "key 5 is a number, but an earlier key is a string"),
+        ('["r","y",', '["r",null,', 4, "key null: expected an integer or a string"),
         ('"process":1,"type":"invoke"', '"process":2,"type":"invoke"', 4, "without an open"),
     ],
 )
@@ -230,4 +236,4 @@ def test_run_can_be_checked_from_client_observations_alone(
         "check", run, "--txn", "list-append", "--level", "strong-snapshot-isolation"
     )
     assert result.exit_code == 0, result.stdout
-    assert "strong-snapshot-isolation holds" in result.stdout
+    assert "satisfies strong-snapshot-isolation" in result.stdout

@@ -164,27 +164,27 @@ def test_values_affect_the_verdict(options, script, code, invoke, tmp_path):
     [
         ("register", "write 1 -> 2; read -> 1", 2, 'field "value" of this write response is 2'),
         ("register", "write 1; read :x -> 1", 3, "read takes no argument"),
-        ("register", "write 1; read -> 1, :key :x", 4, 'field "key" of this read response'),
+        ("register", "write 1; read -> 1, :key :x", 4, 'this read response has the key "x"'),
         ("cas-register", "write 1; cas [1 2] -> 7", 4, "cas response is 7"),
         ("cas-register", "write 1; delete 1", 3, "a delete takes no argument"),
-        ("counter", "add 1 -> :busy", 2, "an add returns the new sum"),
+        ("counter", "add 1 -> :busy", 2, "an add must return the new sum"),
         ("counter", "add 2 -> 0; add 1 -> 2", 2, "the sum before the add"),
         ("fifo-queue", "enqueue 1 -> :full", 2, 'enqueue response is "full"'),
         ("fifo-queue", "enqueue 1; dequeue 2 -> 1", 3, "dequeue takes no argument"),
-        ("fifo-queue", "drain -> 3", 2, "a drain returns a list"),
+        ("fifo-queue", "drain -> 3", 2, "a drain must return a list"),
         ("fifo-queue --order n", "enqueue 1 -> {:n 1, :size 4}", 2, "enqueue response"),
-        ("stack", "drain -> []", 1, "has no function 'drain'"),
+        ("stack", "drain -> []", 1, "does not support the function 'drain'"),
         ("sequential-set", "add 5 -> 0", 2, "whether the set changed"),
         ("sequential-set", "add 5; read -> [5 5]", 4, "an element twice"),
-        ("multi-register", "txn [[:r :x nil]] -> true", 2, "returns its reads"),
+        ("multi-register", "txn [[:r :x nil]] -> true", 2, "must return its reads"),
         ("mutex", "acquire -> 7", 2, "--model fenced-lock"),
         ("lock", "acquire {:ttl 5}", 1, 'field "ttl" of this acquire request is 5'),
         ("lock", 'acquire {:client "a"} -> {:client "b"}', 2, 'names the owner "b"'),
         ("fenced-lock", "acquire -> 1; release -> 2", 4, "the fence of a release"),
         ("semaphore --initial 3", "acquire 2 -> 1", 2, "acquire response is 1"),
-        ("semaphore --initial 3", "acquire 0", 1, "a number of permits"),
+        ("semaphore --initial 3", "acquire 0", 1, "a positive number of permits"),
         pytest.param(
-            "register", f"write {'[' * 300}{']' * 300}", 1, "nested deeper", id="deep"
+            "register", f"write {'[' * 300}{']' * 300}", 1, "nested more than", id="deep"
         ),
         ("counter", "add [:a 1]", 1, "add --independent"),
     ],
@@ -202,7 +202,7 @@ def test_other_values_are_rejected_with_line_and_field(
 @pytest.mark.parametrize(
     ("options", "script", "problem"),
     [
-        ("counter --initial [1]", "read -> 1", "(--initial) is a number, not [1]"),
+        ("counter --initial [1]", "read -> 1", "invalid value [1] for --initial"),
         ('fifo-queue --initial {"a":1}', "dequeue -> 1", "a list of elements"),
         ("lock --initial 1", "acquire", "--initial does not apply"),
         ("stack --nil-reads wildcard", "pop -> nil", "--nil-reads does not apply"),

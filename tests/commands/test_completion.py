@@ -100,7 +100,7 @@ def test_tab_completes_the_command_line(name: str, tmp_path: Path) -> None:
         ("run kv --on ", ["docker", "local", "netns", "sim", "ssh"]),
         ("run kv --nemesis pause,pa", ["pause,partition"]),
         ("run kv --bug ack-on-app", ["ack-on-append"]),
-        ("run kv -o targets=leader,minor", ["targets=leader,minority"]),
+        ("run kv -o check=rep", ["check=replicas"]),
         ("run kv -o guarantee=ev", ["guarantee=eventual"]),
         ("run kv -o no-such-option=", []),
         ("run kv --sto", ["--stop-on-anomaly"]),

@@ -63,7 +63,7 @@ def check_unfinished(invoke: Invoke, run: Path) -> None:
     result = invoke("check", run)
     assert "Traceback" not in result.stderr
     assert result.exit_code == 3, result.output
-    assert "UNKNOWN: unfinished" in result.stdout
+    assert "UNKNOWN: the run was interrupted" in result.stdout
 
 
 def test_killed_run_leaves_a_readable_history_and_heal_stops_its_nodes(

@@ -85,7 +85,7 @@ def test_summary_fits_on_one_screen(tmp_path: Path) -> None:
 
 def test_missing_docker_engine_is_reported(tmp_path: Path) -> None:
     nowhere = {"DOCKER_HOST": f"unix://{tmp_path}/nothing.sock"}
-    message = f"no Docker engine answers at unix://{tmp_path}/nothing.sock: start it"
+    message = f"cannot connect to the Docker engine at unix://{tmp_path}/nothing.sock. Start it"
     assert_docker_unavailable(rows(call(tmp_path, "doctor", "--details", **nowhere)), message)
     assert_run_is_rejected(tmp_path, message, **nowhere)
 
@@ -93,7 +93,7 @@ def test_missing_docker_engine_is_reported(tmp_path: Path) -> None:
 def test_missing_python_package_is_reported(
     tmp_path: Path, invoke: Callable[..., Result]
 ) -> None:
-    message = "the Python package docker is missing: pip install 'splitbrain[docker]'"
+    message = "docker, which is not installed. Run: pip install 'splitbrain[docker]'"
     statuses = rows(call(tmp_path, "doctor", "--details", tool=WITHOUT_PACKAGES))
     assert_docker_unavailable(statuses, message)
     missing = "the Python package psycopg is missing: pip install 'splitbrain[postgres]'"
@@ -117,7 +117,7 @@ def test_missing_docker_permission_is_reported(tmp_path: Path) -> None:
         call(Path("/"), "doctor", "--details", tool=[*nobody, *COMMAND], HOME=str(tmp_path))
     )
     assert_docker_unavailable(
-        statuses, f"no permission to use the Docker engine at unix://{socket}: join the group"
+        statuses, f"no permission to use the Docker engine at unix://{socket}. Add your user"
     )
 
 

@@ -52,8 +52,8 @@ def test_single_key_export_is_valid_knossos_input(
 ) -> None:
     full_edn, edn = tmp_path / "whole.edn", tmp_path / "one.edn"
     result = invoke("export", invalid_run, "--format", "edn", "-o", full_edn)
-    assert "each value is [key value]" in result.stderr
-    assert "events of the harness itself are left out" in result.stderr
+    assert "values are [key value] pairs" in result.stderr
+    assert "internal events of the harness" in result.stderr
     assert not {op.f for op in read_edn(full_edn)} & {"replicas", "phase", "probes"}
     row = json.loads(invoke("check", invalid_run, "--json").stdout)
     invalid_key = row["anomalies"][0]["key"]
@@ -71,7 +71,7 @@ def test_single_key_export_is_valid_knossos_input(
     assert verdicts[invalid_key] == 1
     assert set(verdicts.values()) <= {0, 1}
     result = invoke("export", invalid_run, "--format", "edn", "--key", "nosuch")
-    assert (result.exit_code, "no operation has it; keys are" in result.stderr) == (2, True)
+    assert (result.exit_code, "the keys are" in result.stderr) == (2, True)
 
 
 def test_completions_without_values_inherit_the_invocation_value(
@@ -104,7 +104,7 @@ def test_truncated_last_line_is_reported(invoke: Invoke, tmp_path: Path) -> None
     path.write_text('{"process":0,"type":"invoke","f":"read"}\n{"proc')
     result = invoke("export", path, "--format", "edn")
     assert result.exit_code == 0
-    assert "h.jsonl:2: the last line has no newline" in result.stderr
+    assert "h.jsonl:2: ignored an incomplete last line" in result.stderr
 
 
 def test_unreadable_input_and_unwritable_output_are_reported(
@@ -115,7 +115,7 @@ def test_unreadable_input_and_unwritable_output_are_reported(
     bad = tmp_path / "h.edn"
     bad.write_text("{:process 0, :type :ok\n:f :read")
     for args, code, message in (
-        ([bad, "--format", "jsonl"], 2, "h.edn:1: { is not closed"),
+        ([bad, "--format", "jsonl"], 2, "h.edn:1: { is never closed"),
         (["none", "--format", "edn"], 2, "no such file"),
         ([tmp_path, "--format", "edn"], 2, "not a run directory"),
         ([path, "--format", "xml"], 2, "xml"),

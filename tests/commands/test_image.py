@@ -44,7 +44,9 @@ def test_missing_engine_is_reported_in_one_line_with_exit_4(invoke: Invoke) -> N
     assert result.exit_code == 4
     assert result.stdout == ""
     assert len(result.stderr.splitlines()) == 1
-    assert result.stderr.startswith("splitbrain: no Docker engine answers at unix:///")
+    assert result.stderr.startswith(
+        "splitbrain: cannot connect to the Docker engine at unix:///"
+    )
     json_result = invoke("image", "build", "--json")
     assert json_result.exit_code == 4
     assert json.loads(json_result.stdout)["summary"] == result.stderr.strip().removeprefix(

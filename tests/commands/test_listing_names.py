@@ -10,7 +10,7 @@ def test_product_names_keep_their_capitals() -> None:
     first_words = {
         row[0]: row[1].split()[0].rstrip(":,") for row in listing("systems", catalog.builtin())
     }
-    names = ("postgres", "mariadb", "rabbitmq", "zookeeper", "redis", "etcd", "minitikv")
+    names = ("postgres", "mariadb", "redis", "valkey", "minitikv")
     assert [first_words[name] for name in names] == [
-        "PostgreSQL", "MariaDB", "RabbitMQ", "ZooKeeper", "Redis", "etcd", "the",
+        "PostgreSQL", "MariaDB", "Redis", "Valkey", "the",
     ]  # fmt: skip

@@ -77,9 +77,9 @@ NEMESES = {"rotten": Rotten}
 
 
 OWN = """
-async def nothing(world, node):
+async def nothing(context, node):
     pass
-async def Rotten(world, node):
+async def Rotten(context, node):
     return "yes"
 
 NEMESES = {"rotten": splitbrain.fault("rot", nothing, nothing, Rotten)}
@@ -91,33 +91,33 @@ NEMESES = {"rotten": splitbrain.fault("rot", nothing, nothing, Rotten)}
     [
         pytest.param(
             CLIENT,
-            ("client Rotten (", "process should stay ", ", was 99",
-             "type should be ok or fail or info, was 'maybe'",
-             "error should be a string or None, was 7", "value cannot be written as JSON",
-             "invocation Op(", "completion Op("),
+            ("client Rotten (", "process must remain ", ", but is 99",
+             "type must be ok or fail or info, not 'maybe'",
+             "error must be a string or None, not 7", "value cannot be written as JSON",
+             "invocation was Op(", "completion was Op("),
             29,
             id="client",
         ),
         pytest.param(
             GENERATOR,
-            ("generator Rotten (", "gave Op(", "process should be 9, was 99",
-             "type should be invoke, was 'ok'", "f should be a string, was 3",
-             "time_ns should be 0 or more", "value cannot be written as JSON",
-             "what follows is 'nothing', no generator"),
+            ("generator Rotten (", "invalid operation Op(", "process must be 9, not 99",
+             "type must be invoke, not 'ok'", "f must be a string, not 3",
+             "time_ns must be at least 0", "value cannot be written as JSON",
+             "the successor must be a generator, not 'nothing'"),
             10,
             id="generator",
         ),
         pytest.param(
             INJECTOR,
-            ("fault Rotten (", "in start: targets should be a list of names, was 'n1'",
-             "parameters should be a mapping, was []", "Expected `bool | null`, got `str`",
-             "proof 7: ", "the operation has the id rot-1"),
+            ("fault Rotten (", "in start: targets must be a list of names, not 'n1'",
+             "parameters must be a mapping, not []", "Expected `bool | null`, got `str`",
+             "proof 7: ", "the injection's id is rot-1"),
             30,
             id="injector-start",
         ),
         pytest.param(
             OWN,
-            ("fault 'rot' broke its contract: seen=Rotten (", "gave 'yes' for n"),
+            ("fault 'rot' violated its contract: probe=Rotten (", "returned 'yes' for n"),
             30,
             id="fault",
         ),
@@ -157,9 +157,9 @@ def line_of_rotten(text: str) -> int:
 
 
 ROT = """import splitbrain
-async def hurt(world, node): await world.nme(node)
-async def other(world, node): return False
-NEMESES = {'rot': splitbrain.fault('rot', hurt, other, other)}
+async def inject(context, node): await context.nme(node)
+async def other(context, node): return False
+NEMESES = {'rot': splitbrain.fault('rot', inject, other, other)}
 """
 
 
@@ -171,13 +171,13 @@ NEMESES = {'rot': splitbrain.fault('rot', hurt, other, other)}
             ROT,
             "register --nemesis rot",
             4,
-            "mine.py:2: AttributeError: 'World' object has no attribute 'nme'; each of 2 calls",
+            "mine.py:2: AttributeError: 'RunContext' object has no attribute 'nme'; all 2 calls",
         ),
         (
-            ROT.replace("return False", "return world.nme"),
+            ROT.replace("return False", "return context.nme"),
             "register --nemesis rot",
             4,
-            "mine.py:3: AttributeError: 'World' object has no attribute 'nme'; each of 2 calls",
+            "mine.py:3: AttributeError: 'RunContext' object has no attribute 'nme'; all 2 calls",
         ),
     ],
 )
@@ -217,7 +217,7 @@ def test_program_that_does_not_listen_is_reported_with_the_expected_address(
     options = ["--load", "silent.py", "--nodes", "1", "--option", "ready-seconds=1"]
     result = invoke("run", "register", "--system", "silent", *options)
     assert result.exit_code == 4, result.output
-    assert "does not serve after 1 s (n1 at 127.0.0.1:" in result.stderr
+    assert "was not ready after 1 s (n1 at 127.0.0.1:" in result.stderr
 
 
 @pytest.mark.parametrize("args", ["mine", "register --nemesis rot", "register --system mine"])

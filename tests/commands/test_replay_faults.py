@@ -269,13 +269,14 @@ def test_all_unsupported_faults_are_listed_before_the_run_starts(
     assert result.exit_code == 4
     line = one_line(result)
     assert f"scheduled faults in {path} are not supported on local: " in line
-    assert "loss (lines 2, 6), duplication (line 5): on a TCP proxy" in line
-    assert line.endswith("use --on sim, or --on docker or ssh, where packets can be lost; "
-                         "--skip-unsupported leaves them out")  # fmt: skip
+    assert (
+        "loss (lines 2, 6), duplication (line 5): the local substrate uses TCP proxies" in line
+    )
+    assert line.endswith("--on ssh. To skip them, add --skip-unsupported")
     assert not Path("store").exists(), "nothing was started"
     result = invoke("run", "register", "-o", "proxies=false", "--faults", path)
     assert (
-        "partition (line 1), delay (line 5): its proxies are off; drop --option proxies=false"
+        "partition (line 1), delay (line 5): network faults require proxies, which are disabled"
         in one_line(result)
     )
     assert (
@@ -323,13 +324,15 @@ def test_skipped_faults_appear_in_the_terminal_the_result_and_the_report(
     for _ in range(2):
         completed = invoke(*args, "--faults", *fault_arguments)
         assert completed.exit_code == 0, completed.output
-        message = "2 scheduled faults left out: partition 2\u00d7: it needs 4 nodes or more"
+        message = (
+            "skipped 2 scheduled faults (partition 2\u00d7): at least 4 nodes are required"
+        )
         assert message in completed.stdout
         run = latest(Path("store"))
         result = json.loads((run / "result.json").read_bytes())
         earned = result["checkers"]["earned"]
         assert earned["stats"]["left_out"] == {"partition": 2}
-        assert earned["summary"].endswith("(scheduled faults left out: 2)")
+        assert earned["summary"].endswith("(scheduled faults skipped: 2)")
         assert message in (run / "report.html").read_text()
         assert [request.f for request, _ in requests_and_completions(run)] == [
             "start-kill",

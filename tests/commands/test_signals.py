@@ -66,7 +66,7 @@ def test_one_signal_heals_checks_and_reports(
     child.send_signal(which)
     code, out, _ = end_of(child)
     assert code == 3
-    assert "UNKNOWN: unfinished" in out
+    assert "UNKNOWN: the run was interrupted" in out
     assert time.monotonic() - begin_s < 30
     assert not open_faults(run), "each fault was stopped, and its stop recorded"
     assert json.loads((run / "result.json").read_text())["reason"] == "unfinished"

@@ -32,8 +32,8 @@ def test_first_bad_run_and_its_commit_are_shown(invoke, store: Path):
         "register on minitikv, local, kill, 5 nodes, 10 workers, 100/s, 60 s: 3 runs"
         in result.stdout
     )
-    assert "Bad since 3f2a1c07d2" in result.stdout
-    assert "good until 9be01d7c44" in result.stdout
+    assert "Failing since 3f2a1c07d2" in result.stdout
+    assert "last pass before that was 9be01d7c44" in result.stdout
 
 
 def test_run_with_a_different_time_limit_forms_its_own_series(invoke, store: Path):
@@ -56,5 +56,5 @@ def test_json_output_matches_the_schema(invoke, store: Path):
 def test_unknown_name_error_lists_the_existing_names(invoke, store: Path):
     result = invoke("trends", "registre", "--results-dir", store)
     assert result.exit_code == 2
-    assert "it has register" in result.stderr
+    assert "It contains: register" in result.stderr
     assert invoke("trends", "register", "--results-dir", store / "none").exit_code == 2

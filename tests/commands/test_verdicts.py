@@ -59,7 +59,7 @@ def test_scheduled_fault_that_was_never_injected_gives_unknown(
         schedule.write_text(line % second)
         result = run(invoke, f"--time-limit 3 --faults {schedule} --seed 3")
         assert result.exit_code == code, result.stdout
-    assert "no effect: the scheduled fault kill never came" in result.stdout
+    assert "UNKNOWN: the scheduled kill fault was never injected" in result.stdout
 
 
 def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) -> None:
@@ -76,7 +76,7 @@ def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) ->
     row = json.loads(repeated.stdout)
     assert set(row) >= KEYS
     assert row["summary"] == lines[1], "the same seed gives the same anomaly"
-    assert row["details"] == lines[2:-4]
+    assert row["details"] == lines[2 : 2 + len(row["details"])]
     assert f" {row['ops']:,} operations " in row["details"][-1]
     assert (row["verdict"], row["seed"], row["ops"] > 300) == ("invalid", 2, True)
     assert {"kind", "explanation", "ops"} <= set(row["anomalies"][0])
@@ -166,7 +166,7 @@ def test_invalid_checker_result_is_reported_and_the_history_is_kept(
     result = run(invoke, "--time-limit 2 --seed 1 --load mine.py", "mine")
     assert result.exit_code == 4
     assert "Traceback" not in result.stderr
-    for message in ("checker theirs, Nonsense (", "mine.py:", "invalid without an anomaly",
+    for message in ("checker theirs, Nonsense (", "mine.py:", "an invalid verdict needs at least one anomaly",
                  "stats cannot be written", "the partial history was saved in"):  # fmt: skip
         assert message in result.stderr, result.stderr
     (directory,) = (tmp_path / "store" / "mine").iterdir()

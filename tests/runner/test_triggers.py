@@ -44,11 +44,11 @@ def run(spec: TestSpec, store: Path) -> RunResult:
 def test_only_the_necessary_fault_is_a_trigger(tmp_path: Path) -> None:
     """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
-    around = r"trigger: n\d was cut off from the others; in force: delay"
-    assert re.search(f"; {around}", finished.sentence), finished.sentence
+    faults = r"\n  trigger  n\d was partitioned from the other nodes\n  fault    delay\n"
+    assert re.search(faults, str(finished)), str(finished)
     assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()
-    assert re.search(f"T{around[1:]}. Without its trigger", page)
+    assert "The trigger was confirmed by repeating the run" in page
     assert " s (trigger)" in page, "below the diagram"
     assert 'class="band trigger f' in page, "in the diagram"
     # Checking the stored run again gives the same verdict.
@@ -68,7 +68,7 @@ def test_zero_time_limit_skips_the_search_but_keeps_the_verdict(
     options = {**SPEC.options, "trigger-seconds": 0}
     finished = run(replace(SPEC, options=options), tmp_path)
     assert finished.verdict == "invalid"
-    assert re.search(r"in force: delay and n\d was cut off from", finished.sentence)
+    assert re.search(r"\n  fault    delay\n  fault    n\d was partitioned from", str(finished))
 
 
 def test_signal_cancels_the_search_but_the_run_is_still_reported(

@@ -62,11 +62,11 @@ def _series_text(series: Series, store: Path) -> str:
         f"  {trend_text.verdict_text(series)}",
         *(f"  {text}" for text in filter(None, [trend_text.doubt_text(series)])),
         *(f"  {trend_text.shift_text(shift)}" for shift in series.shifts),
-        f"  latest   {', '.join([latest.verdict or 'no verdict', *figures])}",
+        f"  latest     {', '.join([latest.verdict or 'no verdict', *figures])}",
     ]
     trouble = series.trouble
     if trouble is not None:
-        lines.append(f"  bad run  {store / trouble.first.path}")
+        lines.append(f"  failing    {store / trouble.first.path}")
         if trouble.before is not None:
-            lines.append(f"  good run {store / trouble.before.path}")
+            lines.append(f"  last pass  {store / trouble.before.path}")
     return "\n".join(map(visible, lines))

@@ -129,8 +129,7 @@ def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
 
     >>> rows = [(2, 4.5, "kill", "n1"), (3, None, "partition", {"shape": "isolate-leader"})]
     >>> [(each.time_ns // 10**8, each.f, each.id) for each in schedule_of_rows(rows).faults]
-    [(20, 'start-kill', 'kill-1'), (30, 'start-partition', 'partition-2'), (45, 'stop-kill',
-    'kill-1')]
+    [(20, 'start-kill', 'kill-1'), (30, 'start-partition', 'partition-2'), (45, 'stop-kill', 'kill-1')]
 
     A row can also be a mapping with the same fields as a line in a schedule file.
 
