@@ -48,9 +48,9 @@ def test_zipf_ranks_have_the_expected_frequencies(count: int, skew: float) -> No
     assert set(counts) <= set(range(count))
     total = sum((rank + 1) ** -skew for rank in range(count))
     for rank in range(min(count, 10)):
-        share = (rank + 1) ** -skew / total
-        deviation = math.sqrt(DRAWS * share * (1 - share))
-        assert abs(counts[rank] - DRAWS * share) <= 6 * deviation
+        probability = (rank + 1) ** -skew / total
+        deviation = math.sqrt(DRAWS * probability * (1 - probability))
+        assert abs(counts[rank] - DRAWS * probability) <= 6 * deviation
 
 
 @pytest.mark.parametrize("mean", [1e-3, 1.0, 40.0])
@@ -79,8 +79,10 @@ def test_weighted_chooses_in_proportion_to_the_weights() -> None:
     counts = collections.Counter(draws.weighted(weights) for _ in range(DRAWS))
     assert counts["never"] == 0
     for name, weight in weights.items():
-        share = weight / 10
-        assert abs(counts[name] - DRAWS * share) <= 6 * math.sqrt(DRAWS * share * (1 - share))
+        probability = weight / 10
+        assert abs(counts[name] - DRAWS * probability) <= 6 * math.sqrt(
+            DRAWS * probability * (1 - probability)
+        )
 
 
 def test_nonempty_subset_is_uniform_in_size_and_order() -> None:

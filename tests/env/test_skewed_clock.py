@@ -96,9 +96,9 @@ def test_monotonic_time_never_decreases(faults, step) -> None:
     clock, now, last = SkewedClock(origin_ns=77), 0, 77
     for wait, fault in faults:
         for now in (now + wait // 2, now + wait):  # noqa: B020 - advances the time
-            shown = clock.monotonic_ns(now)
-            assert shown >= last
-            last = shown
+            reading = clock.monotonic_ns(now)
+            assert reading >= last
+            last = reading
         apply(clock, now, fault)
         assert clock.monotonic_ns(now) == last
     assert clock.monotonic_ns(now + step) >= last

@@ -160,7 +160,7 @@ def no_containers() -> str:
 
 
 @pytest.fixture
-def whole_machine() -> Iterator[None]:
+def exclusive_machine() -> Iterator[None]:
     """Run such tests one at a time, because nodes can time out if two clusters start together.
 
     Images are built by fixtures with a wider scope, so they are built before the lock is taken.
@@ -213,7 +213,12 @@ def case(request: pytest.FixtureRequest, tmp_path: Path) -> Case:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark the slow variants as deep: some contract tests over SSH, and resets in containers."""
     for item in items:
-        deep_endings = ("[docker-reset]", "[ssh-hold]", "[ssh-reset]", "close_is_idempotent[ssh]")
+        deep_endings = (
+            "[docker-reset]",
+            "[ssh-hold]",
+            "[ssh-reset]",
+            "close_is_idempotent[ssh]",
+        )
         if item.name.endswith(deep_endings):
             item.add_marker(pytest.mark.deep)
 

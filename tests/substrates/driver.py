@@ -1,7 +1,7 @@
 """A small run for journal and heal tests: ``driver.py DIRECTORY LABEL [SETTING ...] [PROGRAM]``.
 
 It performs each kind of action once on one node, and then closes the testbed. The journal's test
-hooks can kill it at any record. The program is ``sleep`` or ``restless.py``. The settings are:
+hooks can kill it at any record. The program is ``sleep`` or ``elusive.py``. The settings are:
 
 - ``wait``: wait to be killed, with the node paused and a link cut.
 - ``signals``: do not create cgroups.
@@ -26,7 +26,7 @@ from splitbrain.substrates.ssh.substrate import SshSubstrate
 
 
 def has_forked(path: Path) -> bool:
-    """Return whether ``restless.py`` has forked."""
+    """Return whether ``elusive.py`` has forked."""
     return path.exists() and {*path.read_bytes()} == {*b"gm"}
 
 
@@ -74,5 +74,5 @@ async def main(directory: str, label: str, *arguments: str) -> None:
 
 if __name__ == "__main__":
     if "signals" in sys.argv:
-        process.cgroup_places = lambda: ()
+        process.writable_cgroups = lambda: ()
     asyncio.run(main(*sys.argv[1:]))

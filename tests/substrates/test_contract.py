@@ -30,7 +30,7 @@ async def assert_cut(testbed: Testbed, cut: Cut) -> None:
     assert reached == {link: link not in cut for link in links_among(testbed.nodes)}
 
 
-async def nodes_answer(testbed: Testbed) -> None:
+async def nodes_respond(testbed: Testbed) -> None:
     assert list(testbed.nodes) == ["n1", "n2", "n3"]
     for node in testbed.nodes.values():
         assert node.state().status == "running"
@@ -232,7 +232,7 @@ async def clocks(testbed: Testbed) -> None:
 
 
 STEPS = (
-    *(nodes_answer, kill_and_restart, pause_and_resume, files_and_commands),
+    *(nodes_respond, kill_and_restart, pause_and_resume, files_and_commands),
     *(faults_add_up_and_outlast_a_restart, delay, clocks, crash),
 )
 
@@ -294,13 +294,13 @@ def both_ways(group, rest) -> Cut:
 
 SHAPES = {
     "halves": both_ways(["n1", "n2"], ["n3", "n4", "n5"]),
-    "alone": both_ways(["n1"], ["n2", "n3", "n4", "n5"]),
+    "isolated": both_ways(["n1"], ["n2", "n3", "n4", "n5"]),
     "bridge": both_ways(["n1", "n2"], ["n4", "n5"]),
     "ring": tuple(
         (f"n{i + 1}", f"n{j + 1}") for i in range(5) for j in range(5) if (j - i) % 5 in (2, 3)
     ),
-    "deaf": tuple((f"n{i}", "n1") for i in range(2, 6)),
-    "mute": tuple(("n1", f"n{i}") for i in range(2, 6)),
+    "one-way in": tuple((f"n{i}", "n1") for i in range(2, 6)),
+    "one-way out": tuple(("n1", f"n{i}") for i in range(2, 6)),
     "one link": (("n4", "n2"),),
     "all": links_among([f"n{i + 1}" for i in range(5)]),
 }
@@ -314,7 +314,7 @@ def test_each_partition_shape_cuts_exactly_its_links(case, mode: str) -> None:
     async def body(testbed: Testbed) -> None:
         assert all((await reach(testbed, timeout_s=3)).values())
         for name, cut in SHAPES.items():
-            if mode == "reset" and name not in ("bridge", "deaf", "one link"):
+            if mode == "reset" and name not in ("bridge", "one-way in", "one link"):
                 continue
             await testbed.net.cut(name, cut)
             await assert_cut(testbed, cut)

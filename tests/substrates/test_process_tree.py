@@ -23,7 +23,7 @@ from splitbrain.substrates.tools.process_tree import ProcessTree, command
 
 pytestmark = pytest.mark.processes
 
-RESTLESS = Path(__file__).with_name("restless.py")
+ELUSIVE = Path(__file__).with_name("elusive.py")
 
 
 @pytest.fixture(params=["cgroup2", "freezer", "signals"])
@@ -39,7 +39,7 @@ def parent_cgroup(request) -> str:
 
 
 class Beats:
-    """The file to which the processes of ``restless.py`` append their letters while running."""
+    """The file to which the processes of ``elusive.py`` append their letters while running."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -87,18 +87,18 @@ def kept_program(
 
 
 @pytest.fixture
-def restless_tree(
+def elusive_tree(
     parent_cgroup, tmp_path
 ) -> Iterator[tuple[ProcessTree, Beats, subprocess.Popen[bytes]]]:
-    """``restless.py`` running under a keeper."""
+    """``elusive.py`` running under a keeper."""
     beats = Beats(tmp_path / "beats")
-    with kept_program(parent_cgroup, str(RESTLESS), str(beats.path), "fork") as (tree, keeper):
+    with kept_program(parent_cgroup, str(ELUSIVE), str(beats.path), "fork") as (tree, keeper):
         beats.wait_for_start()
         yield tree, beats, keeper
 
 
-def test_all_processes_are_frozen_resumed_and_killed_together(restless_tree) -> None:
-    tree, beats, keeper = restless_tree
+def test_all_processes_are_frozen_resumed_and_killed_together(elusive_tree) -> None:
+    tree, beats, keeper = elusive_tree
     assert beats.wait_for_letters({"g", "m"})
     assert not tree.state().still
     for _ in range(3):
@@ -117,8 +117,8 @@ def test_all_processes_are_frozen_resumed_and_killed_together(restless_tree) -> 
     assert keeper.wait() == 0
 
 
-def test_descendants_that_outlive_the_program_can_be_frozen(restless_tree) -> None:
-    tree, beats, keeper = restless_tree
+def test_descendants_that_outlive_the_program_can_be_frozen(elusive_tree) -> None:
+    tree, beats, keeper = elusive_tree
     program = json.loads(keeper.stdout.readline())["pid"]
     os.kill(program, 11)
     assert json.loads(keeper.stdout.readline()) == {"code": -11}
@@ -151,11 +151,11 @@ def test_a_chain_of_short_lived_forks_is_caught(parent_cgroup) -> None:
 
 
 def test_a_cgroup_tracks_processes_after_the_keeper_is_killed(
-    restless_tree, parent_cgroup
+    elusive_tree, parent_cgroup
 ) -> None:
     if not parent_cgroup:
         pytest.skip("without a cgroup, only the keeper tracks the processes")
-    tree, beats, keeper = restless_tree
+    tree, beats, keeper = elusive_tree
     keeper.kill()
     keeper.wait()
     assert beats.wait_for_letters({"g", "m"})
@@ -169,15 +169,15 @@ def test_node_faults_affect_all_descendants_of_the_program(
     parent_cgroup, local_case, monkeypatch, tmp_path
 ) -> None:
     monkeypatch.setattr(
-        process, "cgroup_places", lambda: (parent_cgroup,) if parent_cgroup else ()
+        process, "writable_cgroups", lambda: (parent_cgroup,) if parent_cgroup else ()
     )
     local_case.nodes, local_case.options = ("n1",), {"proxies": False}
     beats = Beats(tmp_path / "beats")
-    argv = (sys.executable, "-S", str(RESTLESS), str(beats.path))
+    argv = (sys.executable, "-S", str(ELUSIVE), str(beats.path))
 
     async def body(testbed) -> None:
         node = testbed.node("n1")
-        await node.start(Program(name="restless", argv=argv))
+        await node.start(Program(name="elusive", argv=argv))
         beats.wait_for_start()
         await node.pause()
         assert (await node.observe()).process == "stopped"

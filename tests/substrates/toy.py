@@ -54,7 +54,7 @@ class ToyShell:
         self.received[sender] = self.received.get(sender, 0) + 1
 
     def status(self) -> Mapping[str, Any]:
-        return {"ticks": self.ticks, "heard": dict(self.received), "synced": self.synced}
+        return {"ticks": self.ticks, "received": dict(self.received), "synced": self.synced}
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         if verb == "crash":
@@ -149,7 +149,7 @@ class ToyLinks:
         with contextlib.suppress(OSError, ValueError, asyncio.IncompleteReadError):
             first = await reader.readexactly(4)
             if first == b"PRI ":
-                await self.answer_pings(reader, writer)
+                await self.respond_to_pings(reader, writer)
             while line := first + await reader.readline():
                 first = b""
                 self.handle(json.loads(line))
@@ -169,7 +169,7 @@ class ToyLinks:
         elif message["number"] in self.echoes and not self.echoes[message["number"]].done():
             self.echoes[message["number"]].set_result(None)
 
-    async def answer_pings(
+    async def respond_to_pings(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Implement just enough HTTP/2 for pings: send the settings, then acknowledge each ping."""

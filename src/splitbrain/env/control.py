@@ -112,12 +112,12 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError, asyncio.CancelledError):
             while line := await _read_line(reader):
-                task = asyncio.ensure_future(self._answer(line, writer))
+                task = asyncio.ensure_future(self._respond(line, writer))
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
         writer.close()
 
-    async def _answer(self, line: bytes, writer: asyncio.StreamWriter) -> None:
+    async def _respond(self, line: bytes, writer: asyncio.StreamWriter) -> None:
         response = await self._response_to(line)
         if not writer.is_closing():
             writer.write(msgspec.json.encode(response) + b"\n")

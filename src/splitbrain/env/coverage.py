@@ -156,20 +156,20 @@ class CoveragePoint:
         name = self.name
         visits.counts[name] = visits.counts.get(name, 0) + 1
         if name in visits.waiting:
-            for strike in tuple(visits.waiting[name]):
-                strike(name, visits.node)
+            for callback in tuple(visits.waiting[name]):
+                callback(name, visits.node)
 
 
 def gathered(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
     """Return the coverage points that the modules declare, by name."""
-    places = [
-        place
+    points = [
+        point
         for module in modules
-        for place in vars(module).values()
-        if isinstance(place, CoveragePoint)
+        for point in vars(module).values()
+        if isinstance(point, CoveragePoint)
     ]
-    by_name = {place.name: place for place in places}
-    assert len(by_name) == len(places), "two coverage points have the same name"
+    by_name = {point.name: point for point in points}
+    assert len(by_name) == len(points), "two coverage points have the same name"
     return by_name
 
 

@@ -26,7 +26,7 @@ _TWO_64 = float(1 << 64)
 
 
 @lru_cache(maxsize=64)
-def _zipf_shares(count: int, skew: float) -> tuple[float, ...]:
+def _zipf_cumulative(count: int, skew: float) -> tuple[float, ...]:
     """Return the cumulative probabilities of the ranks. The last one is 1."""
     sums = tuple(accumulate((rank + 1) ** -skew for rank in range(count)))
     return tuple(sum_to_rank / sums[-1] for sum_to_rank in sums)
@@ -61,7 +61,7 @@ class Stream(random.Random):
                 "least 1, and skew must be finite and not negative"
             )
         # The last cumulative probability is 1.0 and draws are below 1.0, so the rank is in range.
-        return bisect_right(_zipf_shares(count, skew), self.random())
+        return bisect_right(_zipf_cumulative(count, skew), self.random())
 
     def exponential(self, mean: float) -> float:
         """Return an exponentially distributed value, such as the delay between Poisson events.

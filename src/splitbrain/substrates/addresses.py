@@ -63,10 +63,10 @@ def address_of(subnet: str, nodes: Sequence[str], node: str) -> str:
     return str(ipaddress.IPv4Network(subnet)[_FIRST_HOST + nodes.index(node)])
 
 
-def further_ports(address: str, names: Sequence[str]) -> Mapping[str, str]:
+def additional_ports(address: str, names: Sequence[str]) -> Mapping[str, str]:
     """Return the addresses of a node's additional ports, numbered after its main port.
 
-    >>> further_ports("10.0.0.2:20160", ("peer",))
+    >>> additional_ports("10.0.0.2:20160", ("peer",))
     {'peer': '10.0.0.2:20161'}
     """
     ip, port = split_address(address)

@@ -195,7 +195,7 @@ def _clean_engine(
 ) -> None:
     """Remove the run's Docker objects, and restore the containers that it attached to."""
     try:
-        from splitbrain.substrates.docker.heal import remove_labelled, return_borrowed
+        from splitbrain.substrates.docker.heal import remove_labelled, restore_borrowed
     except ImportError:
         report.left.append(
             f"cannot remove the Docker objects of run {label}: the Python package docker is "
@@ -207,7 +207,7 @@ def _clean_engine(
         removed, left = remove_labelled(label, url)
         report.removed.extend(removed)
         report.left.extend(left)
-    returned, left = return_borrowed(label, acts.values())
+    returned, left = restore_borrowed(label, acts.values())
     report.returned.extend(returned)
     report.left.extend(left)
 

@@ -31,9 +31,9 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError, NotInstalled, Unsupported
 from splitbrain.substrates.addresses import (
     PORT,
+    additional_ports,
     address_of,
     free_subnets,
-    further_ports,
     gateway_of,
     routes,
 )
@@ -45,7 +45,7 @@ from splitbrain.substrates.packets.testbed import (
     PacketTestbed,
     missing_link_faults,
 )
-from splitbrain.substrates.real.node import LIMITS_NEED
+from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
 from splitbrain.substrates.tools.procfs import find_program
@@ -84,7 +84,7 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
         subnet = next(free_subnets(run.label, await asyncio.to_thread(routes)))
         for name in run.spec.nodes:
             address = f"{address_of(subnet, run.spec.nodes, name)}:{PORT}"
-            paths = self.files.paths(name, address, further_ports(address, run.ports))
+            paths = self.files.paths(name, address, additional_ports(address, run.ports))
             self.add(NamespaceHost(name, paths, run))
         # This agent only keeps the namespace alive.
         self._bridge = await _start_agent(run, "bridge", log)
@@ -165,7 +165,7 @@ def _missing() -> Mapping[Fault, str]:
         return dict.fromkeys(
             Fault, "network namespaces require root privileges. Run splitbrain with sudo"
         )
-    limit_faults = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
+    limit_faults = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
     return {**missing_link_faults(), **limit_faults}
 
 

@@ -73,11 +73,11 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
         parts += [line.encode() for line in self.requires]
         for name, content in sorted(self.files.items()):
             parts += [name.encode(), content]
-        whole = hashlib.sha256()
+        digest = hashlib.sha256()
         for part in parts:
-            whole.update(b"%d:" % len(part))
-            whole.update(part)
-        return whole.hexdigest()
+            digest.update(b"%d:" % len(part))
+            digest.update(part)
+        return digest.hexdigest()
 
 
 def read_source(variant: Variant = NODES) -> Source:

@@ -164,7 +164,7 @@ def nemesis_ops(run: Path) -> list[dict[str, Any]]:
     return [op for op in ops if op["process"] == -1]
 
 
-def faults_in_force(run: Path) -> list[str]:
+def active_faults(run: Path) -> list[str]:
     """Return the faults whose start operation has completed."""
     starts = [op["f"] for op in nemesis_ops(run) if op["f"].startswith("start-")]
     return [f.removeprefix("start-") for f in sorted(set(starts)) if starts.count(f) > 1]

@@ -83,20 +83,25 @@ class FakeEngine:
             connection.sendall(_head(status, len(text)) + text)
 
     def _forward(
-        self, client: socket.socket, words: list[str], headers: Any, body: bytes
+        self, client: socket.socket, request_parts: list[str], headers: Any, body: bytes
     ) -> None:
         engine = http.client.HTTPConnection("localhost")
         engine.sock = socket.socket(socket.AF_UNIX)
         with contextlib.closing(engine):
             engine.sock.connect(REAL)
             request_headers = {k: v for k, v in headers.items() if k.lower() != "connection"}
-            engine.request(words[0], words[1], body, {**request_headers, "Connection": "close"})
-            answer = engine.getresponse()
-            kind = answer.headers.get("Content-Type", "application/json")
-            client.sendall(_head(answer.status, answer.length, kind))
-            while not self.dead and (chunk := answer.read1()):
-                client.sendall(chunk if answer.length is not None else _chunk(chunk))
-            if answer.length is None:
+            engine.request(
+                request_parts[0],
+                request_parts[1],
+                body,
+                {**request_headers, "Connection": "close"},
+            )
+            response = engine.getresponse()
+            kind = response.headers.get("Content-Type", "application/json")
+            client.sendall(_head(response.status, response.length, kind))
+            while not self.dead and (chunk := response.read1()):
+                client.sendall(chunk if response.length is not None else _chunk(chunk))
+            if response.length is None:
                 client.sendall(_chunk(b""))
 
 

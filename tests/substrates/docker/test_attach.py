@@ -16,11 +16,11 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import HostError, RequestError, SplitbrainError, UnknownName, Unsupported
 from splitbrain.substrates.docker.borrowed import make_targets
-from splitbrain.substrates.docker.node import why_foreign
+from splitbrain.substrates.docker.node import pid_mismatch
 from splitbrain.substrates.docker.substrate import DockerSubstrate, node_names
 from tests.commands.conftest import wait_for
 
-from .conftest import DockerTool, faults_file, faults_in_force, nemesis_ops
+from .conftest import DockerTool, active_faults, faults_file, nemesis_ops
 from .project import KILLED, NODES, OWN_SERVICE, PORT, Project
 
 ANYTHING = Program(name="ignored by existing containers", argv=("false",))
@@ -34,7 +34,7 @@ def case(docker_case: Any, project: Project) -> Any:
     return docker_case
 
 
-def nothing_was_made(client: Any, label: str) -> bool:
+def nothing_was_created(client: Any, label: str) -> bool:
     return not client.containers.list(all=True, filters={"label": f"splitbrain.run={label}"})
 
 
@@ -96,7 +96,7 @@ def test_each_fault_takes_effect_and_is_fully_undone(project: Project, case: Any
 
     run(case, body)
     project.assert_as_before("n2")
-    assert nothing_was_made(project.client, case.label)
+    assert nothing_was_created(project.client, case.label)
 
 
 @pytest.mark.processes
@@ -112,13 +112,13 @@ def test_paused_and_stopped_containers_return_to_that_state(
         assert await testbed.net.reach(LINKS, timeout_s=5) == dict.fromkeys(LINKS, True)
         for name in NODES:
             assert (await testbed.node(name).observe()).process == "running"
-        await testbed.node("n3").exec(["sh", "-c", "echo told >/proc/1/fd/1"])
+        await testbed.node("n3").exec(["sh", "-c", "echo hello >/proc/1/fd/1"])
         await asyncio.sleep(0.3)
 
     run(case, body)
     assert [project.state(node) for node in NODES] == ["running", "paused", "exited"]
     project.assert_as_before("n3")
-    assert (case.directory / "logs" / "n3.log").read_text() == "told\n"
+    assert (case.directory / "logs" / "n3.log").read_text() == "hello\n"
 
 
 @pytest.mark.processes
@@ -152,7 +152,7 @@ def test_heal_restores_containers_after_splitbrain_is_killed(
     packets: str, project: Project, tool: DockerTool
 ) -> None:
     path = faults_file(tool.directory / "faults.jsonl", *KILLED)
-    words = [
+    arguments = [
         "run",
         "own-kv",
         "--system",
@@ -160,19 +160,21 @@ def test_heal_restores_containers_after_splitbrain_is_killed(
         "--load",
         OWN_SERVICE / "own_service.py",
     ]
-    names = [word for it in project.containers.values() for word in ("--container", it.name)]
+    names = [
+        argument for it in project.containers.values() for argument in ("--container", it.name)
+    ]
     path.write_text(re.sub('"(n[123])"', rf'"{project.name}_\1_1"', path.read_text()))
     child = tool.start(
-        *words, "--on", "docker", *names, "--option", f"packets={packets}",
+        *arguments, "--on", "docker", *names, "--option", f"packets={packets}",
         "--faults", path, "--time-limit", "60",
     )  # fmt: skip
     store = tool.run_directory()
 
-    def all_in_force() -> bool:
+    def all_active() -> bool:
         assert child.poll() is None, child.communicate()
-        return set(faults_in_force(store)) == {"partition", "pause", "kill"}
+        return set(active_faults(store)) == {"partition", "pause", "kill"}
 
-    wait_for(all_in_force, "all faults to be active")
+    wait_for(all_active, "all faults to be active")
     states = [project.state(node) for node in NODES]
     assert states == ["paused", "running", "exited"], nemesis_ops(store)
     child.kill()
@@ -222,9 +224,9 @@ def test_an_external_restart_of_a_killed_container_is_reported(
 
 def test_a_pid_outside_the_container_is_detected(project: Project) -> None:
     first, second = (project.inspect()[node] for node in ("n1", "n2"))
-    assert why_foreign(first["Id"], first["State"]["Pid"]) == ""
-    assert "does not belong to container" in why_foreign(first["Id"], second["State"]["Pid"])
-    assert "does not belong to container" in why_foreign(first["Id"], os.getpid())
+    assert pid_mismatch(first["Id"], first["State"]["Pid"]) == ""
+    assert "does not belong to container" in pid_mismatch(first["Id"], second["State"]["Pid"])
+    assert "does not belong to container" in pid_mismatch(first["Id"], os.getpid())
 
 
 def test_container_names_are_resolved_and_invalid_ones_rejected(project: Project) -> None:
@@ -289,7 +291,7 @@ BOTH = {"one": "10.0.0.2", "two": "10.1.0.2"}
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "words"),
+    ("first", "second", "message"),
     [
         (container(NetworkMode="host"), container(), "no network of its own"),
         (container(NetworkMode="container:f00"), container(), "no network of its own"),
@@ -309,9 +311,9 @@ BOTH = {"one": "10.0.0.2", "two": "10.1.0.2"}
     ],
 )
 def test_unsuitable_containers_are_rejected_with_a_reason(
-    first: dict[str, Any], second: dict[str, Any], words: str
+    first: dict[str, Any], second: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(SplitbrainError, match=words):
+    with pytest.raises(SplitbrainError, match=message):
         make_targets({"a": first, "b": second}, NETWORKS, 0)
 
 

@@ -12,7 +12,7 @@ import pytest
 from splitbrain.history.jsonl import read_history
 from tests.commands.conftest import wait_for
 
-from .conftest import Bystander, DockerTool, faults_file, faults_in_force, nemesis_ops
+from .conftest import Bystander, DockerTool, active_faults, faults_file, nemesis_ops
 from .host_state import HostState, Leftovers
 
 pytestmark = [pytest.mark.processes, pytest.mark.docker]
@@ -40,7 +40,7 @@ def start_with_faults(tool: DockerTool, *faults: Any) -> tuple[Any, Path, Leftov
 
     def ready() -> bool:
         assert child.poll() is None, child.communicate()
-        return expected <= set(faults_in_force(run))
+        return expected <= set(active_faults(run))
 
     wait_for(ready, f"{expected} to be active")
     return child, run, tool.leftovers()
@@ -54,7 +54,7 @@ def heal_all(tool: DockerTool, leftovers: Leftovers) -> str:
     return str(result.stdout)
 
 
-def assert_judged(tool: DockerTool, run: Path) -> None:
+def assert_checkable(tool: DockerTool, run: Path) -> None:
     """Assert that the recorded history can be read and checked."""
     if (run / "history.jsonl").exists():
         read_history(run / "history.jsonl")
@@ -79,12 +79,12 @@ def test_heal_cleans_up_a_run_killed_with_all_faults_active(
     child.kill()
     child.wait()
     assert leftovers.remaining(tool.client), "a killed run should leave its containers behind"
-    words = heal_all(tool, leftovers)
-    assert "removed container" in words
-    assert ": healed" in words
+    output = heal_all(tool, leftovers)
+    assert "removed container" in output
+    assert ": healed" in output
     host.assert_same()
     bystander.assert_untouched()
-    assert_judged(tool, run)
+    assert_checkable(tool, run)
     assert "nothing to heal" in heal_all(tool, leftovers)
 
 
@@ -98,7 +98,7 @@ def test_heal_cleans_up_a_run_killed_with_one_fault_active(
     child.wait()
     heal_all(tool, leftovers)
     host.assert_same()
-    assert_judged(tool, run)
+    assert_checkable(tool, run)
 
 
 @pytest.mark.deep
@@ -125,8 +125,8 @@ def kill_at_record(tool: DockerTool, hook: str, number: int) -> None:
     A run with fewer records kills itself at the end.
     """
     path = faults_file(tool.directory / "faults.jsonl", *EVERY)
-    words = (*RUN, "--time-limit", "3", "--faults", path)
-    child = tool.start(*words, **{hook: str(number)})
+    arguments = (*RUN, "--time-limit", "3", "--faults", path)
+    child = tool.start(*arguments, **{hook: str(number)})
     leftovers = tool.leftovers()
     while child.poll() is None:
         leftovers.update()

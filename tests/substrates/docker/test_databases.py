@@ -29,7 +29,7 @@ def etcd_image(client: Any) -> Any:
 @pytest.mark.docker
 @pytest.mark.processes
 @pytest.mark.timeout(1200)
-@pytest.mark.usefixtures("etcd_image", "whole_machine")
+@pytest.mark.usefixtures("etcd_image", "exclusive_machine")
 def test_etcd_is_valid_while_a_member_is_partitioned(tool: DockerTool, tmp_path: Path) -> None:
     cut = {"cut": [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]}
     faults = [

@@ -47,9 +47,9 @@ def test_a_dry_run_changes_nothing_and_its_commands_reproduce_the_run(
 def test_a_dry_run_prints_the_creation_and_removal_of_each_object(
     client: Any, tool: DockerTool
 ) -> None:
-    words = "run register --on docker --nodes 3 --seed 1 --time-limit 30 --nemesis all"
-    words += " --option rotation=turns"
-    completed = tool.call(*words.split(), "--option", "memory=256m", "--dry-run", "--json")
+    arguments = "run register --on docker --nodes 3 --seed 1 --time-limit 30 --nemesis all"
+    arguments += " --option rotation=turns"
+    completed = tool.call(*arguments.split(), "--option", "memory=256m", "--dry-run", "--json")
     assert completed.returncode == 0, completed.stderr
     result = json.loads(completed.stdout)
     assert result["spec"]["seed"] == 1

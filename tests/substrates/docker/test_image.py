@@ -97,8 +97,8 @@ def test_the_wheel_is_self_contained_and_imports_only_declared_dependencies(
     name, content = wheel(read_source())
     (tmp_path / name).write_bytes(content)
     site = tmp_path / "site"
-    words = ["-m", "pip", "install", "-q", "--no-deps", "--no-index", "--target", str(site)]
-    subprocess.run([sys.executable, *words, str(tmp_path / name)], check=True)
+    arguments = ["-m", "pip", "install", "-q", "--no-deps", "--no-index", "--target", str(site)]
+    subprocess.run([sys.executable, *arguments, str(tmp_path / name)], check=True)
     result = subprocess.run(
         [sys.executable, "-c", f"import sys; sys.path.insert(0, {str(site)!r})\n{IMPORT_ALL}"],
         capture_output=True,

@@ -25,8 +25,8 @@ SERVERS = {
     "http": "import http.server as h; h.test(h.SimpleHTTPRequestHandler, port=PORT, bind=HOST)",
     "silent": "serve(lambda one: one.recv(999) and time.sleep(99))",
     "closing": "serve(lambda one: one.close())",
-    "hesitant": "serve(lambda one: time.sleep(0.05) or one.close())",
-    "speaking": "serve(lambda one: one.send(b'220 welcome') and one.recv(999))",
+    "slow-closing": "serve(lambda one: time.sleep(0.05) or one.close())",
+    "greeting": "serve(lambda one: one.send(b'220 welcome') and one.recv(999))",
 }
 """Servers with different behaviors, each given as the Python code that follows PREFIX."""
 
@@ -118,19 +118,19 @@ def test_the_result_is_unknown_if_a_probe_cannot_be_observed(local_case, monkeyp
         assert set((await testbed.net.reach(pairs(testbed), timeout_s=0.2)).values()) == {None}
         await testbed.net.heal()
         await testbed.node("n3").resume()
-        await testbed.node("n1").start(Program(name="deaf", argv=("sleep", "60")))
+        await testbed.node("n1").start(Program(name="not-listening", argv=("sleep", "60")))
         await testbed.node("n1").restart()
         assert set((await testbed.net.reach((("n3", "n2"),), timeout_s=5)).values()) == {True}
         reached = await testbed.net.reach((("n2", "n1"),), timeout_s=0.2)
         assert set(reached.values()) == {None}, "n1 is not listening"
         await testbed.net.cut("q", (("n3", "n2"),))
-        monkeypatch.setattr(probes, "connections_of", refused)
+        monkeypatch.setattr(probes, "connections_of", unavailable)
         assert await testbed.net.reach((("n3", "n2"),), timeout_s=0.2) == {("n3", "n2"): None}
 
     local_case.run(body, start=False)
 
 
-def refused(port: int) -> Any:
+def unavailable(port: int) -> Any:
     raise OSError("sock_diag is unavailable")
 
 
@@ -167,7 +167,7 @@ def test_client_links_are_probed_in_both_directions(local_case, server) -> None:
         assert await probe(2) == (True, None if is_silent else True)
         await testbed.net.cut("p", (forward,), mode="hold")
         # If the server closes connections immediately, delivery may be undetectable.
-        drops_clients = server in ("closing", "hesitant")
+        drops_clients = server in ("closing", "slow-closing")
         forward_reached, backward_reached = await probe(0.3)
         assert forward_reached is False or (drops_clients and forward_reached is None)
         assert backward_reached is None
@@ -196,7 +196,7 @@ def test_a_delay_increases_the_measured_round_trip_time(local_case) -> None:
     local_case.run(body, start=False)
 
 
-class SilentSystem:
+class SystemWithoutPrimaries:
     """A running system that reports no primaries."""
 
     async def primaries(self) -> Sequence[str]:
@@ -204,17 +204,17 @@ class SilentSystem:
 
 
 def make_nemesis(testbed: Testbed, spec: Any) -> Nemesis:
-    world = RunContext(
+    context = RunContext(
         spec=spec,
         testbed=testbed,
-        running=SilentSystem(),  # type: ignore[arg-type]
+        running=SystemWithoutPrimaries(),  # type: ignore[arg-type]
         random=Random(1),
         faults=frozenset(Fault),
         limits={},
         interval_s=5.0,
         election_s=1.0,
     )
-    return nemesis_of(world)
+    return nemesis_of(context)
 
 
 async def effects(nemesis: Nemesis, f: str, **fields: Any) -> set[bool | None]:
@@ -233,9 +233,9 @@ FAULTS: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize("deaf", [False, True])
+@pytest.mark.parametrize("injectors_disabled", [False, True])
 def test_faults_are_reported_as_effective_only_if_they_were_injected(
-    local_case, monkeypatch, deaf
+    local_case, monkeypatch, injectors_disabled
 ) -> None:
     async def nothing(*_: Any) -> None:
         """Do nothing."""
@@ -247,11 +247,13 @@ def test_faults_are_reported_as_effective_only_if_they_were_injected(
         nemesis = make_nemesis(testbed, local_case.run_info().spec)
         for fault, fields in FAULTS:
             with monkeypatch.context() as patch:
-                if deaf:
+                if injectors_disabled:
                     patch.setattr(Proxies, "set", nothing)
                     patch.setattr(RealNode, "kill", nothing)
                     patch.setattr(RealNode, "pause", nothing)
-                assert await effects(nemesis, f"start-{fault}", **fields) == {not deaf}, fault
+                assert await effects(nemesis, f"start-{fault}", **fields) == {
+                    not injectors_disabled
+                }, fault
             await nemesis.invoke(Op(process=NEMESIS, type="invoke", f="heal-all"))
             for node in testbed.nodes.values():
                 await wait_listening(node.address)

@@ -27,7 +27,7 @@ from tests.substrates.driven import Driven
 
 pytestmark = pytest.mark.processes
 
-RESTLESS = Path(__file__).parents[1] / "restless.py"
+ELUSIVE = Path(__file__).parents[1] / "elusive.py"
 BATCH = 4
 
 
@@ -119,7 +119,7 @@ def test_heal_kills_orphans_even_if_they_are_paused(drive) -> None:
 @pytest.mark.parametrize("how", ["with a cgroup", "signals"])
 def test_heal_kills_processes_that_have_erased_their_label(drive, tmp_path, how) -> None:
     beats = tmp_path / "beats"
-    program = (sys.executable, "-S", str(RESTLESS), str(beats))
+    program = (sys.executable, "-S", str(ELUSIVE), str(beats))
     driven = drive("one", "wait", *(["signals"] if how == "signals" else []), *program)
     driven.wait_ready()
     driven.kill()

@@ -183,9 +183,12 @@ def test_a_node_that_ignores_sigterm_is_killed(single_case, monkeypatch) -> None
 
     async def body(testbed) -> None:
         node = testbed.node("n1")
-        deaf = "import signal,time;signal.signal(15,signal.SIG_IGN);print('deaf',flush=True)"
+        script = "import signal,time;signal.signal(15,signal.SIG_IGN);print('ready',flush=True)"
         await node.start(
-            Program(name="deaf", argv=(sys.executable, "-c", deaf + ";time.sleep(600)"))
+            Program(
+                name="stubborn",
+                argv=(sys.executable, "-c", script + ";time.sleep(600)"),
+            )
         )
         while not await node.log_tail():  # noqa: ASYNC110 - polls a file
             await asyncio.sleep(0.01)
@@ -224,16 +227,16 @@ def test_a_reserved_port_cannot_be_bound_by_accident(single_case) -> None:
 
 
 @pytest.mark.parametrize(
-    ("argv", "words"),
+    ("argv", "message"),
     [(("/nowhere/prog",), "No such file"), (("/etc/passwd",), "Permission denied")],
 )
 def test_a_program_that_cannot_be_run_produces_a_one_line_error(
-    single_case, argv, words
+    single_case, argv, message
 ) -> None:
     async def body(testbed) -> None:
-        with pytest.raises(HostError, match=words) as refused:
+        with pytest.raises(HostError, match=message) as caught:
             await testbed.node("n1").start(Program(name="x", argv=argv))
-        assert "\n" not in str(refused.value)
+        assert "\n" not in str(caught.value)
         assert single_case.journal.acts[-1]["act"] == "start-process"
 
     single_case.run(body, start=False)
@@ -251,7 +254,7 @@ def test_a_run_directory_that_cannot_be_created_is_reported(single_case) -> None
 
 
 @pytest.mark.parametrize(
-    ("options", "words"),
+    ("options", "message"),
     [
         ({"cut-mode": "melt"}, "hold, reset"),
         ({"proxies": "perhaps"}, "one of true, false"),
@@ -259,14 +262,14 @@ def test_a_run_directory_that_cannot_be_created_is_reported(single_case) -> None
     ],
 )
 def test_invalid_options_are_rejected_before_anything_is_created(
-    single_case, options, words
+    single_case, options, message
 ) -> None:
     single_case.options.update(options)
 
     async def body(testbed) -> None:
         raise AssertionError
 
-    with pytest.raises(RequestError, match=words):
+    with pytest.raises(RequestError, match=message):
         single_case.run(body, start=False)
     assert single_case.journal.acts == []
 

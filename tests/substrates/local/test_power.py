@@ -88,11 +88,11 @@ def test_power_loss_has_no_effect_on_a_program_that_never_wrote(local_case) -> N
         await testbed.node("n1").start(Program(name="idle", argv=("sleep", "600")))
         proof = await lose_power(testbed, spec)
         assert proof["masked"] == "idleness"
-        assert "there were no data" in proof["observed"]
+        assert "the disk had no data" in proof["observed"]
         await start(testbed)
         proof = await lose_power(testbed, spec)
         assert proof["effective"] is True
-        assert "all was synced" in proof["observed"]
+        assert "all data was synced" in proof["observed"]
 
     local_case.run(body, start=False)
 

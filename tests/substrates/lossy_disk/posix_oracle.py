@@ -94,8 +94,8 @@ class Oracle:
         self.now_s = 0.0
         self.root = Node("directory")
         self.names: dict[str, Node] = {}
-        self.moments: list[tuple[float, dict[str, Node]]] = [(0.0, {})]
-        self.saved_moment = 0
+        self.snapshots: list[tuple[float, dict[str, Node]]] = [(0.0, {})]
+        self.saved_snapshot = 0
         self.files: dict[str, tuple[Node, int]] = {}
         for name, *arguments in program:
             getattr(self, name)(*arguments)
@@ -108,11 +108,11 @@ class Oracle:
 
     def explanations(self, tree: Tree) -> list[int]:
         """Return the snapshots consistent with the tree, or [] if it breaks a guarantee."""
-        old = [at for at, it in enumerate(self.moments) if it[0] <= self.now_s - NAMES_AGE_S]
+        old = [at for at, it in enumerate(self.snapshots) if it[0] <= self.now_s - NAMES_AGE_S]
         return [
             at
-            for at, (_, names) in enumerate(self.moments)
-            if at >= max([self.saved_moment, *old])
+            for at, (_, names) in enumerate(self.snapshots)
+            if at >= max([self.saved_snapshot, *old])
             and names.keys() == tree.keys()
             and all(node.allows(tree[path], self.now_s) for path, node in names.items())
         ]
@@ -129,9 +129,9 @@ class Oracle:
 
     def _change(self, names: dict[str, Node], *paths: str) -> None:
         for directory in [self._directory(parent(path)) for path in paths]:
-            directory.changed = len(self.moments)
+            directory.changed = len(self.snapshots)
         self.names = names
-        self.moments.append((self.now_s, names))
+        self.snapshots.append((self.now_s, names))
 
     def _add(self, path: str, node: Node) -> None:
         require(path not in self.names)
@@ -166,7 +166,7 @@ class Oracle:
         self._change(names, old, new)
 
     def sync_directory(self, path: str) -> None:
-        self.saved_moment = max(self.saved_moment, self._directory(path).changed)
+        self.saved_snapshot = max(self.saved_snapshot, self._directory(path).changed)
 
     # --- files ---
 
@@ -180,7 +180,7 @@ class Oracle:
     def open(self, fd: str, path: str, flags: int = 0) -> None:
         require(fd not in self.files)
         if path not in self.names:
-            self._add(path, Node("file", created=len(self.moments)))
+            self._add(path, Node("file", created=len(self.snapshots)))
         require(self.names[path].kind == "file")
         self.files[fd] = self.names[path], flags
         if flags & os.O_TRUNC:
@@ -194,7 +194,7 @@ class Oracle:
         self._set(node, overwritten(node.data, offset, data))
         if self.files[fd][1] & os.O_DSYNC:
             node.versions = [(at, overwritten(old, offset, data)) for at, old in node.versions]
-            self.saved_moment = max(self.saved_moment, node.created)
+            self.saved_snapshot = max(self.saved_snapshot, node.created)
 
     def write_mapped(self, fd: str, offset: int, data: bytes) -> None:
         node = self._file(fd)
@@ -216,7 +216,7 @@ class Oracle:
     def fsync(self, fd: str) -> None:
         node = self._file(fd)
         del node.versions[:-1]
-        self.saved_moment = max(self.saved_moment, node.created)
+        self.saved_snapshot = max(self.saved_snapshot, node.created)
 
     fdatasync = fsync
 
@@ -237,7 +237,7 @@ FLAGS = [0, 0, 0, os.O_TRUNC, os.O_TRUNC, os.O_DSYNC, os.O_SYNC]
 def random_program(seed: int, *, waits: bool = False) -> list[Call]:
     """Generate up to 60 calls that all succeed. Each write uses a distinct nonzero byte."""
     draw, oracle, program = random.Random(seed), Oracle([]), []
-    length, sync_share = draw.randrange(4, 61), draw.choice([0.1, 0.4, 1])
+    length, sync_weight = draw.randrange(4, 61), draw.choice([0.1, 0.4, 1])
     while len(program) < length:
         fd, path, other = draw.choice("xyz"), draw.choice(PATHS), draw.choice(PATHS)
         offset, size = draw.choice(OFFSETS), draw.choice(LENGTHS)
@@ -257,10 +257,10 @@ def random_program(seed: int, *, waits: bool = False) -> list[Call]:
             ("remove", path): 2,
             ("symlink", "nowhere", path): 0.2,
             ("mkdir", draw.choice(["d", "e", "d/e"])): 1,
-            ("fsync", fd): 1.5 * sync_share,
-            ("fdatasync", fd): 2 * sync_share,
-            ("msync", fd): 0.5 * sync_share,
-            ("sync_directory", parent(path)): sync_share,
+            ("fsync", fd): 1.5 * sync_weight,
+            ("fdatasync", fd): 2 * sync_weight,
+            ("msync", fd): 0.5 * sync_weight,
+            ("sync_directory", parent(path)): sync_weight,
             ("wait", draw.choice([1, 2, 4, 5, 17, 36])): 3 * waits,
         }
         (call,) = draw.choices(list(weights), list(weights.values()))

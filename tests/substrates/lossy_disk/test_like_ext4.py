@@ -44,11 +44,11 @@ def keeps_no_more(oracle: Oracle, ours: Tree, theirs: Tree, torn: set[str]) -> b
     files keep random sectors, as they can on a real disk, so they only need to be incomplete.
     """
 
-    def holds(our_moment: int, their_moment: int) -> bool:
+    def holds(our_snapshot: int, their_snapshot: int) -> bool:
         their_files = {
-            node: theirs[path] for path, node in oracle.moments[their_moment][1].items()
+            node: theirs[path] for path, node in oracle.snapshots[their_snapshot][1].items()
         }
-        our_names = oracle.moments[our_moment][1]
+        our_names = oracle.snapshots[our_snapshot][1]
         torn_nodes = {our_names.get(path) for path in torn}
         for path, node in our_names.items():
             if node.kind != "file" or their_files.get(node, node.data) == node.data:
@@ -62,9 +62,9 @@ def keeps_no_more(oracle: Oracle, ours: Tree, theirs: Tree, torn: set[str]) -> b
         return True
 
     return any(
-        our_moment <= their_moment and holds(our_moment, their_moment)
-        for our_moment in oracle.explanations(ours)
-        for their_moment in oracle.explanations(theirs)
+        our_snapshot <= their_snapshot and holds(our_snapshot, their_snapshot)
+        for our_snapshot in oracle.explanations(ours)
+        for their_snapshot in oracle.explanations(theirs)
     )
 
 

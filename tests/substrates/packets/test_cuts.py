@@ -233,16 +233,18 @@ def test_the_agent_runs_standalone_and_survives_invalid_requests(lab, tmp_path) 
         check=False,
         cwd="/",
     )
-    answers = [json.loads(line) for line in result.stdout.splitlines()]
-    assert [("ok" in answer, answer["n"]) for answer in answers] == [
+    responses = [json.loads(line) for line in result.stdout.splitlines()]
+    assert [("ok" in response, response["n"]) for response in responses] == [
         (True, 1),
         *[(False, None)] * 3,
         *[(False, n) for n in (2, 3, 4, 5)],
         (True, 6),
         (True, 7),
     ]
-    assert answers[0]["ok"]["iptables"]
+    assert responses[0]["ok"]["iptables"]
     assert all(
-        len(answer["error"].splitlines()) == 1 for answer in answers if "error" in answer
+        len(response["error"].splitlines()) == 1
+        for response in responses
+        if "error" in response
     )
     assert (result.returncode, result.stderr) == (0, b"")

@@ -325,9 +325,9 @@ def test_loss_works_without_a_packet_queue(lab, tmp_path) -> None:
 def test_a_missing_kernel_feature_is_named_in_the_error(lab, tmp_path, monkeypatch) -> None:
     async def body() -> None:
         async with lab.net(tmp_path, nodes=("n1", "n2")) as net:
-            lacking = {"missing": {"nfqueue": "the kernel has no nfnetlink"}}
-            monkeypatch.setitem(net._hellos, "n2", lacking)
-            with pytest.raises(Unsupported, match=r"on n2: delay.*no nfnetlink"):
+            hello = {"missing": {"nfqueue": "the kernel does not support nfnetlink"}}
+            monkeypatch.setitem(net._hellos, "n2", hello)
+            with pytest.raises(Unsupported, match=r"on n2: delay.*not support nfnetlink"):
                 await net.shape("a", both_ways("n1", "n2"), Shape(delay_ms=1))
             await net.shape("b", both_ways("n1", "n2"), Shape(loss=0.5))  # loss needs no queue
 

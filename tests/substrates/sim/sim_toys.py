@@ -18,7 +18,7 @@ MS = 1_000_000
 DEFAULTS = {"sim-order": "time", "sim-delay-ms": 1.0, "sim-jitter-ms": 0.0, "sim-fsync-ms": 1.0}
 
 
-class Say(msgspec.Struct, frozen=True):
+class Message(msgspec.Struct, frozen=True):
     """The only message type that these shells use."""
 
     word: str
@@ -46,24 +46,24 @@ class Toy:
 class EchoShell(Toy):
     """Echoes each client's word. The word ``crash`` crashes it, and ``silence`` gets no response."""
 
-    def on_message(self, sender: str, message: Say) -> None:
-        self.env.event("heard", sender=sender, word=message.word)
+    def on_message(self, sender: str, message: Message) -> None:
+        self.env.event("received", sender=sender, word=message.word)
         if message.word == "crash":
             raise AssertionError("crashed on request")
-        if message.word.startswith("tell "):
+        if message.word.startswith("forward "):
             _, to, word = message.word.split(" ", 2)
-            self.env.transport.send(to, Say(word))
+            self.env.transport.send(to, Message(word))
         elif message.word != "silence" and sender.startswith("client:"):
-            self.env.transport.send(sender, Say(f"{self.env.node}: {message.word}"))
+            self.env.transport.send(sender, Message(f"{self.env.node}: {message.word}"))
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         if verb == "fall":
             raise RuntimeError("fell")
-        if verb == "say":
+        if verb == "send":
             for to in arguments["to"]:
                 for word in arguments["words"]:
-                    self.env.transport.send(to, Say(word))
-            return {"said": len(arguments["words"])}
+                    self.env.transport.send(to, Message(word))
+            return {"sent": len(arguments["words"])}
         return super().control(verb, arguments)
 
 
@@ -74,16 +74,17 @@ class CounterShell(Toy):
         self.count = len(self.env.disk.read("count"))
         self.env.event("recovered", count=self.count)
 
-    def on_message(self, sender: str, message: Say) -> None:
+    def on_message(self, sender: str, message: Message) -> None:
         if message.word == "get":
-            self.env.transport.send(sender, Say(str(self.count)))
+            self.env.transport.send(sender, Message(str(self.count)))
             return
         self.env.disk.append("count", b"x")
         self.count += 1
         count = self.count
         if message.word == "add":
             self.env.disk.fsync(
-                "count", lambda error: self.env.transport.send(sender, Say(str(error or count)))
+                "count",
+                lambda error: self.env.transport.send(sender, Message(str(error or count))),
             )
 
     def status(self) -> Mapping[str, Any]:
@@ -121,18 +122,18 @@ class Bench:
 
     def received(self, node: str) -> list[str]:
         """Return the words that the node's shell has received, in order."""
-        return [e["word"] for e in self.events if e["kind"] == "heard" and e["node"] == node]
+        return [e["word"] for e in self.events if e["kind"] == "received" and e["node"] == node]
 
     async def request(
         self, node: str, word: str, *, timeout_s: float = 1.0, client: str = "c"
     ) -> str:
-        answer: Say = await self.testbed.caller(client).call(
-            node, Say(word), timeout_s=timeout_s
+        response: Message = await self.testbed.caller(client).call(
+            node, Message(word), timeout_s=timeout_s
         )
-        return answer.word
+        return response.word
 
-    async def say(self, node: str, to: list[str], words: list[str]) -> None:
-        await self.testbed.node(node).control("say", {"to": to, "words": words})
+    async def send(self, node: str, to: list[str], words: list[str]) -> None:
+        await self.testbed.node(node).control("send", {"to": to, "words": words})
 
 
 def run_info_of(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from sim_toys import Bench, EchoShell, Say, on_bench
+from sim_toys import Bench, EchoShell, Message, on_bench
 
 from splitbrain.contracts.fault import Shape
 from splitbrain.errors import HarnessError
@@ -19,8 +19,8 @@ def test_responses_are_matched_to_their_calls() -> None:
             for client in "ab"
             for node in ("n1", "n2")
         ]
-        answers = await asyncio.gather(*calls)
-        assert answers == [
+        responses = await asyncio.gather(*calls)
+        assert responses == [
             f"{node}: {client}{number}"
             for number in range(20)
             for client in "ab"
@@ -124,7 +124,7 @@ def test_a_late_response_is_dropped() -> None:
 def test_unsolicited_and_duplicate_responses_are_dropped() -> None:
     async def test(bench: Bench) -> None:
         assert await bench.request("n1", "hi") == "n1: hi"
-        await bench.say("n1", ["client:c/1", "client:c/99", "client:zz/1"], ["again"])
+        await bench.send("n1", ["client:c/1", "client:c/99", "client:zz/1"], ["again"])
         assert await bench.request("n1", "there") == "n1: there"
         assert bench.testbed.crashes() == ()
 
@@ -143,7 +143,7 @@ def test_calls_fail_if_they_are_canceled_or_the_client_is_closed() -> None:
         with pytest.raises(asyncio.CancelledError):
             await cancelled
         with pytest.raises(HarnessError, match="unknown node 'n9'"):
-            await bench.testbed.caller("c").call("n9", Say("x"), timeout_s=1)
+            await bench.testbed.caller("c").call("n9", Message("x"), timeout_s=1)
 
     on_bench(EchoShell, test)
 

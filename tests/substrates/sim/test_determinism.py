@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-import sim_story
+import sim_scenario
 
-STORY = Path(sim_story.__file__)
+SCENARIO = Path(sim_scenario.__file__)
 PROCESSES = (("0", 1), ("1", 17), ("4242", 64))
 """For each process, its PYTHONHASHSEED and the megabytes that it allocates before the run."""
 
@@ -20,11 +20,11 @@ def in_other_processes(seed: int, mistake: str) -> list[str]:
     outputs = []
     for hash_seed, megabytes in PROCESSES:
         result = subprocess.run(
-            [sys.executable, str(STORY), str(seed), str(megabytes), mistake],
+            [sys.executable, str(SCENARIO), str(seed), str(megabytes), mistake],
             env={
                 **os.environ,
                 "PYTHONHASHSEED": hash_seed,
-                "PYTHONPATH": str(STORY.parents[3]),
+                "PYTHONPATH": str(SCENARIO.parents[3]),
             },
             capture_output=True,
             text=True,
@@ -37,14 +37,14 @@ def in_other_processes(seed: int, mistake: str) -> list[str]:
 
 @pytest.mark.parametrize("seed", [1, 6])
 def test_a_run_is_the_same_in_any_process(seed: int) -> None:
-    expected = sim_story.run(seed)
+    expected = sim_scenario.run(seed)
     assert int(expected.split()[0]) > 1000  # enough events for a difference to appear
-    assert sim_story.run(seed) == expected
+    assert sim_scenario.run(seed) == expected
     assert set(in_other_processes(seed, "none")) == {expected}
 
 
 def test_different_seeds_produce_different_runs() -> None:
-    assert len({sim_story.run(seed) for seed in range(6)}) == 6
+    assert len({sim_scenario.run(seed) for seed in range(6)}) == 6
 
 
 @pytest.mark.parametrize("mistake", ["id", "set", "clock"])
@@ -54,6 +54,6 @@ def test_the_comparison_detects_sources_of_nondeterminism(mistake: str) -> None:
 
 def test_the_sim_order_option_changes_the_run() -> None:
     shuffled = {
-        sim_story.run(3, options={"sim-order": order}) for order in ("time", "shuffled")
+        sim_scenario.run(3, options={"sim-order": order}) for order in ("time", "shuffled")
     }
     assert len(shuffled) == 2

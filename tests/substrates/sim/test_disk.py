@@ -196,7 +196,7 @@ STEPS = st.lists(
 )
 
 
-class Story:
+class Model:
     """A model that tracks each version of a file since the last one known to be durable.
 
     After a power loss, a file must match one of those versions, possibly with part of the next
@@ -273,15 +273,15 @@ class Story:
 def test_after_power_loss_a_file_matches_a_version_since_its_last_sync(
     steps: list[tuple[str, str, Any]], seed: int
 ) -> None:
-    story = Story(Bench(seed, jitter_ns=MS))
+    model = Model(Bench(seed, jitter_ns=MS))
     for verb, name, value in steps:
-        getattr(story, verb)(name, value)
-        story.check()
-    story.disk.power()
-    story.check_after_power()
-    contents = [story.disk.read(name) for name in "ab"]
-    story.disk.power()
-    assert [story.disk.read(name) for name in "ab"] == contents
+        getattr(model, verb)(name, value)
+        model.check()
+    model.disk.power()
+    model.check_after_power()
+    contents = [model.disk.read(name) for name in "ab"]
+    model.disk.power()
+    assert [model.disk.read(name) for name in "ab"] == contents
 
 
 def test_undoing_a_replace_also_undoes_a_later_removal() -> None:

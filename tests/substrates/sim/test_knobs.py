@@ -62,7 +62,7 @@ def test_links_and_clocks_can_be_permanently_imperfect() -> None:
 
     async def body(bench: Bench) -> None:
         await bench.testbed.net.heal()
-        await bench.say("n1", ["n2", "n3"], [str(number) for number in range(100)])
+        await bench.send("n1", ["n2", "n3"], [str(number) for number in range(100)])
         await asyncio.sleep(1)
         counts = await bench.testbed.net.counts()
         kinds = [(count.duplicates, count.reordered) for count in counts.values()]
@@ -83,8 +83,8 @@ def test_client_links_can_be_permanently_lossy() -> None:
         await bench.testbed.net.heal()
         caller = bench.testbed.caller("c")
         calls = (caller.call("n1", "x", timeout_s=5) for _ in range(400))
-        answers = await asyncio.gather(*calls, return_exceptions=True)
-        assert 0 < sum(isinstance(answer, TimeoutError) for answer in answers) < 300
+        responses = await asyncio.gather(*calls, return_exceptions=True)
+        assert 0 < sum(isinstance(response, TimeoutError) for response in responses) < 300
 
     on_bench(EchoShell, body, options={**DEFAULTS, "sim-client-loss": 0.5})
 

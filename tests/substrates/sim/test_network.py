@@ -189,14 +189,14 @@ def test_shapes_with_different_ids_add_up() -> None:
 def test_a_cut_drops_messages_and_probes_in_flight() -> None:
     async def test(bench: Bench) -> None:
         net = bench.testbed.net
-        await bench.say("n1", ["n2"], ["in flight"])
+        await bench.send("n1", ["n2"], ["in flight"])
         probing = asyncio.create_task(net.reach(ONE_TWO, timeout_s=0.2))
         await asyncio.sleep(0.0005)
         await net.cut("p", ONE_TWO)
         assert await probing == {("n1", "n2"): False}
         assert bench.received("n2") == []
         await net.heal()
-        await bench.say("n1", ["n2"], ["after"])
+        await bench.send("n1", ["n2"], ["after"])
         await asyncio.sleep(0.1)
         assert bench.received("n2") == ["after"]
 
@@ -230,8 +230,8 @@ def test_cutting_a_client_link_affects_all_clients_in_one_direction() -> None:
         await net.heal("c")
         await net.cut("c", (("n1", "client"),))
         with pytest.raises(TimeoutError):
-            await bench.request("n1", "heard", timeout_s=0.1)
-        assert bench.received("n1") == ["hi", "heard"]
+            await bench.request("n1", "received", timeout_s=0.1)
+        assert bench.received("n1") == ["hi", "received"]
         counts = await net.counts()
         assert counts["client", "n1"].sent == 4
         assert counts["client", "n1"].received == 2
@@ -255,7 +255,7 @@ def test_shuffling_reorders_messages_across_links_but_not_within_a_link() -> Non
         everyone = ["n1", "n2", "n3"]
         words = [f"{n}" for n in range(20)]
         calls = [
-            bench.say(name, ["n3"], [f"{name}/{word}" for word in words]) for name in everyone
+            bench.send(name, ["n3"], [f"{name}/{word}" for word in words]) for name in everyone
         ]
         await asyncio.gather(*calls)
         await asyncio.sleep(0.1)
@@ -269,5 +269,5 @@ def test_shuffling_reorders_messages_across_links_but_not_within_a_link() -> Non
     assert unshuffled not in shuffled
     for order in (unshuffled, *shuffled):
         for name in ("n1", "n2", "n3"):
-            own_words = [word for word in order if word.startswith(name)]
-            assert own_words == [f"{name}/{n}" for n in range(20)]
+            own_messages = [word for word in order if word.startswith(name)]
+            assert own_messages == [f"{name}/{n}" for n in range(20)]

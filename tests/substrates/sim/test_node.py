@@ -12,7 +12,7 @@ from sim_toys import (
     Bench,
     CounterShell,
     EchoShell,
-    Say,
+    Message,
     TickShell,
     Toy,
     on_bench,
@@ -61,15 +61,15 @@ def test_a_kill_keeps_written_data_and_a_power_loss_keeps_synced_data() -> None:
 def test_messages_in_flight_to_a_killed_node_are_lost() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n2")
-        await bench.say("n1", ["n2"], ["in flight"])
+        await bench.send("n1", ["n2"], ["in flight"])
         await node.kill()
-        await bench.say("n1", ["n2"], ["while down"])
+        await bench.send("n1", ["n2"], ["while down"])
         await asyncio.sleep(0.1)
         assert bench.testbed.crashes() == ()
-        await bench.say("n1", ["n2"], ["just before the restart"])
+        await bench.send("n1", ["n2"], ["just before the restart"])
         await node.restart()
         await asyncio.sleep(0.1)
-        await bench.say("n1", ["n2"], ["after the restart"])
+        await bench.send("n1", ["n2"], ["after the restart"])
         await asyncio.sleep(0.1)
         assert bench.received("n2") == ["after the restart"]
         counts = await bench.testbed.net.counts()
@@ -80,7 +80,7 @@ def test_messages_in_flight_to_a_killed_node_are_lost() -> None:
 
 def test_messages_from_a_killed_node_still_arrive() -> None:
     async def test(bench: Bench) -> None:
-        await bench.say("n1", ["n2"], ["last words"])
+        await bench.send("n1", ["n2"], ["last words"])
         await bench.testbed.node("n1").kill()
         await asyncio.sleep(0.1)
         assert bench.received("n2") == ["last words"]
@@ -93,13 +93,13 @@ def test_a_paused_node_holds_events_and_delivers_them_in_order() -> None:
         node = bench.testbed.node("n2")
         await node.pause()
         for number in range(20):
-            await bench.say("n1", ["n2"], [f"{number}"])
+            await bench.send("n1", ["n2"], [f"{number}"])
             await asyncio.sleep(0.003)
         call = asyncio.create_task(bench.request("n2", "request", timeout_s=60))
         await asyncio.sleep(5)
         assert bench.received("n2") == []
         assert not call.done()
-        await bench.say("n1", ["n2"], ["fresh"])
+        await bench.send("n1", ["n2"], ["fresh"])
         await asyncio.sleep(0.001)
         # "fresh" arrives just as the node resumes, and must follow the held messages.
         await node.resume()
@@ -144,7 +144,7 @@ def test_a_kill_discards_held_events() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n2")
         await node.pause()
-        await bench.say("n1", ["n2"], ["held"])
+        await bench.send("n1", ["n2"], ["held"])
         call = asyncio.create_task(bench.request("n2", "held request", timeout_s=60))
         await asyncio.sleep(1)
         await node.kill()
@@ -232,7 +232,7 @@ def test_callbacks_of_a_killed_node_never_run() -> None:
 def test_control_requests_reach_the_shell_or_fail_with_a_reason() -> None:
     async def test(bench: Bench) -> None:
         node = bench.testbed.node("n1")
-        assert await node.control("say", {"to": ["n2"], "words": ["a"]}) == {"said": 1}
+        assert await node.control("send", {"to": ["n2"], "words": ["a"]}) == {"sent": 1}
         with pytest.raises(ValueError, match="unknown verb 'dance'"):
             await node.control("dance", {})
         await node.pause()
@@ -338,23 +338,23 @@ def test_disk_faults_delay_and_fail_syncs() -> None:
 
 def test_logs_and_events_are_stamped_with_test_time(tmp_path: Path) -> None:
     class Talker(Toy):
-        def on_message(self, sender: str, message: Say) -> None:
-            self.env.log(f"{sender} said {message.word}")
-            self.env.event("said", word=message.word)
+        def on_message(self, sender: str, message: Message) -> None:
+            self.env.log(f"{sender} sent {message.word}")
+            self.env.event("sent", word=message.word)
             self.env.transport.send(sender, message)
 
     async def test(bench: Bench) -> None:
         await asyncio.sleep(2)
         await bench.request("n1", "hi")
         assert bench.events == [
-            {"time_ns": 2_001 * MS, "node": "n1", "kind": "said", "word": "hi"}
+            {"time_ns": 2_001 * MS, "node": "n1", "kind": "sent", "word": "hi"}
         ]
         assert list(await bench.testbed.node("n1").log_tail(1)) == [
-            "    2.001000 client:c/1 said hi"
+            "    2.001000 client:c/1 sent hi"
         ]
 
     on_bench(Talker, test, directory=str(tmp_path))
-    assert (tmp_path / "logs" / "n1.log").read_text().splitlines()[-1].endswith("said hi")
+    assert (tmp_path / "logs" / "n1.log").read_text().splitlines()[-1].endswith("sent hi")
 
 
 def test_opening_a_testbed_requires_the_simulation_loop() -> None:

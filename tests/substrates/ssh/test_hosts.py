@@ -100,7 +100,7 @@ def test_duplicate_hosts_and_names_are_rejected(hosts: str, message: str) -> Non
         (["--on", "ssh"], "--on ssh requires hosts"),
         (["--on", "ssh", "--node", "10.0.0.1"], "--yes-i-own-these-hosts"),
         (["--on", "ssh", "-o", "hosts=10.0.0.1"], "--yes-i-own-these-hosts"),
-        (["--node", "10.0.0.1"], "go with --on ssh"),
+        (["--node", "10.0.0.1"], "require --on ssh"),
         (["--on", "ssh", "--hosts", "/nowhere"], "cannot be read"),
         (
             ["--on", "ssh", "--node", "h", "--yes-i-own-these-hosts", "--nodes", "3"],

@@ -14,7 +14,7 @@ import pytest
 pytestmark = [
     pytest.mark.ssh,
     pytest.mark.timeout(600),
-    pytest.mark.usefixtures("whole_machine"),
+    pytest.mark.usefixtures("exclusive_machine"),
 ]
 
 
@@ -51,8 +51,8 @@ def run(lab, store: Path, *options: str) -> dict:
 )
 def test_a_correct_cluster_is_valid_under_faults(ssh_home, tmp_path, options) -> None:
     # Nodes respond slowly while the machine is running other tests.
-    answered_share = "--option", "answered-share=0.5"
-    result = run(ssh_home, tmp_path / "store", *options, "--seed", "1", *answered_share)
+    relaxed_availability = "--option", "answered-share=0.5"
+    result = run(ssh_home, tmp_path / "store", *options, "--seed", "1", *relaxed_availability)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]
 

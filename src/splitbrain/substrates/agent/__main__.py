@@ -14,7 +14,7 @@ from typing import Any, Callable
 
 from . import VERSION
 from .arguments import (
-    Refused,
+    Rejected,
     address,
     addresses,
     integer,
@@ -36,8 +36,8 @@ _TIMES = ("delay_ms", "jitter_ms")
 _LINE_BYTES_MAX = 1 << 20
 _UNSENT_BYTES_MAX = 4 << 20
 Arguments = Mapping[str, Any]
-Answer = Callable[[Mapping[str, Any]], None]
-Verb = Callable[[Arguments, Answer], None]
+Respond = Callable[[Mapping[str, Any]], None]
+Verb = Callable[[Arguments, Respond], None]
 _CLAIM_NAME = "\0splitbrain-agent"
 _CLAIM_TIMEOUT_S = 5.0
 _NAMESPACE_IN_USE = (
@@ -48,11 +48,11 @@ _NAMESPACE_IN_USE = (
 
 def _link_shape(fields: Any, ip: str) -> LinkShape:
     if not isinstance(fields, dict):
-        raise Refused(f"the shape of {ip} must be an object, not {fields!r}")
+        raise Rejected(f"the shape of {ip} must be an object, not {fields!r}")
     known_fields = (*_TIMES, *_PROBABILITIES, "rate_kbps")
     for name in fields:
         if name not in known_fields:
-            raise Refused(
+            raise Rejected(
                 f"unknown field {name!r} in a shape: expected one of {', '.join(known_fields)}"
             )
     probabilities = {name: number(fields, name, 0, high=1) for name in _PROBABILITIES}
@@ -73,7 +73,7 @@ def _link_shapes(arguments: Mapping[str, Any], name: str) -> Mapping[str, LinkSh
 def _ports(arguments: Mapping[str, Any], name: str) -> tuple[int, ...]:
     value = arguments.get(name, [])
     if not isinstance(value, list):
-        raise Refused(f"{name} must be a list of TCP ports, not {value!r}")
+        raise Rejected(f"{name} must be a list of TCP ports, not {value!r}")
     return tuple(sorted({integer({name: port}, name, low=1, high=65_535) for port in value}))
 
 
@@ -142,12 +142,12 @@ class Traffic:
             return
         for form in (*by_source.values(), *by_target.values()):
             if form != LinkShape(loss=form.loss):
-                raise Refused(
+                raise Rejected(
                     "only packet loss can be injected, because the packet queue (NFQUEUE) "
                     f"is unavailable: {queue_problem}"
                 )
         if loss_problem := self._firewall.missing.get("statistic"):
-            raise Refused(
+            raise Rejected(
                 "cannot inject packet loss: both the packet queue (NFQUEUE) and the "
                 f"iptables statistic match are unavailable ({queue_problem}; {loss_problem})"
             )
@@ -166,8 +166,8 @@ class Traffic:
         """Return the reason why the queue cannot be bound, or "" if it can."""
         try:
             Queue(QUEUE).close()
-        except Refused as refused:
-            return str(refused)
+        except Rejected as rejection:
+            return str(rejection)
         return ""
 
 
@@ -206,8 +206,8 @@ class Agent:
         self.traffic.close()
         self.endpoint.close()
 
-    def _hello(self, arguments: Arguments, answer: Answer) -> None:
-        answer(
+    def _hello(self, arguments: Arguments, respond: Respond) -> None:
+        respond(
             {
                 "version": VERSION,
                 "python": ".".join(str(part) for part in sys.version_info[:3]),
@@ -215,11 +215,11 @@ class Agent:
             }
         )
 
-    def _peers(self, arguments: Arguments, answer: Answer) -> None:
+    def _peers(self, arguments: Arguments, respond: Respond) -> None:
         peers = json_object(arguments, "peers")
         lateness = arguments.get("lateness", True)
         if not isinstance(lateness, bool):
-            raise Refused(f"lateness must be true or false, not {lateness!r}")
+            raise Rejected(f"lateness must be true or false, not {lateness!r}")
         self.endpoint.configure(
             string(arguments, "self"),
             integer(arguments, "port", low=1, high=65_535),
@@ -228,12 +228,12 @@ class Agent:
             heartbeat_ms=number(arguments, "every_ms", 50, low=1, high=60_000),
             same_clock=lateness,
         )
-        answer({})
+        respond({})
 
-    def _counts(self, arguments: Arguments, answer: Answer) -> None:
-        answer(self.endpoint.counts())
+    def _counts(self, arguments: Arguments, respond: Respond) -> None:
+        respond(self.endpoint.counts())
 
-    def _probe(self, arguments: Arguments, answer: Answer) -> None:
+    def _probe(self, arguments: Arguments, respond: Respond) -> None:
         target = None
         if "address" in arguments:
             port = integer(arguments, "port", low=1, high=65_535)
@@ -244,31 +244,31 @@ class Agent:
             number(arguments, "for_s", 0, high=60),
             target,
         )
-        answer({})
+        respond({})
 
-    def _await_probe(self, arguments: Arguments, answer: Answer) -> None:
+    def _await_probe(self, arguments: Arguments, respond: Respond) -> None:
         nonce = integer(arguments, "nonce", low=0, high=2**64 - 1)
-        self.endpoint.await_probe(nonce, number(arguments, "wait_s", 0, high=60), answer)
+        self.endpoint.await_probe(nonce, number(arguments, "wait_s", 0, high=60), respond)
 
-    def _echo(self, arguments: Arguments, answer: Answer) -> None:
+    def _echo(self, arguments: Arguments, respond: Respond) -> None:
         wait_s = number(arguments, "wait_s", 5, high=60)
-        self.endpoint.echo(string(arguments, "to"), wait_s, answer)
+        self.endpoint.echo(string(arguments, "to"), wait_s, respond)
 
-    def _burst(self, arguments: Arguments, answer: Answer) -> None:
+    def _burst(self, arguments: Arguments, respond: Respond) -> None:
         wait_s = number(arguments, "wait_s", 5, high=60)
         count = integer(arguments, "count", 1, low=1, high=1000)
-        self.endpoint.burst(string(arguments, "to"), count, wait_s, answer)
+        self.endpoint.burst(string(arguments, "to"), count, wait_s, respond)
 
-    def _cut(self, arguments: Arguments, answer: Answer) -> None:
+    def _cut(self, arguments: Arguments, respond: Respond) -> None:
         self.traffic.cut(arguments)
-        answer({})
+        respond({})
 
-    def _shape(self, arguments: Arguments, answer: Answer) -> None:
+    def _shape(self, arguments: Arguments, respond: Respond) -> None:
         self.traffic.shape(arguments)
-        answer({})
+        respond({})
 
-    def _exit(self, arguments: Arguments, answer: Answer) -> None:
-        answer({})
+    def _exit(self, arguments: Arguments, respond: Respond) -> None:
+        respond({})
         self.loop.stop()
 
 
@@ -314,23 +314,23 @@ class StdioServer:
         try:
             request = json.loads(line)
             if not isinstance(request, dict):
-                raise Refused("a request must be a JSON object")
+                raise Rejected("a request must be a JSON object")
             n = request.get("n")
             if self._verbs is None:
-                raise Refused(_NAMESPACE_IN_USE)
+                raise Rejected(_NAMESPACE_IN_USE)
             handler = self._verbs.get(string(request, "verb"))
             if handler is None:
                 verbs = ", ".join(self._verbs)
-                raise Refused(f"unknown verb {request['verb']!r}: expected one of {verbs}")
+                raise Rejected(f"unknown verb {request['verb']!r}: expected one of {verbs}")
             handler(request, lambda ok: self._write({"n": n, "ok": ok}))
-        except Refused as refused:
-            self._refuse(request, str(refused))
+        except Rejected as rejection:
+            self._reject(request, str(rejection))
         except ValueError as error:
-            self._refuse(request, f"a request must be a JSON object: {error}")
+            self._reject(request, f"a request must be a JSON object: {error}")
         except Exception as error:  # noqa: BLE001 - a request must never crash the agent
-            self._refuse(request, f"{type(error).__name__}: {error}")
+            self._reject(request, f"{type(error).__name__}: {error}")
 
-    def _refuse(self, request: Any, reason: str) -> None:
+    def _reject(self, request: Any, reason: str) -> None:
         fields = request if isinstance(request, dict) else {}
         verb = fields.get("verb")
         self._write({"n": fields.get("n"), "error": f"{verb}: {reason}" if verb else reason})

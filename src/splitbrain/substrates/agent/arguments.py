@@ -10,21 +10,21 @@ from typing import Any
 _REQUIRED = object()
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """The agent rejects a request. The message is sent as the error response."""
 
 
 def _argument(arguments: Mapping[str, Any], name: str, default: Any) -> Any:
     value = arguments.get(name, default)
     if value is _REQUIRED:
-        raise Refused(f"{name} is missing")
+        raise Rejected(f"{name} is missing")
     return value
 
 
 def string(arguments: Mapping[str, Any], name: str) -> str:
     value = _argument(arguments, name, _REQUIRED)
     if not isinstance(value, str):
-        raise Refused(f"{name} must be a string, not {value!r}")
+        raise Rejected(f"{name} must be a string, not {value!r}")
     return value
 
 
@@ -38,9 +38,9 @@ def number(
 ) -> float:
     value = _argument(arguments, name, default)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise Refused(f"{name} must be a number, not {value!r}")
+        raise Rejected(f"{name} must be a number, not {value!r}")
     if not low <= value <= high or math.isinf(value):
-        raise Refused(f"{name} must be in [{low:g}, {high:g}], not {value!r}")
+        raise Rejected(f"{name} must be in [{low:g}, {high:g}], not {value!r}")
     return float(value)
 
 
@@ -50,9 +50,9 @@ def integer(
     """Return an integer argument in the range [low, high]."""
     value = _argument(arguments, name, default)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise Refused(f"{name} must be an integer, not {value!r}")
+        raise Rejected(f"{name} must be an integer, not {value!r}")
     if not low <= value <= high:
-        raise Refused(f"{name} must be in [{low}, {high}], not {value!r}")
+        raise Rejected(f"{name} must be in [{low}, {high}], not {value!r}")
     return value
 
 
@@ -63,14 +63,14 @@ def address(value: Any, name: str) -> str:
             raise ValueError
         return str(ipaddress.IPv4Address(value))
     except ValueError:
-        raise Refused(f"{name} must be an IPv4 address, not {value!r}") from None
+        raise Rejected(f"{name} must be an IPv4 address, not {value!r}") from None
 
 
 def addresses(arguments: Mapping[str, Any], name: str) -> tuple[str, ...]:
     """Return a list argument of IPv4 addresses, sorted and without duplicates."""
     value = _argument(arguments, name, [])
     if not isinstance(value, list):
-        raise Refused(f"{name} must be a list of IPv4 addresses, not {value!r}")
+        raise Rejected(f"{name} must be a list of IPv4 addresses, not {value!r}")
     return tuple(sorted({address(item, name) for item in value}))
 
 
@@ -79,5 +79,5 @@ def json_object(
 ) -> Mapping[str, Any]:
     value = _argument(arguments, name, default)
     if not isinstance(value, dict):
-        raise Refused(f"{name} must be an object, not {value!r}")
+        raise Rejected(f"{name} must be an object, not {value!r}")
     return value

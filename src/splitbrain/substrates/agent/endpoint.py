@@ -30,7 +30,7 @@ import zlib
 from collections.abc import Mapping
 from typing import Any, Callable, NamedTuple
 
-from .arguments import Refused
+from .arguments import Rejected
 from .loop import Loop, Timer
 
 NO_CHECKSUM = 11
@@ -53,7 +53,7 @@ _PROBES_MAX = 65_536
 _PROBE_INTERVAL_NS = 40_000_000
 _ECHO_INTERVAL_NS = 250_000_000
 _BATCH = 256
-Answer = Callable[[Mapping[str, Any]], None]
+Respond = Callable[[Mapping[str, Any]], None]
 SocketAddress = tuple[str, int]
 
 
@@ -223,7 +223,7 @@ class Endpoint:
             sock.bind(("", port))
         except OSError as error:
             sock.close()
-            raise Refused(f"cannot open UDP port {port}: {error.strerror}") from None
+            raise Rejected(f"cannot open UDP port {port}: {error.strerror}") from None
         self._socket, self._port = sock, port
         self._loop.watch(sock, self._receive)
 
@@ -257,9 +257,9 @@ class Endpoint:
 
     def _check_peer(self, peer: str, address: SocketAddress | None) -> None:
         if self._socket is None:
-            raise Refused("no peers are configured. Send a peers request first")
+            raise Rejected("no peers are configured. Send a peers request first")
         if address is None and peer not in self._peers:
-            raise Refused(
+            raise Rejected(
                 f"unknown peer {peer!r}: expected one of {', '.join(sorted(self._peers))}"
             )
 
@@ -276,7 +276,7 @@ class Endpoint:
 
         send()
 
-    def echo(self, peer: str, wait_s: float, answer: Answer) -> None:
+    def echo(self, peer: str, wait_s: float, answer: Respond) -> None:
         """Respond with ``round_trip_ms`` for the first echo to return, or null on a timeout."""
         self._check_peer(peer, None)
         deadline_ns = self._loop.now_ns() + int(wait_s * 1e9)
@@ -304,7 +304,7 @@ class Endpoint:
         timers.append(self._loop.call_at(deadline_ns, lambda: finish(None)))
         send()
 
-    def burst(self, peer: str, count: int, wait_s: float, answer: Answer) -> None:
+    def burst(self, peer: str, count: int, wait_s: float, answer: Respond) -> None:
         """Send ``count`` echoes, and respond with the total ``took_ms``, or null on a timeout."""
         self._check_peer(peer, None)
         sent_ns = self._loop.now_ns()
@@ -378,7 +378,7 @@ class Endpoint:
         for notify in self._probe_waiters.pop(nonce, []):
             notify()
 
-    def await_probe(self, nonce: int, wait_s: float, answer: Answer) -> None:
+    def await_probe(self, nonce: int, wait_s: float, answer: Respond) -> None:
         """Respond with ``seen``, which is true if the probe arrives within ``wait_s`` seconds."""
         if nonce in self._arrived_probes or wait_s <= 0:
             answer({"seen": nonce in self._arrived_probes})

@@ -32,7 +32,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from .arguments import Refused
+from .arguments import Rejected
 
 CHAINS = {
     "SPLITBRAIN-IN": "INPUT",
@@ -170,7 +170,7 @@ def _run(argv: list[str], text: str = "") -> str:
     """Run a command and return its output.
 
     Raises:
-        Refused: the command failed. The message is the first line of its error output.
+        Rejected: the command failed. The message is the first line of its error output.
     """
     try:
         result = subprocess.run(
@@ -183,10 +183,10 @@ def _run(argv: list[str], text: str = "") -> str:
             env={"PATH": _PATH, "LC_ALL": "C"},
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Refused(f"cannot run {argv[0]}: {error}") from None
+        raise Rejected(f"cannot run {argv[0]}: {error}") from None
     if result.returncode:
         errors = [line.strip() for line in result.stderr.splitlines() if line.strip()]
-        raise Refused(errors[0] if errors else f"{argv[0]} failed without an error message")
+        raise Rejected(errors[0] if errors else f"{argv[0]} failed without an error message")
     return result.stdout
 
 
@@ -194,8 +194,8 @@ def _why_rejected(path: str, *rules: str) -> str:
     """Return the reason why the kernel rejects the rules, or "" if it accepts them."""
     try:
         _run([f"{path}-restore", *_WAIT_FOR_LOCK, "-n"], trial_text(*rules))
-    except Refused as refused:
-        return str(refused)
+    except Rejected as rejection:
+        return str(rejection)
     return ""
 
 
@@ -228,19 +228,19 @@ class Firewall:
         """Replace the current rules with those for ``state``.
 
         Raises:
-            Refused: the rules could not be applied. None of splitbrain's rules remain active.
+            Rejected: the rules could not be applied. None of splitbrain's rules remain active.
         """
         chains = chains_of(state)
         if chains == chains_of(self._state):
             self._state = state
             return
         if self.path is None:
-            raise Refused(f"cannot add firewall rules: {self.missing['iptables']}")
+            raise Rejected(f"cannot add firewall rules: {self.missing['iptables']}")
         if chains and self._guard is None:
             self._guard = self._start_guard(self.path)
         try:
             self._restore(restore_text(chains, self._installed_chains))
-        except Refused:
+        except Rejected:
             # Another program may have flushed the table, so remove any remaining chains and retry.
             self._remove_leftovers()
             self._state = State()
@@ -253,7 +253,7 @@ class Firewall:
             self.apply(State())
             if self._guard is not None:
                 self._guard.kill()
-        except Refused:
+        except Rejected:
             self._remove_leftovers()
         if self._guard is not None and self._guard.stdin is not None:
             self._guard.stdin.close()
@@ -302,7 +302,7 @@ class Firewall:
             text = leftovers_text(_run([self.path, *_WAIT_FOR_LOCK, "-S"]))
             if text:
                 self._restore(text)
-        except Refused:
+        except Rejected:
             return  # if this matters, ``apply`` will fail and report it
         self._installed_chains = frozenset()
 

@@ -41,7 +41,7 @@ import struct
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from .arguments import Refused
+from .arguments import Rejected
 from .firewall import MARK, QUEUE
 from .loop import Loop, Timer
 
@@ -119,7 +119,7 @@ class Queue:
     The message formats are defined in Linux's include/uapi/linux/netfilter/nfnetlink_queue.h.
 
     Raises:
-        Refused: the kernel does not support packet queues, or another process has bound this queue.
+        Rejected: the kernel does not support packet queues, or another process has bound this queue.
     """
 
     def __init__(self, number: int) -> None:
@@ -129,7 +129,7 @@ class Queue:
         try:
             self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
         except OSError as error:
-            raise Refused(f"the kernel does not support nfnetlink: {error.strerror}") from None
+            raise Rejected(f"the kernel does not support nfnetlink: {error.strerror}") from None
         try:
             self._socket.settimeout(2.0)
             self._configure(_attribute(_NFQA_CFG_CMD, struct.pack("!BBH", _CFG_CMD_BIND, 0, 0)))
@@ -141,7 +141,7 @@ class Queue:
             self._socket.setblocking(False)
         except OSError as error:
             self._socket.close()
-            raise Refused(f"cannot bind packet queue {number}: {error.strerror}") from None
+            raise Rejected(f"cannot bind packet queue {number}: {error.strerror}") from None
 
     def _configure(self, attributes: bytes) -> None:
         self._socket.send(_message(_MSG_CONFIG, self._number, attributes, flags=_NLM_F_ACK))
@@ -337,7 +337,7 @@ class Shaper:
         """Bind the queue if necessary. Call this before adding rules that use it.
 
         Raises:
-            Refused: the queue cannot be bound.
+            Rejected: the queue cannot be bound.
         """
         if self._queue is not None:
             return

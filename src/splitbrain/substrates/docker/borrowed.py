@@ -47,7 +47,7 @@ from splitbrain.substrates.journal import Act
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import gather_all
 
-_LIMITS_KEPT = (
+_LIMITS_UNCHANGEABLE = (
     "splitbrain does not change the resource limits of an existing container. Remove this "
     "fault from --nemesis"
 )
@@ -336,7 +336,7 @@ class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
     image: str = ""
 
 
-def give_back(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
+def restore_container(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
     """Restore a container's original state, and return the steps taken, such as "started".
 
     Args:
@@ -511,10 +511,10 @@ class BorrowedContainer(ContainerHost):
 
     async def throttle(self, cores: float | None) -> None:
         if cores is not None:
-            raise Unsupported(f"node {self.name}: {_LIMITS_KEPT}")
+            raise Unsupported(f"node {self.name}: {_LIMITS_UNCHANGEABLE}")
 
     async def starve(self) -> None:
-        raise Unsupported(f"node {self.name}: {_LIMITS_KEPT}")
+        raise Unsupported(f"node {self.name}: {_LIMITS_UNCHANGEABLE}")
 
     async def _remove(self) -> None:
         """Restore the container to its original state."""
@@ -531,7 +531,7 @@ class BorrowedContainer(ContainerHost):
             was_paused=True,
             start_times=frozenset(self._start_times),
         )
-        await self._engine.run(give_back, borrowed)
+        await self._engine.run(restore_container, borrowed)
         for act in (self._kill_act, self._borrow_act):
             if act is not None:
                 self._run.journal.undone(act)

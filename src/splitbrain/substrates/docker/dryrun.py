@@ -28,9 +28,9 @@ from splitbrain.env import Caller
 from splitbrain.errors import UnknownName
 from splitbrain.substrates.addresses import (
     PORT,
+    additional_ports,
     address_of,
     free_subnets,
-    further_ports,
     gateway_of,
     split_address,
 )
@@ -42,7 +42,7 @@ from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.net import AgentFaults, agent_faults
 from splitbrain.substrates.real.links import LinkFault
 
-Say = Callable[[str], None]
+Print = Callable[[str], None]
 
 LABEL = "dry-run"
 FILES = "RUN/sockets"
@@ -58,7 +58,7 @@ class DryNode:
         self.name = name
         self.container = container
         self.address = address
-        self.ports = further_ports(address, testbed.ports)
+        self.ports = additional_ports(address, testbed.ports)
         self.borrowed = testbed.options.attached
         self.data_dir = "" if self.borrowed else "/splitbrain/data"
         self.config_dir = "" if self.borrowed else "/splitbrain/config"
@@ -174,19 +174,19 @@ class DryClocks:
     """Prints clock faults as control socket requests. See ``contracts.testbed.ClockFaults``."""
 
     def __init__(self, say_control: Callable[[str, str], None]) -> None:
-        self._say_control = say_control
+        self._print_control = say_control
 
     async def jump(self, node: str, delta_ms: float) -> None:
-        self._say_control(node, f"clock-set offset {delta_ms:g} ms")
+        self._print_control(node, f"clock-set offset {delta_ms:g} ms")
 
     async def strobe(self, node: str, delta_ms: float, period_ms: float) -> None:
-        self._say_control(node, f"clock-set strobe {delta_ms:g} ms / {period_ms:g} ms")
+        self._print_control(node, f"clock-set strobe {delta_ms:g} ms / {period_ms:g} ms")
 
     async def drift(self, node: str, rate: float) -> None:
-        self._say_control(node, f"clock-set rate {rate:g}")
+        self._print_control(node, f"clock-set rate {rate:g}")
 
     async def reset(self, node: str) -> None:
-        self._say_control(node, "clock-set reset")
+        self._print_control(node, "clock-set reset")
 
 
 class DryTestbed:
@@ -198,7 +198,7 @@ class DryTestbed:
         self,
         spec: TestSpec,
         options: DockerOptions,
-        say: Say,
+        say: Print,
         ports: Sequence[str],
         image: str,
         *,
@@ -367,7 +367,7 @@ def _create(node: DryNode, program: Program, testbed: DryTestbed) -> str:
 
 def rehearsal(
     spec: TestSpec,
-    say: Say,
+    say: Print,
     ports: Sequence[str],
     needs: Mapping[str, str],
     *,
@@ -423,7 +423,7 @@ class DryLinks:
 
     def __init__(
         self,
-        say: Say,
+        say: Print,
         containers: Mapping[str, str],
         ips: Mapping[str, str],
         gateway: str,
@@ -432,7 +432,7 @@ class DryLinks:
         image: str,
         has_queue: bool,
     ) -> None:
-        self._say = say
+        self._print = say
         self._containers = containers
         self._ips = ips
         self._client = dict.fromkeys(ips, gateway)
@@ -447,7 +447,7 @@ class DryLinks:
         name = self._containers[node]
         argv = agent_argv(name, 0, image=self._image, container_labels={})
         command = shlex.join(argv).replace("/proc/0/ns/net", _namespace_of(name))
-        self._say(f"{command} &")
+        self._print(f"{command} &")
         self._agents[node] = State()
         self._update_agent(node)
 
@@ -508,7 +508,7 @@ class DryLinks:
         for ip, shape in shapes if self._has_queue else ():
             sizes = {name: getattr(shape, name) for name in Shape.__struct_fields__}
             description = ", ".join(f"{name}={size:g}" for name, size in sizes.items() if size)
-            self._say(
+            self._print(
                 f"# the agent of {node} shapes packets for {ip} in queue 5151: {description}"
             )
         text = restore_text(chains_of(new_state), frozenset(chains_of(old_state)))
@@ -517,7 +517,7 @@ class DryLinks:
             if self._image
             else f"nsenter --net={_namespace_of(self._containers[node])}"
         )
-        self._say(f"{prefix} iptables-restore -w 5 -n <<'END'\n{text}END")
+        self._print(f"{prefix} iptables-restore -w 5 -n <<'END'\n{text}END")
 
 
 def _state(faults: AgentFaults, *, has_queue: bool) -> State:

@@ -15,10 +15,14 @@ import docker.errors
 import requests.exceptions
 
 import docker
-from splitbrain.substrates.docker.borrowed import Borrowed, borrowed_by_engine, give_back
+from splitbrain.substrates.docker.borrowed import (
+    Borrowed,
+    borrowed_by_engine,
+    restore_container,
+)
 from splitbrain.substrates.docker.engine import RUN, labels
 from splitbrain.substrates.docker.image.engine import reason
-from splitbrain.substrates.docker.node import agent_argv, why_foreign
+from splitbrain.substrates.docker.node import agent_argv, pid_mismatch
 from splitbrain.substrates.journal import Act
 
 _AGENT_S = 30
@@ -78,7 +82,9 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
     return tuple(removed), tuple(left)
 
 
-def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def restore_borrowed(
+    label: str, acts: Iterable[Act]
+) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Restore the state and network links of each container that a run borrowed.
 
     Returns:
@@ -98,7 +104,7 @@ def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], t
             continue
         for borrowed in containers:
             try:
-                actions = give_back(client, borrowed)
+                actions = restore_container(client, borrowed)
                 problem = _remove_stale_rules(client, borrowed, label)
             except _FAILURES as error:
                 actions, problem = (), reason(error)
@@ -120,7 +126,7 @@ def _remove_stale_rules(client: Any, borrowed: Borrowed, label: str) -> str:
         return ""
     if not state["Running"]:
         return ""
-    if problem := why_foreign(borrowed.container, int(state["Pid"])):
+    if problem := pid_mismatch(borrowed.container, int(state["Pid"])):
         return problem
     argv = agent_argv(
         borrowed.container,

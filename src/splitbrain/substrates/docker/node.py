@@ -198,7 +198,7 @@ class ContainerHost(PacketHost):
 
     async def _replace_agent(self, instance: ContainerInstance) -> None:
         await self.end_agent()
-        if problem := why_foreign(self.container, instance.pid):
+        if problem := pid_mismatch(self.container, instance.pid):
             raise HostError(f"node {self.name}: {problem}")
         self._agent = await self._testbed.start_agent(self.name, self.container, instance.pid)
         await self._testbed.net.set_up_agent(self.name)
@@ -557,7 +557,7 @@ def agent_argv(
     )
 
 
-def why_foreign(container: str, pid: int) -> str:
+def pid_mismatch(container: str, pid: int) -> str:
     """Return an error message if the local process ``pid`` is not in the container.
 
     The result is empty if the process is in the container or no longer exists.

@@ -24,7 +24,7 @@ _NO_CONTROL_SOCKET = (
     "this fault requires a control socket, which existing containers do not have. Remove "
     "the fault from --nemesis"
 )
-_LIMITS_KEPT = (
+_LIMITS_UNCHANGEABLE = (
     "splitbrain does not change the resource limits of existing containers. Remove the "
     "fault from --nemesis"
 )
@@ -36,7 +36,7 @@ _MOUNTS_NEED_ROOT = (
     "mounting a fault-injecting disk for containers requires root privileges. Run "
     "splitbrain as root, or use --on local"
 )
-_DATA_KEPT = (
+_DATA_UNCHANGEABLE = (
     "splitbrain does not corrupt the data of existing containers. Remove the fault from "
     "--nemesis"
 )
@@ -44,10 +44,10 @@ _IMPOSSIBLE_IF_ATTACHED = (
     ("clock", _NO_CONTROL_SOCKET),
     ("disk", _RELIABLE_DISK),
     ("power", _RELIABLE_DISK),
-    ("cpu", _LIMITS_KEPT),
-    ("oom", _LIMITS_KEPT),
-    ("bit-flip", _DATA_KEPT),
-    ("truncate", _DATA_KEPT),
+    ("cpu", _LIMITS_UNCHANGEABLE),
+    ("oom", _LIMITS_UNCHANGEABLE),
+    ("bit-flip", _DATA_UNCHANGEABLE),
+    ("truncate", _DATA_UNCHANGEABLE),
 )
 """The faults unavailable for existing containers, as (substring of the fault name, reason)."""
 

@@ -13,9 +13,9 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import (
     PORT,
+    additional_ports,
     address_of,
     free_subnets,
-    further_ports,
     gateway_of,
     routes,
     split_address,
@@ -39,7 +39,7 @@ from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import ReservedPort, gather_all
 
-_TRIES = 8
+_SUBNET_ATTEMPTS = 8
 
 _LOG = logging.getLogger("splitbrain.docker")
 
@@ -70,10 +70,10 @@ def find_image(client: DockerClient, options: DockerOptions, needs: Mapping[str,
     Raises:
         HostError: the image cannot be built.
     """
-    name = options.attached or options.image
-    if name and agents_on_host(options.packets):
+    has_custom_image = options.attached or options.image
+    if has_custom_image and agents_on_host(options.packets):
         return ""
-    packages = () if name else tuple(needs.values())
+    packages = () if has_custom_image else tuple(needs.values())
     return ensure_image(client, packages=packages, on_step=_StepLog(image_tag(packages))).tag
 
 
@@ -151,7 +151,9 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         act = self.run.intend("make-network", name, engine=url, undo=undo)
         api = self.engine.client.api
         used_subnets = await asyncio.to_thread(routes)
-        for subnet, _ in zip(free_subnets(label, used_subnets), range(_TRIES), strict=False):
+        for subnet, _ in zip(
+            free_subnets(label, used_subnets), range(_SUBNET_ATTEMPTS), strict=False
+        ):
             pool = {"Subnet": subnet, "Gateway": gateway_of(subnet)}
             try:
                 created = await self.engine.call(
@@ -178,7 +180,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         files = Path(self.files.sockets) / name
         ip = address_of(subnet, self.run.spec.nodes, name)
         address = f"{ip}:{PORT}"
-        other_ports = further_ports(address, self.run.ports)
+        other_ports = additional_ports(address, self.run.ports)
         addresses = (address, *other_ports.values()) if self._options.publish else ()
         published = {endpoint: ReservedPort() for endpoint in addresses}
         self._ports |= published

@@ -53,7 +53,7 @@ CUT_MODES = ("mixed", "hold", "reset")
 _GRACE_S = 0.2
 """Extra time allowed for a control call, beyond the timeout of the request that it carries."""
 
-LOSS_NEEDS = (
+PACKET_FAULTS_UNSUPPORTED = (
     "the local substrate uses TCP proxies, which cannot affect individual packets. Use --on "
     "sim, --on docker or --on ssh"
 )
@@ -175,7 +175,9 @@ class LocalNet(RealNet):
     def _check_shape(self, shape: Shape) -> None:
         for name in ("loss", "duplicate", "reorder", "corrupt"):
             if getattr(shape, name):
-                raise Unsupported(f"cannot inject {name} on a link: {LOSS_NEEDS}")
+                raise Unsupported(
+                    f"cannot inject {name} on a link: {PACKET_FAULTS_UNSUPPORTED}"
+                )
 
     async def _apply(self) -> None:
         states = proxy_states(
@@ -286,12 +288,12 @@ class LocalNet(RealNet):
             return await self._both_ways_ms(a, b, timeout_s)
         start_ns = time.monotonic_ns()
         try:
-            answer = await self._nodes[a].control(
+            response = await self._nodes[a].control(
                 "echo", {"to": b, "timeout_s": timeout_s}, timeout_s=timeout_s + _GRACE_S
             )
         except (OSError, ValueError):
             return None
-        trip_ms = answer.get("round_trip_ms")
+        trip_ms = response.get("round_trip_ms")
         return float(trip_ms) if trip_ms is not None else (time.monotonic_ns() - start_ns) / 1e6
 
     async def carry_ms(self, a: str, b: str, size: int, *, timeout_s: float) -> float | None:

@@ -129,7 +129,7 @@ def _parse(message: bytes, port: int) -> Connection | None:
     return None
 
 
-_SEEN_POLL_S = (0.005, 0.01, 0.02, 0.04)
+_ARRIVAL_POLL_S = (0.005, 0.01, 0.02, 0.04)
 _PROBE_INTERVAL_S = 0.1
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _SETTINGS, _PING, _ACK = 4, 6, 1
@@ -137,7 +137,7 @@ _SETTINGS, _PING, _ACK = 4, 6, 1
 
 async def probe_link(sender: Node, receiver: Node, nonce: int, timeout_s: float) -> bool | None:
     """Return whether a numbered message from sender to receiver arrives within ``timeout_s``."""
-    if not (_can_answer(sender) and _can_answer(receiver)):
+    if not (_can_respond(sender) and _can_respond(receiver)):
         return None
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
@@ -153,23 +153,23 @@ async def probe_link(sender: Node, receiver: Node, nonce: int, timeout_s: float)
                     {"to": receiver.name, "nonce": nonce, "wait_s": wait_s},
                 )
                 next_send, is_sent = loop.time() + _PROBE_INTERVAL_S, True
-            answer = await _call(receiver, "probe-seen", {"nonce": nonce})
-            if answer.get("seen"):
+            response = await _call(receiver, "probe-seen", {"nonce": nonce})
+            if response.get("seen"):
                 return True
             if is_sent and loop.time() >= deadline:
                 break
-            await asyncio.sleep(_SEEN_POLL_S[min(polls, len(_SEEN_POLL_S) - 1)])
+            await asyncio.sleep(_ARRIVAL_POLL_S[min(polls, len(_ARRIVAL_POLL_S) - 1)])
             polls += 1
     except (OSError, ValueError):
         return None
-    return False if _can_answer(sender) and _can_answer(receiver) else None
+    return False if _can_respond(sender) and _can_respond(receiver) else None
 
 
 async def _call(node: Node, verb: str, arguments: dict[str, object]) -> dict[str, object]:
     return dict(await node.control(verb, arguments, timeout_s=1.0))
 
 
-def _can_answer(node: Node) -> bool:
+def _can_respond(node: Node) -> bool:
     return node.controllable and node.host.program_state() == "running"
 
 
@@ -251,12 +251,12 @@ class _Ping:
                     await writer.wait_closed()
 
     async def _listen(self, reader: asyncio.StreamReader) -> None:
-        answer = _frame(_PING, _ACK, self._data)
+        response = _frame(_PING, _ACK, self._data)
         received = b""
         while data := await reader.read(1 << 14):
             self.came_back = True
             received = (received + data)[-(1 << 16) :]
-            if answer in received:
+            if response in received:
                 self.acknowledged = True
                 return
 

@@ -17,7 +17,7 @@ from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
 from splitbrain.substrates.local.links import (
     CUT_MODES,
-    LOSS_NEEDS,
+    PACKET_FAULTS_UNSUPPORTED,
     LocalNet,
     open_site_proxies,
     proxy_name,
@@ -25,7 +25,7 @@ from splitbrain.substrates.local.links import (
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.links import CLIENT, Link
-from splitbrain.substrates.real.node import LIMITS_NEED
+from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.process import ProcessHost, ProcessInstance
 from splitbrain.substrates.real.testbed import (
     HOST,
@@ -216,8 +216,8 @@ class LocalSubstrate(RealSubstrate):
         """The unsupported faults: those on individual packets, and CPU and memory limits."""
         packets = (Fault.LOSS, Fault.DUPLICATION, Fault.REORDERING, Fault.CORRUPTION)
         return {
-            **dict.fromkeys(packets, LOSS_NEEDS),
-            **dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED),
+            **dict.fromkeys(packets, PACKET_FAULTS_UNSUPPORTED),
+            **dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED),
         }
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:

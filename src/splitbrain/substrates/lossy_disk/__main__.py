@@ -124,10 +124,10 @@ class _Server:
     def _handle(self, line: bytes) -> Lost | SyncCounts | dict[str, str]:
         try:
             command = msgspec.json.decode(line, type=Command)
-            answer = self._execute(command)
+            response = self._execute(command)
         except (OSError, ValueError, queue.Empty) as error:
             return {"failed": f"{type(error).__name__}: {error}"}
-        return {"failed": self._own_error.first} if self._own_error.first else answer
+        return {"failed": self._own_error.first} if self._own_error.first else response
 
     def _execute(self, command: Command) -> Lost | SyncCounts | dict[str, str]:
         if command.op == "forget":

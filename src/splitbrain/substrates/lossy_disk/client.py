@@ -30,7 +30,7 @@ from splitbrain.substrates.tools import mounts, procfs
 LINE_BYTES_MAX = 1 << 26
 """The limit is high because a response can list a very large number of lost files."""
 
-_ANSWER_TIMEOUT_S = 120.0
+_RESPONSE_TIMEOUT_S = 120.0
 
 
 _START_TIMEOUT_S = 30.0
@@ -94,33 +94,33 @@ class DiskClient:
 
     async def sync_counts(self) -> Mapping[str, Any]:
         """Return the counters since the disk was mounted. See ``disk.SyncCounts``."""
-        answer: Mapping[str, Any] = msgspec.json.decode(await self._request({"op": "seen"}))
-        return answer
+        response: Mapping[str, Any] = msgspec.json.decode(await self._request({"op": "seen"}))
+        return response
 
     def disconnect(self) -> None:
         """Close the connection, leaving the file system mounted."""
         self._writer.close()
 
     async def _request(self, command: Mapping[str, Any]) -> bytes:
-        answer = b""
+        response = b""
         async with self._lock:
             try:
-                async with asyncio.timeout(_ANSWER_TIMEOUT_S):
+                async with asyncio.timeout(_RESPONSE_TIMEOUT_S):
                     with contextlib.suppress(ConnectionError):
                         self._writer.write(msgspec.json.encode(command) + b"\n")
-                        answer = await self._reader.readline()
+                        response = await self._reader.readline()
             except TimeoutError as error:
                 raise HostError(
                     f"{self._name} did not respond to the command {command['op']!r}"
                 ) from error
-        if not answer:
+        if not response:
             raise HostError(f"{self._name} is no longer running")
-        problem = msgspec.json.decode(answer).get("failed")
+        problem = msgspec.json.decode(response).get("failed")
         if problem:
             raise HostError(
                 f"{self._name} failed to run the command {command['op']!r}: {problem}"
             )
-        return answer
+        return response
 
 
 def why_impossible() -> str | None:

@@ -423,10 +423,10 @@ class PacketNet(RealNet):
             return None
         arguments |= {"wait_s": timeout_s, "timeout_s": timeout_s + _SLACK_S}  # type: ignore[dict-item]
         try:
-            answer = await agents[link[0]].call(verb, to=link[1], **arguments)
+            response = await agents[link[0]].call(verb, to=link[1], **arguments)
         except OSError:
             return None
-        return None if answer[field] is None else float(answer[field])
+        return None if response[field] is None else float(response[field])
 
     def _live_agents(self, link: Link) -> Mapping[str, Agent] | None:
         agents = {}
@@ -460,8 +460,8 @@ async def _call_agent(agent: Agent, verb: str, /, **arguments: Any) -> Mapping[s
 
 
 async def _probe_arrived(agent: Agent, nonce: int, wait_s: float) -> bool:
-    answer = await agent.call("seen", nonce=nonce, wait_s=wait_s, timeout_s=wait_s + _SLACK_S)
-    return bool(answer["seen"])
+    response = await agent.call("seen", nonce=nonce, wait_s=wait_s, timeout_s=wait_s + _SLACK_S)
+    return bool(response["seen"])
 
 
 class _ClientSocket(asyncio.DatagramProtocol):

@@ -113,8 +113,8 @@ class RealNet(abc.ABC):
 
     async def reach(self, links: Cut, *, timeout_s: float = 0.5) -> Mapping[Link, bool | None]:
         """Send a one-way probe over each link, concurrently."""
-        answers = await asyncio.gather(*(self._probe(link, timeout_s) for link in links))
-        return dict(zip(links, answers, strict=True))
+        results = await asyncio.gather(*(self._probe(link, timeout_s) for link in links))
+        return dict(zip(links, results, strict=True))
 
     @abc.abstractmethod
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:

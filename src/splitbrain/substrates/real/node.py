@@ -36,7 +36,9 @@ from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.tools.child import describe_exit
 
-LIMITS_NEED = "limiting a node's CPU time or memory requires a container. Use --on docker"
+LIMITS_UNSUPPORTED = (
+    "limiting a node's CPU time or memory requires a container. Use --on docker"
+)
 
 READY_S = 30.0
 """How long to wait for a node's control socket after a start. This allows for a busy machine."""
@@ -46,7 +48,7 @@ _SIGNAL_S = 2.0
 _STOP_S = 5.0
 _CRASH_LINES = 20
 _TAIL_BYTES = 1 << 16
-_CLOCK_TRIES = 3
+_CLOCK_ATTEMPTS = 3
 _CLOCK_S = 0.5
 _PRECISE_NS = 5_000_000
 
@@ -190,11 +192,11 @@ class Host(abc.ABC):
     async def throttle(self, cores: float | None) -> None:
         """Limit the node's CPU time. Raise Unsupported if the host cannot do this."""
         if cores is not None:
-            raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
+            raise Unsupported(f"node {self.name}: {LIMITS_UNSUPPORTED}")
 
     async def starve(self) -> None:
         """Exhaust the node's memory until the kernel kills it, or raise Unsupported."""
-        raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
+        raise Unsupported(f"node {self.name}: {LIMITS_UNSUPPORTED}")
 
     async def lose_power(self, seed: int) -> LostData | None:
         """Discard unsynced data. Return None if the node has no lossy disk.
@@ -496,13 +498,13 @@ class RealNode(Generic[H]):
         """
         clocks: dict[str, int] = {}
         shortest_ns = 1 << 62
-        for _ in range(_CLOCK_TRIES):
+        for _ in range(_CLOCK_ATTEMPTS):
             sent_ns, sent_wall_ns = (
                 time.monotonic_ns(),
                 time.clock_gettime_ns(time.CLOCK_REALTIME),
             )
             try:
-                answer = await self.control("clock-read", {}, timeout_s=_CLOCK_S)
+                response = await self.control("clock-read", {}, timeout_s=_CLOCK_S)
             except (OSError, ValueError):
                 break
             trip_ns = time.monotonic_ns() - sent_ns
@@ -511,8 +513,8 @@ class RealNode(Generic[H]):
                 clocks = {
                     "base_ns": sent_ns + trip_ns // 2,
                     "base_wall_ns": sent_wall_ns + trip_ns // 2,
-                    "monotonic_ns": int(answer["monotonic_ns"]),
-                    "wall_ns": int(answer["wall_ns"]),
+                    "monotonic_ns": int(response["monotonic_ns"]),
+                    "wall_ns": int(response["wall_ns"]),
                 }
             if trip_ns < _PRECISE_NS:
                 break
@@ -560,7 +562,7 @@ class RealNode(Generic[H]):
         """Wait until the node is ready. Being stopped or killed while starting is not a failure."""
         deadline = time.monotonic() + (READY_S if program.control else _SURVIVE_S)
         while self._last_command == "start" and instance.returncode is None:
-            if program.control and await self._is_answering():
+            if program.control and await self._is_responding():
                 break
             if time.monotonic() > deadline:
                 if not program.control:
@@ -582,7 +584,7 @@ class RealNode(Generic[H]):
         if self._last_command == "start":
             self._last_command = ""
 
-    async def _is_answering(self) -> bool:
+    async def _is_responding(self) -> bool:
         try:
             await self.control("ping", {}, timeout_s=1.0)
         except (OSError, ValueError):

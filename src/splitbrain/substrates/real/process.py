@@ -17,8 +17,7 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState, write_files
 from splitbrain.substrates.tools import procfs
-from splitbrain.substrates.tools.cgroups import is_frozen
-from splitbrain.substrates.tools.cgroups import writable_cgroups as cgroup_places
+from splitbrain.substrates.tools.cgroups import is_frozen, writable_cgroups
 from splitbrain.substrates.tools.child import Child, spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.process_tree import ProcessTree, command
@@ -168,7 +167,7 @@ class ProcessHost(Host):
 
     Attributes:
         command_prefix: the prefix that runs a command in the node's network namespace, or empty if
-            the node has no namespace of its own.
+            the node shares the default namespace.
     """
 
     command_prefix: tuple[str, ...] = ()
@@ -201,7 +200,7 @@ class ProcessHost(Host):
     def _cgroup(self) -> str:
         """Return the path of the node's cgroup, which is derived from the run and the node name."""
         digest = hashlib.sha256(f"{self._run.label}\0{self.name}".encode()).hexdigest()[:16]
-        return next((f"{parent}/splitbrain-{digest}" for parent in cgroup_places()), "")
+        return next((f"{parent}/splitbrain-{digest}" for parent in writable_cgroups()), "")
 
     def program_state(self) -> str:
         """Return the state of the main process: ``running``, ``stopped`` or ``absent``."""

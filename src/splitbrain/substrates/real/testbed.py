@@ -465,7 +465,9 @@ def _why_no_mounts() -> str | None:
     return why_impossible()
 
 
-_STALE_NEEDS = "only the simulator can hold back individual messages for seconds. Use --on sim"
+_STALE_UNSUPPORTED = (
+    "only the simulator can hold back individual messages for seconds. Use --on sim"
+)
 
 
 class RealSubstrate(abc.ABC):
@@ -481,7 +483,7 @@ class RealSubstrate(abc.ABC):
     @property
     def missing(self) -> Mapping[Fault, str]:
         """The unavailable faults, each with a reason and a remedy."""
-        return {Fault.STALE: _STALE_NEEDS, **self.missing_here}
+        return {Fault.STALE: _STALE_UNSUPPORTED, **self.missing_here}
 
     @property
     @abc.abstractmethod

@@ -154,7 +154,7 @@ def _location(task: asyncio.Task[Any]) -> str:
     return location
 
 
-class _NoOutsideWorld(asyncio.AbstractEventLoop):
+class _UnsupportedOperations(asyncio.AbstractEventLoop):
     """The event loop methods that need the operating system. They raise an explanatory error."""
 
     get_debug = staticmethod(bool)
@@ -202,18 +202,18 @@ _REMEDIES: dict[str, tuple[str, str]] = {
 }
 
 
-def _refusal(method: str, what: str, remedy: str) -> Callable[..., NoReturn]:
-    def refuse(*_: Any, **__: Any) -> NoReturn:
+def _unsupported_method(method: str, what: str, remedy: str) -> Callable[..., NoReturn]:
+    def reject(*_: Any, **__: Any) -> NoReturn:
         raise HarnessError(
             f"{what} are not available in a simulation ({method} was called). {remedy}"
         )
 
-    return refuse
+    return reject
 
 
 for _methods, (_what, _remedy) in _REMEDIES.items():
     for _method in _methods.split():
-        setattr(_NoOutsideWorld, _method, _refusal(_method, _what, _remedy))
+        setattr(_UnsupportedOperations, _method, _unsupported_method(_method, _what, _remedy))
 
 
 T = TypeVar("T")
@@ -223,7 +223,7 @@ _INSTANT_MAX = 5_000_000  # more callbacks than this at one instant indicate an 
 _TASKS_PER_SWEEP = 256  # how often finished tasks are dropped from the task list
 
 
-class SimLoop(_NoOutsideWorld):
+class SimLoop(_UnsupportedOperations):
     """An event loop with virtual time. See the module docstring for its guarantees.
 
     Args:

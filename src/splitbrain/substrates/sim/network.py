@@ -44,7 +44,7 @@ CLIENT = "client"
 
 _HELD_MAX_NS = 200_000_000
 _QUEUE_MAX_NS = 5_000_000_000
-_LATE_ONLY_SHARE = 0.5
+_LATE_ONLY_FRACTION = 0.5
 """The fraction of stale messages that arrive only late. The rest arrive on time and again later."""
 _OVERHEAD_BYTES = 60  # packet headers
 _MS = 1_000_000
@@ -266,12 +266,12 @@ class SimNet:
             if shape.stale and link.draw("stale", number) < shape.stale:
                 late_ns = link.draw("late", number) * shape.stale_ms * _MS
                 self._loop.post_ns(arrival_ns + int(late_ns), arrive, envelope)
-                if link.draw("late-copy", number) < _LATE_ONLY_SHARE:
+                if link.draw("late-copy", number) < _LATE_ONLY_FRACTION:
                     return
         arrival_ns = self._in_order(link, arrival_ns)
         self._loop.post_ns(arrival_ns, arrive, envelope)
-        duplicate_share = shape is not None and shape.duplicate
-        if duplicate_share and link.draw("duplicate", number) < duplicate_share:
+        duplicate_rate = shape is not None and shape.duplicate
+        if duplicate_rate and link.draw("duplicate", number) < duplicate_rate:
             gap_ns = self._delay_ns + int(link.draw("copy", number) * self._jitter_ns)
             self._loop.post_ns(self._in_order(link, arrival_ns + gap_ns), arrive, envelope)
         if link.held_back:

@@ -39,7 +39,7 @@ from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import Call, Endpoint, Envelope, Link, SimNet
 
-LIMITS_NEED = "simulated nodes have no CPU or memory to limit. Use --on docker"
+LIMITS_UNSUPPORTED = "simulated nodes have no CPU or memory to limit. Use --on docker"
 
 WALL_START_NS = 1_750_000_000_000_000_000
 """The wall-clock time at which every simulation starts (June 2025)."""
@@ -185,14 +185,14 @@ class _Transport:
     """Sends a node's messages to its peers, and its responses to clients."""
 
     def __init__(self, node: SimNode, net: SimNet) -> None:
-        self._answer = node.answer
+        self._respond = node.answer
         self._links = node.links
         self._transmit = net.transmit
 
     def send(self, to: str, message: Any) -> None:
         link = self._links.get(to)
         if link is None:
-            self._answer(to, message)
+            self._respond(to, message)
             return
         epoch = link.target.epoch
         if epoch:
@@ -426,11 +426,11 @@ class SimNode:
     async def throttle(self, cores: float | None) -> None:
         """Raise Unsupported, unless ``cores`` is None."""
         if cores is not None:
-            raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
+            raise Unsupported(f"node {self.name}: {LIMITS_UNSUPPORTED}")
 
     async def starve(self) -> None:
         """Raise Unsupported."""
-        raise Unsupported(f"node {self.name}: {LIMITS_NEED}")
+        raise Unsupported(f"node {self.name}: {LIMITS_UNSUPPORTED}")
 
     # -- arriving events ---------------------------------------------------------------------
 
@@ -586,8 +586,8 @@ class SimNode:
         self.visits.node = self.name
         try:
             outcome.set_result(request.callback(self._shell, self._clock))
-        except ValueError as refusal:
-            outcome.set_exception(refusal)
+        except ValueError as rejection:
+            outcome.set_exception(rejection)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - crashes the node
             self.crash(error)
 
@@ -596,14 +596,16 @@ class SimNode:
     ) -> Mapping[str, Any]:
         """Handle a control request. All but ``status`` and ``disk-seen`` go to ``Shell.control``."""
 
-        def answer_request(shell: Shell, _: SimClock) -> Mapping[str, Any]:
+        def handle_request(shell: Shell, _: SimClock) -> Mapping[str, Any]:
             if verb == "disk-seen" and self._env is not None:
                 return self._env.metered_disk.sync_counts()
-            answer = shell.status() if verb == "status" else shell.control(verb, arguments)
-            return msgspec.to_builtins(dict(answer))  # type: ignore[no-any-return]
+            response = shell.status() if verb == "status" else shell.control(verb, arguments)
+            return msgspec.to_builtins(dict(response))  # type: ignore[no-any-return]
 
-        answer: Mapping[str, Any] = await self.run_callback(answer_request, timeout_s=timeout_s)
-        return answer
+        response: Mapping[str, Any] = await self.run_callback(
+            handle_request, timeout_s=timeout_s
+        )
+        return response
 
     # -- observation -------------------------------------------------------------------------
 

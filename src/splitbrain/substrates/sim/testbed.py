@@ -42,7 +42,7 @@ from splitbrain.substrates.sim.knobs import (
 )
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import SimCaller, SimNet
-from splitbrain.substrates.sim.node import LIMITS_NEED, Logbook, SimClock, SimNode
+from splitbrain.substrates.sim.node import LIMITS_UNSUPPORTED, Logbook, SimClock, SimNode
 
 T = TypeVar("T")
 
@@ -278,7 +278,7 @@ class SimSubstrate:
     """Runs nodes in one process on a virtual clock. The seed determines the whole run."""
 
     name = "sim"
-    missing: Mapping[Fault, str] = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
+    missing: Mapping[Fault, str] = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
     supports: frozenset[Fault] = frozenset(Fault) - missing.keys()
     has_moments = True
 

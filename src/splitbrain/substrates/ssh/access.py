@@ -26,7 +26,7 @@ from splitbrain.substrates.ssh.hosts import Entry
 
 _SHELLS = 2
 _PYTHON_MIN = (3, 9)
-NODES_NEED = (3, 11)
+NODE_PYTHON_MIN = (3, 11)
 """The Python version that a host needs to run minitikv nodes or a lossy disk."""
 _SWEEP_S = 30.0
 _TOOLS = {
@@ -297,7 +297,7 @@ async def _limitations_of(entry: Entry) -> Limitations:
     access = await Access.open(login_of(entry), python=entry.python, sudo=entry.sudo)
     try:
         no_mounts = await access.check()
-        if access.facts.version < NODES_NEED:
+        if access.facts.version < NODE_PYTHON_MIN:
             major, minor = access.facts.version
             no_mounts = (
                 f"{access.facts.python} is Python {major}.{minor}, but disk faults require "

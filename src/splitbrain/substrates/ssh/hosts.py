@@ -202,11 +202,11 @@ def choose_hosts(nodes: Sequence[str], file: str | None, *, own: bool) -> str:
         ]
         chosen.append(matches[0] if matches else msgspec.structs.replace(requested, own=own))
     entries = split_hosts(join_hosts(chosen or file_entries))
-    refuse_unowned(entries)
+    reject_unconfirmed(entries)
     return join_hosts(entries)
 
 
-def refuse_unowned(entries: Iterable[Entry]) -> None:
+def reject_unconfirmed(entries: Iterable[Entry]) -> None:
     for entry in entries:
         if not entry.own:
             raise RequestError(
@@ -269,7 +269,7 @@ class SshOptions(PortOptions, owner="ssh"):
                 "file and pass --hosts FILE"
             )
         hosts = split_hosts(self.hosts)
-        refuse_unowned(hosts)
+        reject_unconfirmed(hosts)
         by_name = {entry.name: entry for entry in hosts}
         if missing := [name for name in nodes if name not in by_name]:
             raise RequestError(

@@ -24,7 +24,7 @@ import msgspec
 
 from splitbrain.errors import HostError
 from splitbrain.substrates.package_tree import LOSSY_DISK, package_files, tar_archive
-from splitbrain.substrates.ssh.access import NODES_NEED, Access, HostFacts
+from splitbrain.substrates.ssh.access import NODE_PYTHON_MIN, Access, HostFacts
 from splitbrain.substrates.wheels import (
     Python,
     Source,
@@ -85,7 +85,7 @@ class Installer:
 
     async def _pack(self, access: Access) -> bytes:
         python, (major, minor) = _python_of(access.facts), access.facts.version
-        if access.facts.version < NODES_NEED:
+        if access.facts.version < NODE_PYTHON_MIN:
             raise HostError(
                 f"host {access.destination}: {access.facts.python} is Python "
                 f"{major}.{minor}, but the nodes require 3.11 or newer. To use another "

@@ -12,14 +12,14 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
-from splitbrain.substrates.real.node import LIMITS_NEED
+from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
 from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations
 
-_PARAMIKO_NEED = (
+_PARAMIKO_MISSING = (
     "--on ssh requires the Python package paramiko, which is not installed. Run: pip "
     "install 'splitbrain[ssh]'"
 )
@@ -42,7 +42,7 @@ class SshSubstrate(RealSubstrate):
     name = "ssh"
 
     def __init__(self, *, asks: bool = True) -> None:
-        self._asks_hosts = asks
+        self._queries_hosts = asks
 
     def unasked(self) -> SshSubstrate:
         """Return a substrate for dry runs, which never connects and assumes that all faults work."""
@@ -52,8 +52,8 @@ class SshSubstrate(RealSubstrate):
     def missing_here(self) -> Mapping[Fault, str]:
         """The faults that are unavailable regardless of the hosts, each with a remedy."""
         if not _has_paramiko():
-            return dict.fromkeys(Fault, _PARAMIKO_NEED)
-        return dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_NEED)
+            return dict.fromkeys(Fault, _PARAMIKO_MISSING)
+        return dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         """Return the faults that the test's hosts cannot inject. The result is cached.
@@ -63,11 +63,13 @@ class SshSubstrate(RealSubstrate):
             HostError: a host is unreachable, or is being used by another run.
         """
         hosts = SshOptions.from_spec(spec).hosts_of(spec.nodes)
-        return _host_limitations(hosts).missing if self._asks_hosts and _has_paramiko() else {}
+        return (
+            _host_limitations(hosts).missing if self._queries_hosts and _has_paramiko() else {}
+        )
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
         """Return the reason why lossy disks cannot be mounted on the hosts, or None if they can."""
-        if not self._asks_hosts or not _has_paramiko():
+        if not self._queries_hosts or not _has_paramiko():
             return None
         if importlib.util.find_spec("mfusepy") is None:
             return (
@@ -81,7 +83,7 @@ class SshSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
-            raise HostError(_PARAMIKO_NEED)
+            raise HostError(_PARAMIKO_MISSING)
         from splitbrain.substrates.ssh.testbed import SshTestbed
 
         return SshTestbed(run, options)

@@ -67,9 +67,9 @@ class Supervisor:
         readings = []
         for _ in range(_CLOCK_READINGS):
             sent_ns = time.monotonic_ns()
-            answer = await self.call("clock")
+            response = await self.call("clock")
             received_ns = time.monotonic_ns()
-            readings.append(Reading(sent_ns, int(answer["monotonic_ns"]), received_ns))
+            readings.append(Reading(sent_ns, int(response["monotonic_ns"]), received_ns))
         self.ahead_ns, self.clock_error_ns = ahead_ns(readings)
 
     async def call(self, verb: str, **arguments: Any) -> Mapping[str, Any]:

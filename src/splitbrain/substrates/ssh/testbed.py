@@ -28,7 +28,7 @@ import msgspec
 
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
-from splitbrain.substrates.addresses import PORT, further_ports
+from splitbrain.substrates.addresses import PORT, additional_ports
 from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.package_tree import unpack_tar
 from splitbrain.substrates.packets.client import Agent
@@ -152,7 +152,7 @@ class _RemoteInstance(Instance):
 
     async def observe(self) -> ProcessState | None:
         """Return the combined state of all of the node's processes, according to the host's /proc."""
-        state = await self._host.supervisor.call("look")
+        state = await self._host.supervisor.call("state")
         alive = int(state.get("alive", 0))
         self.state = (
             ProcessState(f"{self.pid}:{self._start}", bool(state["still"]), processes=alive)
@@ -247,7 +247,7 @@ class SshHost(PacketHost):
         address = f"{host._address()}:{port}"
         host.paths = Paths(
             address=address,
-            ports=further_ports(address, run.ports),
+            ports=additional_ports(address, run.ports),
             data_dir=f"{directory}/data",
             config_dir=f"{directory}/config",
             control_path=f"{directory}/control",

@@ -272,7 +272,7 @@ def _python_of(client: DockerClient, reference: str) -> Python:
         try:
             container.start()
             code = container.wait(timeout=60)["StatusCode"]
-            answer = container.logs().decode(errors="replace")
+            output = container.logs().decode(errors="replace")
         finally:
             container.remove(force=True)
     if code:
@@ -280,7 +280,7 @@ def _python_of(client: DockerClient, reference: str) -> Python:
             f"python3 exited with code {code} in the base image {reference}. Choose an image "
             "with a working Python 3.11 or newer"
         )
-    major, minor, machine, library, release = json.loads(answer)
+    major, minor, machine, library, release = json.loads(output)
     if (major, minor) < (3, 11):
         raise HostError(
             f"the base image {reference} has Python {major}.{minor}. Choose an image with "
@@ -350,15 +350,17 @@ def _report_steps(
     last_line = ""
     for event in events:
         if "error" in event:
-            words = " ".join(str(event["error"]).split())
+            error = " ".join(str(event["error"]).split())
             raise HostError(
-                f"cannot build the Docker image: {words} (last output: {last_line or 'none'})"
+                f"cannot build the Docker image: {error} (last output: {last_line or 'none'})"
             )
         line = " ".join(str(event.get("stream", "")).split())
         if line.startswith("Step "):
             step.close()
-            words = line.removeprefix("Step ").replace(" : ", " ", 1)
-            step.enter_context(progress.step("build", shorten(words, 68, placeholder=" ...")))
+            instruction = line.removeprefix("Step ").replace(" : ", " ", 1)
+            step.enter_context(
+                progress.step("build", shorten(instruction, 68, placeholder=" ..."))
+            )
         elif line and not line.startswith("--->"):
             last_line = line
 

@@ -68,7 +68,7 @@ _QUIET_CHECKS = 3
 _QUIET_S = 0.05
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """The supervisor rejects a request. The message is sent as the error response."""
 
 
@@ -86,7 +86,7 @@ def make_run_directory(directory: str, label: str) -> None:
         os.makedirs(parent, mode=0o700)
     status = os.lstat(parent)
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
-        raise Refused(
+        raise Rejected(
             f"{parent} is not a directory owned by the login user. Choose another directory "
             "with the option remote-dir"
         )
@@ -100,7 +100,7 @@ def make_run_directory(directory: str, label: str) -> None:
 def claim(lock_directory: str, label: str) -> IO[str]:
     """Lock the host for this user, and return the locked file.
 
-    Raises Refused if another run holds the lock. The last user of the lock file removes it, so
+    Raises Rejected if another run holds the lock. The last user of the lock file removes it, so
     after locking, this checks that the file still exists.
     """
     for _ in range(100):
@@ -110,7 +110,7 @@ def claim(lock_directory: str, label: str) -> IO[str]:
             os.getuid(),
             int(os.environ.get("SUDO_UID", os.getuid())),
         ):
-            raise Refused(
+            raise Rejected(
                 f"the lock directory {lock_directory} belongs to another user. Remove it as "
                 "root, or log in as a different user"
             )
@@ -121,14 +121,14 @@ def claim(lock_directory: str, label: str) -> IO[str]:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
                 file.seek(0)
-                raise Refused(f"in use by the run {file.read()}") from None
+                raise Rejected(f"in use by the run {file.read()}") from None
             if os.stat(path).st_ino == os.fstat(file.fileno()).st_ino:
                 file.truncate(0)
                 file.write(label)
                 file.flush()
                 return file
             file.close()
-    raise Refused(f"cannot acquire the lock in {lock_directory}")
+    raise Rejected(f"cannot acquire the lock in {lock_directory}")
 
 
 def release(lock_directory: str) -> str:
@@ -138,8 +138,8 @@ def release(lock_directory: str) -> str:
     try:
         with claim(lock_directory, ""):
             os.unlink(os.path.join(lock_directory, LOCK_FILE))
-    except Refused as refused:
-        return str(refused)
+    except Rejected as rejection:
+        return str(rejection)
     with contextlib.suppress(OSError):  # fails if it contains another run's directory
         os.rmdir(lock_directory)
     return ""
@@ -201,7 +201,7 @@ class KeptProgram:
         self.code: int | None = None
 
     def wait_started(self) -> Request:
-        """Return the program's PID and start time. Raise Refused if it cannot be started."""
+        """Return the program's PID and start time. Raise Rejected if it cannot be started."""
         message = json.loads(self.output.readline() or b"{}")
         if "pid" not in message:
             self.reap_keeper()
@@ -210,7 +210,7 @@ class KeptProgram:
                 if "errno" in message
                 else "its keeper process exited"
             )
-            raise Refused(f"cannot run {self.name!r}: {reason}")
+            raise Rejected(f"cannot run {self.name!r}: {reason}")
         process = procfs.read_process(message["pid"])  # None if it has already exited
         return {"pid": message["pid"], "start": process.start if process is not None else 0}
 
@@ -233,7 +233,7 @@ class Supervisor:
             "find": self.find,
             "flush": self.flush,
             "launch": self.launch,
-            "look": self.look,
+            "state": self.state,
             "term": self.term,
             "freeze": self.freeze,
             "thaw": self.thaw,
@@ -259,12 +259,12 @@ class Supervisor:
         for line in lines:
             request = json.loads(line)
             try:
-                answer: Request = {"ok": self.verbs[request["verb"]](request)}
-            except Refused as refused:
-                answer = {"error": str(refused)}
+                response: Request = {"ok": self.verbs[request["verb"]](request)}
+            except Rejected as rejection:
+                response = {"error": str(rejection)}
             except OSError as error:
-                answer = {"error": f"{error.filename or request['verb']}: {error.strerror}"}
-            send({"n": request["n"], **answer})
+                response = {"error": f"{error.filename or request['verb']}: {error.strerror}"}
+            send({"n": request["n"], **response})
         return bool(data)
 
     def clock(self, request: Request) -> Request:
@@ -282,7 +282,7 @@ class Supervisor:
     def launch(self, request: Request) -> Request:
         """Write the program's files and run it under a keeper."""
         if self.program is not None:
-            raise Refused("the previous program is still running")
+            raise Rejected("the previous program is still running")
         check_port(request["port"])
         for name, content in request["files"].items():
             path = os.path.join(self.paths.config, name)
@@ -299,7 +299,7 @@ class Supervisor:
         self.program = program
         return process
 
-    def look(self, request: Request) -> Request:
+    def state(self, request: Request) -> Request:
         """Return the number of the program's processes, and whether they are all stopped."""
         return {} if self.program is None else self.program.tree.state()._asdict()
 
@@ -363,13 +363,13 @@ class Supervisor:
 
 
 def check_port(port: int) -> None:
-    """Raise Refused if another program is using the port."""
+    """Raise Rejected if another program is using the port."""
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             sock.bind(("", port))
         except OSError as error:
-            raise Refused(
+            raise Rejected(
                 f"port {port} is in use by another program ({error.strerror}). Stop that "
                 "program, or choose another port with --option port=PORT"
             ) from None
@@ -380,9 +380,9 @@ def serve(directory: str, label: str, lock_directory: str) -> None:
     try:
         lock = claim(lock_directory, label)
         make_run_directory(directory, label)
-    except (Refused, OSError) as error:
+    except (Rejected, OSError) as error:
         message = (
-            str(error) if isinstance(error, Refused) else f"{error.filename}: {error.strerror}"
+            str(error) if isinstance(error, Rejected) else f"{error.filename}: {error.strerror}"
         )
         request = json.loads(sys.stdin.readline() or "{}")
         send({"n": request.get("n"), "error": message})

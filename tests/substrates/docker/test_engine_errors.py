@@ -21,7 +21,7 @@ from .conftest import DockerTool
 from .fake_engine import FakeEngine
 
 pytestmark = [pytest.mark.processes, pytest.mark.docker]
-WORDS = "run register --on docker --nodes 2 --seed 1 --time-limit 60".split()  # noqa: SIM905
+ARGUMENTS = "run register --on docker --nodes 2 --seed 1 --time-limit 60".split()  # noqa: SIM905
 
 
 @pytest.fixture
@@ -38,14 +38,14 @@ def fake(tmp_path: Path, client: Any) -> Iterator[Callable[..., FakeEngine]]:
         engine.close()
 
 
-def refusal(tool: DockerTool, *words: str, **environment: str) -> str:
+def failure_line(tool: DockerTool, *arguments: str, **environment: str) -> str:
     """Run a test that must fail with exit code 4, and return its error line."""
-    result = tool.call(*WORDS, *words, timeout_s=120, **environment)
+    result = tool.call(*ARGUMENTS, *arguments, timeout_s=120, **environment)
     assert result.returncode == 4, result.stdout + result.stderr
     assert "Traceback" not in result.stderr
     lines = [it for it in result.stderr.splitlines() if " op/s " not in it]
     assert lines[0].startswith("splitbrain: "), result.stderr
-    assert "the history so far is kept in" in lines[1]
+    assert "the partial history was saved in" in lines[1]
     assert len(lines) == 2, result.stderr
     return lines[0]
 
@@ -72,7 +72,7 @@ def _label(item: Any) -> str:
 
 
 def test_a_missing_image_is_reported(tool: DockerTool) -> None:
-    line = refusal(tool, "-o", "image=splitbrain-nothing:1")
+    line = failure_line(tool, "-o", "image=splitbrain-nothing:1")
     assert "no image 'splitbrain-nothing:1'" in line
     assert_nothing_left(tool)
 
@@ -92,7 +92,7 @@ def test_a_request_rejected_during_setup_is_reported_and_cleaned_up(
     pattern: str, act: Any, message: str, tool: DockerTool, fake: Callable[..., FakeEngine]
 ) -> None:
     engine = fake((pattern, act))
-    line = refusal(tool, DOCKER_HOST=engine.url)
+    line = failure_line(tool, DOCKER_HOST=engine.url)
     assert message in line
     assert_nothing_left(tool)
 
@@ -101,7 +101,7 @@ def test_heal_cleans_up_once_a_crashed_engine_is_back(
     tool: DockerTool, fake: Callable[..., FakeEngine]
 ) -> None:
     engine = fake(("POST /v[^/]*/containers/[0-9a-f]+/start", "die"))
-    line = refusal(tool, DOCKER_HOST=engine.url)
+    line = failure_line(tool, DOCKER_HOST=engine.url)
     assert "Docker" in line
     assert len(tool.links()) == 1, "the link file must remain for heal"
     result = tool.call("heal")
@@ -191,7 +191,7 @@ def test_a_failed_pause_is_retried(
     async def body(testbed: Testbed) -> None:
         pausing = asyncio.ensure_future(testbed.node("n1").pause())
         for _ in range(5000):
-            if any(asked.endswith("/pause") for asked in engine.requests):
+            if any(request.endswith("/pause") for request in engine.requests):
                 break
             await asyncio.sleep(0.002)
         engine.rules.clear()

@@ -1,4 +1,4 @@
-"""A program whose processes are hard to find: ``python restless.py BEATS [fork]``.
+"""A program whose processes are hard to find: ``python elusive.py BEATS [fork]``.
 
 It forks twice, and the grandchild has its own session. Both processes erase their initial
 environment, as programs do when they set their process title. While running, each appends a letter

@@ -1,6 +1,6 @@
 """A small simulation with many events. Run as a program, it prints a hash of the events.
 
-    python sim_story.py SEED MEGABYTES MISTAKE
+    python sim_scenario.py SEED MEGABYTES MISTAKE
 
 MISTAKE is ``none``, or a source of nondeterminism that a plugin might use by accident: an object's
 ``id``, the order of a ``set``, or the real ``clock``.
@@ -16,7 +16,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from sim_toys import MS, Bench, Say, Toy, on_bench
+from sim_toys import MS, Bench, Message, Toy, on_bench
 
 from splitbrain.contracts.fault import Shape
 from splitbrain.env import Env
@@ -48,31 +48,31 @@ class Gossip(Toy):
         if self.mistake == "set":
             peers = list(set(peers))
         for number, peer in enumerate(peers):
-            self.env.transport.send(peer, Say(f"{self.count}.{number}"))
+            self.env.transport.send(peer, Message(f"{self.count}.{number}"))
         self._arm()
 
-    def on_message(self, sender: str, message: Say) -> None:
-        self.env.event("heard", sender=sender, word=message.word)
+    def on_message(self, sender: str, message: Message) -> None:
+        self.env.event("received", sender=sender, word=message.word)
         if message.word.startswith("add"):
             self.env.disk.append("log", b"x")
             self.count += 1
-            answer = Say(f"{message.word} -> {self.count}")
-            self.env.disk.fsync("log", lambda _: self.env.transport.send(sender, answer))
+            response = Message(f"{message.word} -> {self.count}")
+            self.env.disk.fsync("log", lambda _: self.env.transport.send(sender, response))
 
 
-async def story(bench: Bench) -> str:
+async def scenario(bench: Bench) -> str:
     testbed, record = bench.testbed, []
 
     async def client(number: int) -> None:
         for each in range(40):
             node = NODES[(number + each) % 5]
             try:
-                answer = await bench.request(
+                response = await bench.request(
                     node, f"add{each}", timeout_s=0.05, client=f"c{number}"
                 )
             except (OSError, EOFError) as error:
-                answer = type(error).__name__
-            record.append((testbed.time_ns(), number, node, answer))
+                response = type(error).__name__
+            record.append((testbed.time_ns(), number, node, response))
             await asyncio.sleep(0.01)
 
     async def nemesis() -> None:
@@ -105,7 +105,7 @@ def run(seed: int, mistake: str = "none", options: Mapping[str, Any] | None = No
         shell.mistake = mistake
         return shell
 
-    text: str = on_bench(build, story, nodes=NODES, seed=seed, options=options or {})
+    text: str = on_bench(build, scenario, nodes=NODES, seed=seed, options=options or {})
     return text
 
 
