@@ -1,4 +1,4 @@
-"""A headless Chromium for tests that open a page, and the errors and requests of such a page."""
+"""A headless Chromium for tests that open pages, with recording of errors and requests."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ class Visit:
 
 
 def wait_until(page: Any, condition: Callable[[], bool], seconds: float = 30.0) -> None:
-    """Wait for the condition.  It is polled from here, as the page's policy forbids ``eval``."""
+    """Wait for a condition, polling from Python because the page's policy forbids ``eval``."""
     for _ in range(int(seconds / 0.02)):
         if condition():
             return
         page.wait_for_timeout(20)
-    raise AssertionError(f"not within {seconds} s")
+    raise AssertionError(f"the condition was not met within {seconds} s")
 
 
 def launch_browser() -> Iterator[Any]:
-    """Launch a browser, for a fixture to yield from; skip the test if there is none."""
+    """Yield a browser for a fixture, or skip the test if none is installed."""
     if CHROMIUM is None:
         pytest.skip(_REMEDY)
     playwright = pytest.importorskip(

@@ -1,7 +1,8 @@
-"""Recorded runs for reports: ``runs.zip`` has those of ``splitbrain run register --on sim`` with
+"""Recorded runs for report tests. ``runs.zip`` holds ``splitbrain run register --on sim`` with:
 
 valid        --nemesis partition,kill --seed 2 --time-limit 20
-stale-read   --nemesis partition --seed 3 --bug local-leader-read -o op-timeout=0.5 -o read-share=0.7
+stale-read   --nemesis partition --seed 3 --bug local-leader-read -o op-timeout=0.5 -o
+read-share=0.7
 lost-write   --nemesis partition --seed 1 --bug ack-on-append
 no-progress  --nemesis kill --seed 2 --time-limit 20 -o recovery-seconds=0
 """
@@ -30,7 +31,7 @@ RUNS = ("valid", "stale-read", "lost-write", "no-progress")
 
 @pytest.fixture(scope="session")
 def recorded_runs(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory with the recorded runs by name; tests must not write into it."""
+    """The directory of the recorded runs. Tests must not modify it."""
     store = tmp_path_factory.mktemp("recorded")
     with zipfile.ZipFile(Path(__file__).with_name("runs.zip")) as archive:
         archive.extractall(store)
@@ -39,7 +40,7 @@ def recorded_runs(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def recorded(recorded_runs: Path) -> Callable[[str], ReportData]:
-    """Returns the data of a report by the name of a run."""
+    """A function that returns the report data of a recorded run by name."""
 
     @cache
     def data_of(name: str) -> ReportData:
@@ -79,7 +80,7 @@ HOSTILE: tuple[Any, ...] = (
 
 @pytest.fixture(scope="session")
 def hostile() -> ReportData:
-    """Data with each hostile text in every field of an operation, an anomaly and a result."""
+    """Report data with hostile text in every field of its operations, anomalies and result."""
     texts = [value if isinstance(value, str) else json.dumps(value) for value in HOSTILE]
     events = []
     for n, (text, value) in enumerate(zip(texts, HOSTILE, strict=True)):

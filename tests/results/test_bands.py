@@ -1,4 +1,4 @@
-"""Descriptions of faults, and the time until clients succeeded again."""
+"""Descriptions of faults, and recovery times."""
 
 from __future__ import annotations
 
@@ -41,27 +41,27 @@ def client(time_ns: int, process: int, kind: Any) -> Op:
         ("clock-jump", ("n4",), {"delta_ms": 500}, "clock jump on n4"),
         ("admin", (), {}, "admin"),
         ("partition", (), {"cut": both_ways(*[("n2", n) for n in NODES if n != "n2"])},
-         "n2 was cut off from the others"),
+         "n2 was partitioned from the other nodes"),
         ("partition", (),
          {"cut": both_ways(*[(a, b) for a in ("n1", "n2") for b in ("n3", "n4", "n5")])},
-         "n1 and n2 were cut off from the others"),
-        ("partition", (), {"cut": both_ways(("n1", "n2"))}, "n1 was cut off from n2"),
-        ("partition", (), {"cut": [["n1", "n2"]]}, "nothing passed from n1 to n2"),
+         "n1 and n2 were partitioned from the other nodes"),
+        ("partition", (), {"cut": both_ways(("n1", "n2"))}, "n1 was partitioned from n2"),
+        ("partition", (), {"cut": [["n1", "n2"]]}, "messages from n1 to n2 were dropped"),
         ("partition", (), {"cut": both_ways(("n1", "n2"), ("n3", "n4"))},
          "the links n1\u2013n2 and n3\u2013n4 were cut"),
         ("partition", (), {"cut": [["n2", n] for n in NODES if n != "n2"]},
-         "nothing passed from n2 to the others"),
+         "messages from n2 to the other nodes were dropped"),
         ("partition", (), {"cut": [[n, "n2"] for n in NODES if n != "n2"]},
-         "nothing passed from the others to n2"),
+         "messages from the other nodes to n2 were dropped"),
         ("partition", (), {"cut": [["n1", "n2"], ["n2", "n3"]]},
          "the links n1\u2192n2 and n2\u2192n3 were cut"),
         ("partition", (), {"cut": both_ways(*[(a, b) for a in ("n1", "n2") for b in ("n4", "n5")])},
-         "n1 and n2 were cut off from n4 and n5"),
+         "n1 and n2 were partitioned from n4 and n5"),
         ("partition", ("n1",), {"cut": "nonsense"}, "partition on n1"),
         ("partition", ("n1",), {"cut": [7, None]}, "no link was cut"),
     ],
 )  # fmt: skip
-def test_a_fault_is_told_in_words(
+def test_fault_descriptions(
     fault: str, targets: tuple[str, ...], parameters: dict[str, Any], text: str
 ) -> None:
     assert (
@@ -81,7 +81,7 @@ def test_a_fault_is_told_in_words(
         ((), "nonsense", ""),
     ],
 )
-def test_whom_a_fault_hurt_in_few_characters(
+def test_short_labels_name_the_affected_nodes(
     targets: tuple[str, ...], cut: Any, text: str
 ) -> None:
     assert (
@@ -89,22 +89,23 @@ def test_whom_a_fault_hurt_in_few_characters(
     )
 
 
-def test_the_others_are_only_said_of_all_the_others() -> None:
+def test_the_other_nodes_means_all_other_nodes() -> None:
     band = Application(
         fault="partition", parameters={"cut": both_ways(("n1", "n2"), ("n1", "n3"))}
     )
-    assert describe(band, NODES) == "n1 was cut off from n2 and n3"
-    assert describe(band, ("n1", "n2", "n3")) == "n1 was cut off from the others"
+    assert describe(band, NODES) == "n1 was partitioned from n2 and n3"
+    assert describe(band, ("n1", "n2", "n3")) == "n1 was partitioned from the other nodes"
     pairs = [(a, b) for a in ("n1", "n2") for b in ("n3", "n4")]
     halves = Application(fault="partition", parameters={"cut": both_ways(*pairs)})
     assert (
-        describe(halves, ("n1", "n2", "n3", "n4")) == "n1 and n2 were cut off from the others"
+        describe(halves, ("n1", "n2", "n3", "n4"))
+        == "n1 and n2 were partitioned from the other nodes"
     )
 
 
-def test_parameters_leave_out_the_cut_on_demand() -> None:
+def test_cut_links_can_be_omitted_from_the_parameters() -> None:
     band = Application(fault="x", parameters={"cut": [["a", "b"]], "delay_ms": 5})
-    assert describe_parameters(band) == "nothing passed from a to b, delay_ms 5"
+    assert describe_parameters(band) == "messages from a to b were dropped, delay_ms 5"
     assert describe_parameters(band, cut=False) == "delay_ms 5"
 
 
@@ -125,7 +126,7 @@ def test_parameters_leave_out_the_cut_on_demand() -> None:
         ),
     ],
 )
-def test_one_observation_against_a_fault_outweighs_all_for_it(
+def test_one_probe_without_effect_outweighs_all_others(
     proof: list[dict[str, Any]], effect: str
 ) -> None:
     value = {"id": "a", "targets": ["n1"], "parameters": {}}
@@ -140,7 +141,7 @@ def test_one_observation_against_a_fault_outweighs_all_for_it(
     assert band.effect == effect
 
 
-def test_a_fault_of_probability_is_proven_at_its_end() -> None:
+def test_probabilistic_fault_is_proven_when_it_stops() -> None:
     value = {"id": "a", "targets": ["n1->n2"]}
     history = History([
         nemesis(10, "start-loss", value),
@@ -158,7 +159,7 @@ def test_a_fault_that_was_never_healed_lasts_to_the_end() -> None:
     assert band.until_ns(90) == 90
 
 
-def test_the_schedule_stands_in_for_a_history_without_nemesis_operations() -> None:
+def test_schedule_is_used_if_the_history_has_no_nemesis_operations() -> None:
     faults = [
         ScheduledFault(time_ns=5, f="start-pause", targets=("n1",), id="a"),
         ScheduledFault(time_ns=9, f="stop-pause", targets=("n1",), id="a"),
@@ -169,14 +170,14 @@ def test_the_schedule_stands_in_for_a_history_without_nemesis_operations() -> No
     assert [band.fault for band in bands_of(history, faults)] == ["kill"]
 
 
-def test_a_broken_history_costs_the_bands_and_nothing_else() -> None:
+def test_mispaired_history_has_no_fault_intervals() -> None:
     assert bands_of([client(5, 0, "ok")]) == ()
 
 
-def test_recovery_counts_only_operations_begun_after_the_heal() -> None:
+def test_recovery_counts_only_operations_invoked_after_the_heal() -> None:
     history = [
         client(10, 0, "invoke"), client(30, 1, "invoke"),
-        client(40, 0, "ok"),  # invoked before the heal at 20: no sign of recovery
+        client(40, 0, "ok"),  # invoked before the heal at 20, so it does not count
         client(50, 1, "ok"), client(60, 0, "invoke"), client(70, 0, "fail"),
     ]  # fmt: skip
     assert first_success_ns(history, [20, 55]) == [50, None]

@@ -1,4 +1,4 @@
-"""The commit and job that CI names are stored with a run, but are not part of its spec."""
+"""The CI commit and job are stored with a run, but are not part of its spec."""
 
 from __future__ import annotations
 
@@ -31,30 +31,30 @@ GITLAB = {
         (GITLAB, "https://gitlab.com/team/store/-/jobs/77"),
     ],
 )
-def test_both_servers_are_understood(environment, url):
+def test_github_and_gitlab_are_recognized(environment, url):
     assert ci_job(environment) == CiJob(commit=COMMIT, branch="fix/leases", url=url)
 
 
 @pytest.mark.parametrize("commit", ["", "main", "9be01d", "<script>", f"{COMMIT}\n", "9" * 65])
-def test_what_is_no_commit_id_or_address_is_passed_over(commit):
+def test_invalid_commit_or_url_is_ignored(commit):
     environment = {"GITHUB_SHA": commit, "CI_JOB_URL": "javascript:alert(1)"}
     assert ci_job(environment) is None
 
 
-def test_bytes_that_are_no_text_can_be_stored(tmp_path: Path):
+def test_invalid_utf8_can_be_stored(tmp_path: Path):
     job = ci_job({"GITHUB_REF_NAME": b"caf\xe9".decode(errors="surrogateescape")})
     path = create_run(tmp_path, TestSpec(workload="register"), ci=job)
     assert read_ci_job(path) == CiJob(branch="caf?")
 
 
-def test_the_same_test_of_two_commits_has_one_spec(tmp_path: Path):
+def test_spec_does_not_depend_on_the_commit(tmp_path: Path):
     spec = TestSpec(workload="register", seed=7)
     paths = [create_run(tmp_path, spec, ci=ci) for ci in (None, CiJob(commit=COMMIT))]
     assert [read_run(path).ci for path in paths] == [None, CiJob(commit=COMMIT)]
     assert len({(path / "spec.json").read_bytes() for path in paths}) == 1
 
 
-def test_a_broken_file_does_not_hide_the_run(tmp_path: Path):
+def test_malformed_ci_file_does_not_prevent_reading_the_run(tmp_path: Path):
     path = create_run(tmp_path, TestSpec(workload="register"), ci=CiJob(commit=COMMIT))
     (path / "ci.json").write_text('{"commit": 7}')
     assert read_run(path).ci is None

@@ -1,4 +1,4 @@
-"""The comparison of two runs: what differs, what may be chance, and which paths are refused."""
+"""Comparing two runs: their differences, statistical significance, and invalid paths."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.compare.fault_effects import QUIET
 from splitbrain.results.compare.figures import fault_kinds, p_value
+from splitbrain.results.compare.text import lines_of
 from splitbrain.results.schema import load
 
 from .browser import Visit
@@ -72,14 +73,14 @@ def test_a_shorter_outage_is_clear_only_after_enough_faults(tmp_path):
     comparison = compare_runs(slow, fast)
     sentence = next(line for line in comparison.summary if line.startswith("Leader killed"))
     assert "outage went from 1.20 s to 400 ms" in sentence
-    assert sentence.endswith("(5 faults each).")
+    assert sentence.endswith("(5 faults in each run).")
     single_fault = write_run(tmp_path / "once", outages_ms=[400])
     summary = compare_runs(slow, single_fault).summary
-    assert "No rate, latency or outage differs clearly." in summary
-    assert any("(5 and 1 fault; may be chance)" in line for line in summary)
+    assert "There is no clear difference in throughput, latency or outages." in summary
+    assert any("(5 vs. 1 fault; possibly due to chance)" in line for line in summary)
 
 
-def test_chance_is_the_share_of_all_ways_to_deal_out_the_values():
+def test_p_value_matches_an_enumeration_of_all_splits():
     random = Random(1)
     for _ in range(60):
         first, second = (
@@ -105,8 +106,8 @@ def test_a_slow_machine_or_another_seed_makes_no_clear_difference():
             "leader killed": [{"p99-ms": p99_ms + n} for n in range(8)],
         }
 
-    def differences(second, world):
-        kinds = fault_kinds(figures_of_run(100, 1000), second, world)
+    def differences(second, confounder):
+        kinds = fault_kinds(figures_of_run(100, 1000), second, confounder)
         return {kind.kind: kind.figures[0].differs for kind in kinds}
 
     assert differences(figures_of_run(100, 400), "two machines") == {
@@ -127,16 +128,19 @@ def test_a_slow_machine_or_another_seed_makes_no_clear_difference():
     }
 
 
-def test_settings_verdicts_and_anomalies_that_differ(recorded_runs):
+def test_differences_in_settings_verdicts_and_anomalies(recorded_runs):
     comparison = compare_runs(recorded_runs / "valid", recorded_runs / "stale-read")
-    assert comparison.summary[0] == "The second run is invalid, the first is valid."
+    assert comparison.summary[0] == "The first run is valid, and the second is invalid."
     assert "stale read" in comparison.summary[1]
+    assert comparison.second.details
+    assert f"        {comparison.second.details[0]}" in lines_of(comparison)
+    assert '<dl class="evidence">' in comparison_page(comparison)
     bugs = next(setting for setting in comparison.settings if setting.name == "bugs")
     assert (bugs.first, bugs.second) == ("none", "local-leader-read")
     assert not {"nodes", "system", "format"} & {setting.name for setting in comparison.settings}
 
 
-def test_exit_codes_and_what_is_printed(recorded_runs):
+def test_exit_codes_and_output(recorded_runs):
     valid, invalid, unknown = (
         recorded_runs / name for name in ("valid", "lost-write", "no-progress")
     )
@@ -154,10 +158,12 @@ def test_exit_codes_and_what_is_printed(recorded_runs):
         2,
         f"splitbrain: {valid}/report.html: no such run",
     )
-    assert compare(valid, valid / "result.json")[1].startswith("Both are the same run.")
+    assert compare(valid, valid / "result.json")[1].startswith(
+        "Both paths refer to the same run."
+    )
 
 
-def test_what_cannot_be_compared_is_refused(recorded_runs, tmp_path):
+def test_paths_that_are_not_runs_are_rejected(recorded_runs, tmp_path):
     valid = recorded_runs / "valid"
     newer = tmp_path / "newer"
     newer.mkdir()
@@ -166,8 +172,8 @@ def test_what_cannot_be_compared_is_refused(recorded_runs, tmp_path):
     shutil.copytree(valid, drill / "runs" / "a")
     (drill / "drill.json").write_text("{}")
     for path, message in (
-        (newer, "written by a newer splitbrain"),
-        (drill, f"a drill, not a run; name one of its runs, such as {drill}/runs/a"),
+        (newer, "written by a newer version of splitbrain"),
+        (drill, f"this is a drill, not a run; specify one of its runs, such as {drill}/runs/a"),
         (tmp_path, "not a run directory (it has no spec.json)"),
     ):
         code, output = compare(valid, path)
@@ -176,7 +182,7 @@ def test_what_cannot_be_compared_is_refused(recorded_runs, tmp_path):
         assert len(output.splitlines()) == 1
 
 
-def test_a_run_that_was_killed(recorded_runs, tmp_path):
+def test_killed_run_can_be_compared(recorded_runs, tmp_path):
     killed_run = tmp_path / "half"
     shutil.copytree(recorded_runs / "valid", killed_run)
     (killed_run / "result.json").unlink()
@@ -184,13 +190,13 @@ def test_a_run_that_was_killed(recorded_runs, tmp_path):
     history.write_bytes(history.read_bytes()[:20_000])
     code, output = compare(recorded_runs / "valid", killed_run)
     assert code == 3
-    assert output.startswith("The second run has no verdict, the first is valid.")
+    assert output.startswith("The first run is valid, and the second has no verdict.")
     history.unlink()
     assert "the run ended before its first operation" in compare(killed_run, killed_run)[1]
 
 
 @pytest.mark.browser
-def test_the_page(recorded_runs, chromium, tmp_path):
+def test_page_escapes_values_and_makes_no_requests(recorded_runs, chromium, tmp_path):
     hostile_text = "<script>document.title = 'harmed'</script>"
     hostile_run = write_run(
         tmp_path / "other",

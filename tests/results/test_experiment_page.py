@@ -1,4 +1,4 @@
-"""The page of an experiment in a real browser: curves, values at the pointer, and no requests."""
+"""The experiment page in a real browser: curves, tooltips, and no network requests."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def example_page():
 
 
 @pytest.mark.browser
-def test_curves_can_be_read_and_hidden(chromium, tmp_path):
+def test_curves_have_tooltips_and_can_be_hidden(chromium, tmp_path):
     path = tmp_path / "index.html"
     path.write_text(example_page())
     tab = chromium.new_page(viewport={"width": 1200, "height": 900})
@@ -79,7 +79,7 @@ def test_curves_can_be_read_and_hidden(chromium, tmp_path):
         name: tab.locator(f"#strip-{name} path.curve:not(.off)") for name in ("latency", "load")
     }
     assert [line.count() for line in lines.values()] == [2, 1], (
-        "who counted no load has no such line"
+        "an arm that did not count requests has no load curve"
     )
     tab.locator("#strip-latency .plot").hover(position={"x": 30, "y": 40})
     tip = tab.locator("#tip").inner_text()
@@ -89,7 +89,7 @@ def test_curves_can_be_read_and_hidden(chromium, tmp_path):
     faint = lines["latency"].evaluate_all(
         "all => all.map(one => getComputedStyle(one).opacity)"
     )
-    assert faint == ["1", "0.15"], "pointing at an arm's name shows its line"
+    assert faint == ["1", "0.15"], "hovering over an arm's name highlights its line"
     tab.locator("[data-arm='0']").uncheck()
     assert lines["latency"].count() == 1
     assert not visit.errors
@@ -97,13 +97,13 @@ def test_curves_can_be_read_and_hidden(chromium, tmp_path):
     tab.close()
 
 
-def test_faults_of_many_runs_are_one_band():
+def test_coinciding_faults_of_many_runs_are_shaded_once():
     arm = [measurements(5, None)] * 60
     text = page(ExperimentRecord(name="x", arms=(ArmRecord(name="a"),)), {"a": arm})
     assert text.count('class="outage" fill-opacity="0.2200" x="4000" width="2000"') == 2
 
 
-def test_an_experiment_that_has_just_begun_has_a_page():
+def test_page_renders_before_any_run_has_finished():
     arms = (ArmRecord(name="a"), ArmRecord(name="b"))
     text = page(ExperimentRecord(name="x", arms=arms), {"a": [], "b": []})
     assert "RUNNING" in text

@@ -1,4 +1,4 @@
-"""Pruning respects the limits, and keeps the latest failures, unfinished runs and foreign files."""
+"""Pruning respects the limits, and keeps the latest failures, unfinished runs and other files."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def newest(entries: list[Entry]) -> Entry | None:
 
 
 @given(ENTRIES, RETENTIONS, st.integers(0, 200))
-def test_the_laws_of_choosing(
+def test_choose_respects_the_limits_and_the_protected_entries(
     rows: list[tuple[str, int, int, str, bool]], retention: Retention, other_bytes: int
 ) -> None:
     entries = entries_of(rows)
@@ -75,7 +75,9 @@ def test_the_laws_of_choosing(
                 newest([entry for entry in group_entries if entry.invalid]),
             ],
         )
-    assert not set(map(id, protected)) & set(map(id, removed)), "never the latest failure"
+    assert not set(map(id, protected)) & set(map(id, removed)), (
+        "protected entries are never removed"
+    )
     for entry in kept:
         if entry in protected:
             continue
@@ -88,7 +90,7 @@ def test_the_laws_of_choosing(
         assert retention.days is None or NOW_S - entry.time_s <= retention.days * DAY
     store_bytes = other_bytes + sum(entry.size_bytes for entry in kept)
     if retention.size_bytes is not None and store_bytes > retention.size_bytes:
-        assert all(entry in protected for entry in kept), "all that may go has gone"
+        assert all(entry in protected for entry in kept), "only protected entries remain"
     if retention == Retention():
         assert not removed
     if (
@@ -98,7 +100,9 @@ def test_the_laws_of_choosing(
         and removed
     ):
         last = removed[-1]
-        assert store_bytes + last.size_bytes > retention.size_bytes, "no more than needed"
+        assert store_bytes + last.size_bytes > retention.size_bytes, (
+            "no more than necessary is removed"
+        )
     assert list(removed) == sorted(removed, key=lambda entry: (entry.time_s, str(entry.path)))
 
 
@@ -143,12 +147,12 @@ def make_drill(
 
 @pytest.fixture
 def store(tmp_path: Path) -> Path:
-    store = tmp_path / "drills"  # a store may have this name, too
+    store = tmp_path / "drills"  # the results directory itself may be called "drills"
     store.mkdir()
     return store
 
 
-def test_old_runs_and_drills_go_as_a_whole(store: Path) -> None:
+def test_old_runs_and_drills_are_removed_completely(store: Path) -> None:
     kept_paths = [
         make_run(store, 1),
         make_run(store, 2, "invalid", bugs=("ack-on-append",)),
@@ -180,7 +184,7 @@ def test_old_runs_and_drills_go_as_a_whole(store: Path) -> None:
     assert prune(store, retention, now_s=NOW_S).removed == ()
 
 
-def test_what_latest_points_to_stays(store: Path) -> None:
+def test_target_of_latest_is_kept(store: Path) -> None:
     old, new = make_run(store, 9), make_run(store, 1)
     (store / "latest").symlink_to(old.relative_to(store))
     assert prune(store, Retention(days=2, runs=1), now_s=NOW_S).removed == ()
@@ -188,7 +192,9 @@ def test_what_latest_points_to_stays(store: Path) -> None:
     assert new.is_dir()
 
 
-def test_what_is_not_finished_or_not_ours_is_told_and_left(store: Path, tmp_path: Path) -> None:
+def test_unfinished_and_unrelated_directories_are_reported_and_kept(
+    store: Path, tmp_path: Path
+) -> None:
     finished_runs = [make_run(store, 1), make_run(store, 50)]
     no_result = make_run(store, 40, None)
     no_report = make_run(store, 41)
@@ -226,12 +232,14 @@ def test_what_is_not_finished_or_not_ours_is_told_and_left(store: Path, tmp_path
     assert [entry.path for entry in pruned.removed] == [finished_runs[1]]
     assert all(path.is_dir() for path in [*kept_paths, outside_run, finished_runs[0]])
     for path in kept_paths:
-        assert any(line.startswith(f"{path}: ") for line in pruned.left), path
+        assert any(line.startswith(f"skipped {path}: ") for line in pruned.left), path
     assert len(pruned.left) == len(kept_paths), pruned.left
-    assert "newer splitbrain" in next(line for line in pruned.left if str(newer_format) in line)
+    assert "newer version of splitbrain" in next(
+        line for line in pruned.left if str(newer_format) in line
+    )
 
 
-def test_what_a_killed_pruning_left_goes(store: Path) -> None:
+def test_leftovers_of_a_killed_pruning_are_removed(store: Path) -> None:
     make_run(store, 1)
     leftover = make_run(store, 9).rename(store / "register" / f".pruned-{stamp(9)}")
     assert [entry.path.name for entry in survey(store)[0]] == [stamp(1)]
@@ -241,18 +249,20 @@ def test_what_a_killed_pruning_left_goes(store: Path) -> None:
     assert not leftover.exists()
 
 
-def test_what_cannot_be_removed_is_told(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
+def test_failure_to_remove_a_run_is_reported(
+    store: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def raise_permission_error(*_: object) -> None:
         raise PermissionError(13, "Permission denied")
 
     make_run(store, 1)
     old = make_run(store, 9)
-    monkeypatch.setattr(Path, "rename", refuse)
+    monkeypatch.setattr(Path, "rename", raise_permission_error)
     pruned = prune(store, Retention(runs=1), now_s=NOW_S)
     assert pruned.removed == ()
-    assert pruned.left == (f"{old}: cannot be removed: Permission denied",)
+    assert pruned.left == (f"cannot remove {old}: Permission denied",)
     assert old.is_dir()
 
 
-def test_no_store_is_no_hindrance(tmp_path: Path) -> None:
+def test_missing_results_directory_is_not_an_error(tmp_path: Path) -> None:
     assert prune(tmp_path / "nowhere", Retention(runs=1), now_s=NOW_S).removed == ()

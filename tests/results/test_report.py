@@ -1,4 +1,4 @@
-"""The HTML of a report: its structure and safety, and that no data can break it."""
+"""The HTML of a report: its structure, its safety, and its robustness against any data."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData, build, build_report, write_report
 from splitbrain.results.report.frame import frame_of
+from splitbrain.results.verdict_text import verdict_text
 
 from .conftest import RUNS
 
@@ -27,9 +28,9 @@ VOID = {"meta", "link", "input", "br"}
 
 
 class Outline(HTMLParser):
-    """The outline of a page: its headings with their levels, and the heads of its tables.
+    """The outline of a page: its headings with their levels, and its table headers.
 
-    Also checks that elements are closed in order.
+    Parsing also checks that elements are closed in order.
     """
 
     def __init__(self, html: str) -> None:
@@ -76,8 +77,10 @@ GOLDEN = Path(__file__).parent / "golden"
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_a_page_of_a_run(recorded: Recorded, name: str, request: pytest.FixtureRequest) -> None:
-    """The files under golden/ are the outlines of the pages, to be reviewed by people."""
+def test_outline_matches_the_golden_file_and_the_page_is_self_contained(
+    recorded: Recorded, name: str, request: pytest.FixtureRequest
+) -> None:
+    """The files in golden/ hold the outlines of the pages, so that changes can be reviewed."""
     html = build_report(recorded(name))
     outline = Outline(html)
     contents = "\n".join(outline.lines) + "\n"
@@ -85,7 +88,7 @@ def test_a_page_of_a_run(recorded: Recorded, name: str, request: pytest.FixtureR
         (GOLDEN / f"{name}.txt").write_text(contents)
     assert contents == (GOLDEN / f"{name}.txt").read_text()
     assert "could not be" not in html
-    assert html == build_report(recorded(name)), "the same data give the same page"
+    assert html == build_report(recorded(name)), "the output is deterministic"
     assert len(html) < 1_500_000
 
     ids = [value for _, attribute, value in outline.attributes if attribute == "id"]
@@ -103,7 +106,22 @@ def test_a_page_of_a_run(recorded: Recorded, name: str, request: pytest.FixtureR
     assert "default-src 'none'" in policy
 
 
-def test_a_card_holds_its_evidence(recorded: Recorded) -> None:
+@pytest.mark.parametrize("name", RUNS)
+def test_banner_has_the_whole_verdict_and_one_count_of_operations(
+    recorded: Recorded, name: str
+) -> None:
+    data = recorded(name)
+    html = build_report(data)
+    start = html.index('<section class="banner"')
+    banner = Outline(html[start : html.index("<nav", start)]).text
+    verdict = verdict_text(data.result, data.history, data.spec, data.faults)
+    expected = str(verdict).replace(": ", " ", 1)
+    assert " ".join(banner.split()).startswith(" ".join(expected.split()))
+    counts = re.findall(r"([\d,]+) operations\b", banner)
+    assert counts == [f"{len(frame_of(data.history)):,}"]
+
+
+def test_card_contains_its_evidence(recorded: Recorded) -> None:
     data = recorded("stale-read")
     outline = Outline(build_report(data))
     anomaly = data.result.evidence[0]
@@ -112,11 +130,11 @@ def test_a_card_holds_its_evidence(recorded: Recorded) -> None:
     ops = [msgspec.convert(item, Op) for item in json.loads(embedded)]
     assert {op.index for op in ops} >= set(anomaly.ops)
     assert all(op == data.history[op.index] for op in ops)
-    assert "Possible states before it" in outline.text
-    assert re.search(r"read \d+ needs the value \d+; here it is \d+", outline.text)
+    assert "Possible states before the offending operation" in outline.text
+    assert anomaly.picture["why"][0] in outline.text
 
 
-def test_every_fault_stands_in_the_table_with_its_proof(recorded: Recorded) -> None:
+def test_fault_table_lists_every_fault_with_its_proof_of_effect(recorded: Recorded) -> None:
     data = recorded("valid")
     text = Outline(build_report(data)).text
     starts = [
@@ -126,23 +144,23 @@ def test_every_fault_stands_in_the_table_with_its_proof(recorded: Recorded) -> N
     for op in starts:
         for proof in op.value["proof"]:
             assert str(proof["observed"]) in text
-    assert re.search(r"leader killed, paused or powered off\s*\d", text)
-    assert re.search(r"successes per second while no fault was active\s*\d", text)
+    assert re.search(r"leader was killed, paused or powered off\s*\d", text)
+    assert re.search(r"throughput \(ops/s\) while no fault was active\s*\d", text)
 
 
-def test_what_lies_beyond_the_fault_model_is_told_at_the_top(recorded: Recorded) -> None:
+def test_faults_outside_the_fault_model_are_noted_at_the_top(recorded: Recorded) -> None:
     data = recorded("lost-write")
     assert "fault model" not in Outline(build_report(data)).text
     outside_model = msgspec.structs.replace(
         data, facts={**data.facts, "outside": ["clock-drift"]}
     )
     text = Outline(build_report(outside_model)).text
-    position = text.index("Outside the fault model: invalid is expected.")
+    position = text.index("Outside the fault model, so anomalies are expected.")
     assert position < text.index("INVALID", text.index("splitbrain"))
-    assert "clock-drift is not among the faults" in text
+    assert "not designed to tolerate clock-drift" in text
 
 
-def test_a_history_without_times_shows_its_order() -> None:
+def test_history_without_timestamps_is_drawn_by_event_order() -> None:
     def op(process: int, kind: Any, f: str, value: object = None) -> Op:
         return Op(process=process, type=kind, f=f, key="x", value=value)
 
@@ -154,13 +172,13 @@ def test_a_history_without_times_shows_its_order() -> None:
     result = Result(verdict="invalid", summary="", anomalies=(anomaly,))
     outline = Outline(build_report(ReportData(result=result, history=history)))
     assert "This history has no timestamps" in outline.text
-    needs_times = re.compile("Latency|second|Share answered")
+    needs_times = re.compile("Latency|second|Availability")
     assert not [line for line in outline.lines if needs_times.search(line)]
     assert "### Operations by worker" in outline.lines
     assert not re.search("-0.00| -1 ns", outline.text)
 
 
-def test_values_stay_text(hostile: ReportData) -> None:
+def test_hostile_values_are_escaped(hostile: ReportData) -> None:
     html = build_report(hostile)
     outline = Outline(html)
     assert len([kind for kind, _ in outline.scripts if "type" not in kind]) == 1
@@ -173,7 +191,7 @@ def test_values_stay_text(hostile: ReportData) -> None:
     assert [op["value"] for op in json.loads(embedded)] == [op.value for op in hostile.history]
 
 
-# --- a page of any data, which never changes a verdict -------------------------------------------
+# --- malformed data never breaks the page or changes the verdict ----------------------------------
 
 
 def broken_data() -> list[ReportData]:
@@ -209,13 +227,13 @@ def broken_data() -> list[ReportData]:
 
 
 @pytest.mark.parametrize("index", range(len(broken_data())))
-def test_it_opens_whatever_the_data_hold(index: int) -> None:
+def test_report_renders_with_malformed_data(index: int) -> None:
     outline = Outline(build_report(broken_data()[index]))
     assert outline.lines[0].startswith("# INVALID")
     assert outline.lines[-1].startswith(("## Setup", "### "))
 
 
-def test_a_part_that_fails_is_told_and_costs_nothing_else(
+def test_failing_part_is_reported_and_the_rest_is_rendered(
     recorded: Recorded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_args: object, **_more: object) -> None:
@@ -227,13 +245,16 @@ def test_a_part_that_fails_is_told_and_costs_nothing_else(
     ):  # fmt: skip
         monkeypatch.setattr(module, name, fail)
     outline = Outline(build_report(recorded("stale-read")))
-    assert outline.lines[0].startswith("# INVALID A stale read")
-    assert "The rate could not be shown: ZeroDivisionError: no picture today" in outline.text
-    assert "4 parts of this page could not be created" in outline.text
+    assert outline.lines[0].startswith("# INVALID stale read on key")
+    assert (
+        "throughput chart could not be shown: ZeroDivisionError: no picture today"
+        in outline.text
+    )
+    assert "4 parts of this page could not be rendered" in outline.text
     assert "### Latency of read" in outline.lines
 
 
-def test_writing_is_all_or_nothing(
+def test_report_is_written_atomically(
     recorded: Recorded, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "report.html"
@@ -250,7 +271,7 @@ def test_writing_is_all_or_nothing(
     assert [item.name for item in tmp_path.iterdir()] == ["report.html"]
 
 
-def test_workers_keep_their_row_and_strangers_share_rows() -> None:
+def test_processes_share_a_row_unless_they_overlap() -> None:
     def op(time_ns: int, process: int, kind: Any) -> Op:
         return Op(time_ns=time_ns, process=process, type=kind, f="r")
 

@@ -1,4 +1,4 @@
-"""The report in a real browser: it works, sends no requests, and is readable without JavaScript."""
+"""The report in a real browser: it works, makes no requests, and is readable without JavaScript."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def visit(chromium: Any, recorded: Recorded, pages: Path) -> Iterator[Open]:
-    """Opens the report of a run; at the end no page may have had errors or requests."""
+    """A function that opens a run's report. The teardown checks for errors and requests."""
     visits: list[Visit] = []
 
     def open_page(name: str, hash_: str = "", **options: Any) -> Any:
@@ -51,47 +51,45 @@ def visit(chromium: Any, recorded: Recorded, pages: Path) -> Iterator[Open]:
 
 
 def hits(page: Any) -> int:
-    """The number of listed operations: 180 in "1-50 of 180 in this time range (1,347 in all)"."""
+    """Return the number of matches, such as 180 for "1-50 of 180 in this time range"."""
     hits_text = page.locator("#hits").inner_text().split(" in this time range")[0]
     return int(hits_text.split(" of ")[-1].replace(",", "") or -1)
 
 
 def view(page: Any) -> tuple[float, float]:
-    """Start and width of the charts' time range in milliseconds."""
+    """Return the start and width of the charts' time range in milliseconds."""
     page.wait_for_timeout(80)
     starts = page.evaluate(
         "[...document.querySelectorAll('.strip:not(.axis) svg')]"
         ".map(svg => svg.getAttribute('viewBox').split(' ').slice(0, 3).join())"
     )
-    assert len(set(starts)) == 1, "all charts zoom as one"
+    assert len(set(starts)) == 1, "all charts zoom together"
     start, _, width = map(float, starts[0].split(","))
     return start, width
 
 
 @pytest.mark.parametrize("name", RUNS)
-def test_the_verdict_stands_first(visit: Open, recorded: Recorded, name: str) -> None:
+def test_page_starts_with_the_verdict(visit: Open, recorded: Recorded, name: str) -> None:
     page = visit(name, java_script_enabled=False)
     assert page.locator("h1 .word").inner_text() == recorded(name).result.verdict.upper()
     assert page.locator("h1 .sentence").is_visible()
 
 
-def test_it_fits_the_window_in_both_schemes(visit: Open) -> None:
+def test_page_fits_the_window_in_light_and_dark_themes(visit: Open) -> None:
     page = visit("stale-read")
-    colours = "[getComputedStyle(document.body).color, getComputedStyle(document.body).backgroundColor]"
+    colors = "[getComputedStyle(document.body).color, getComputedStyle(document.body).backgroundColor]"
     for scheme, width in itertools.product(("light", "dark"), (1280, 420)):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 900})
         assert page.evaluate("document.documentElement.scrollWidth") <= width
-        text_colour, background = (
-            sum(int(channel) for channel in colour[4:-1].split(","))
-            for colour in page.evaluate(colours)
+        text_color, background = (
+            sum(int(channel) for channel in color[4:-1].split(","))
+            for color in page.evaluate(colors)
         )
-        assert (text_colour < background) is (scheme == "light")
+        assert (text_color < background) is (scheme == "light")
 
 
-def test_an_operation_of_a_card_opens_its_detail_and_its_place(
-    visit: Open, recorded: Recorded
-) -> None:
+def test_clicking_an_operation_opens_its_details(visit: Open, recorded: Recorded) -> None:
     page = visit("stale-read")
     detail = page.locator("#detail")
     assert detail.is_hidden()
@@ -99,18 +97,18 @@ def test_an_operation_of_a_card_opens_its_detail_and_its_place(
     index = int(row.get_attribute("data-op"))
     row.locator("td").nth(4).click()
     assert f"Operation #{index}" in detail.inner_text()
-    assert "cut off from" in detail.inner_text()
+    assert "partitioned from" in detail.inner_text()
     assert page.evaluate("location.hash") == f"#op={index}"
     page.keyboard.press("Escape")
     assert detail.is_hidden()
     assert page.evaluate("location.hash") == ""
-    page.locator("#anomaly-1 .picture a.culprit").click()
+    page.locator("#anomaly-1 .picture a.culprit rect").click()
     assert f"Operation #{index}" in detail.inner_text()
     page.keyboard.press("Escape")
     page.locator("#anomaly-1 button[data-show]").click()
     wait_until(page, lambda: "#t=" in page.url)
 
-    # An operation in the timeline can be opened, too.
+    # Operations in the timeline can also be opened.
     data = recorded("stale-read")
     frame = frame_of(data.history)
     (frame_row,) = frame.rows_of([index])
@@ -167,7 +165,7 @@ def test_search_and_filters_narrow_the_list(visit: Open) -> None:
     assert 0 < hits(page) < writes < all_hits
 
 
-def test_a_link_leads_to_an_operation_by_either_of_its_events(
+def test_link_finds_an_operation_by_either_of_its_events(
     visit: Open, recorded: Recorded
 ) -> None:
     data = recorded("lost-write")
@@ -186,7 +184,7 @@ def test_a_link_leads_to_an_operation_by_either_of_its_events(
         )
 
 
-def test_a_brush_zooms_all_charts_filters_the_list_and_stands_in_the_address(
+def test_dragging_zooms_all_charts_filters_the_list_and_updates_the_url(
     visit: Open, recorded: Recorded
 ) -> None:
     page = visit("valid")
@@ -234,7 +232,7 @@ def test_zooming_in_draws_every_operation(visit: Open, recorded: Recorded) -> No
     assert len(visible_intervals) > 3
 
 
-def test_rows_by_node_and_by_key(visit: Open) -> None:
+def test_timeline_can_be_grouped_by_node_or_key(visit: Open) -> None:
     page = visit("valid")
     for rows, label in (("n", "by node"), ("k", "by key"), ("w", "by worker")):
         button = page.locator(f"button[data-rows={rows}]")
@@ -247,7 +245,7 @@ def test_rows_by_node_and_by_key(visit: Open) -> None:
         )
 
 
-def test_copy_and_save_the_evidence(visit: Open, tmp_path: Path) -> None:
+def test_evidence_can_be_copied_and_downloaded(visit: Open, tmp_path: Path) -> None:
     grants = ["clipboard-read", "clipboard-write"]
     page = visit("stale-read", accept_downloads=True, permissions=grants)
     for button, start in (("command-1", "splitbrain run "), ("lines-1", '{"index":')):
@@ -261,7 +259,7 @@ def test_copy_and_save_the_evidence(visit: Open, tmp_path: Path) -> None:
     assert download.value.suggested_filename == "anomaly-1.json"
     assert len({op["key"] for op in json.loads((tmp_path / "saved.json").read_text())}) == 1
 
-    # Without a clipboard the page uses an older command; if that fails, it selects the text.
+    # Without the Clipboard API, the page uses execCommand. If that fails, it selects the text.
     page.evaluate("Object.defineProperty(navigator, 'clipboard', {value: undefined}) && null")
     page.click("#anomaly-1 [data-copy=text-1]")
     wait_until(page, lambda: page.locator("[data-copy=text-1]").inner_text() == "Copied")
@@ -270,11 +268,12 @@ def test_copy_and_save_the_evidence(visit: Open, tmp_path: Path) -> None:
     wait_until(page, lambda: ":type :invoke" in page.evaluate("getSelection().toString()"))
 
 
-def test_it_reads_without_javascript(visit: Open, recorded: Recorded) -> None:
+def test_report_is_readable_without_javascript(visit: Open, recorded: Recorded) -> None:
     page = visit("stale-read", java_script_enabled=False)
     assert page.locator("h1 .word").inner_text() == "INVALID"
     anomaly = recorded("stale-read").result.evidence[0]
-    assert anomaly.explanation[1:60] in page.locator("#anomaly-1").inner_text()
+    assert anomaly.explanation[1:60] in page.locator("#anomaly-1").text_content()
+    assert page.locator("#anomaly-1 .evidence").is_visible()
     assert page.locator("#anomaly-1 .picture").is_visible()
     assert page.locator("#strip-timeline .segments.ok").get_attribute("d").startswith("M")
     assert "term " in page.locator("#strip-leaders .over").inner_text()
@@ -286,7 +285,7 @@ def test_it_reads_without_javascript(visit: Open, recorded: Recorded) -> None:
         assert page.locator(control).first.is_hidden()
 
 
-def test_everything_is_within_reach_of_the_keyboard(visit: Open) -> None:
+def test_all_controls_are_reachable_by_keyboard(visit: Open) -> None:
     page = visit("lost-write")
     controls = {"command-1", "#anomalies", "lines-1", "in", "all", "strips", "query"}
     reached: set[str] = set()
@@ -310,7 +309,7 @@ def test_everything_is_within_reach_of_the_keyboard(visit: Open) -> None:
 # --- hostile texts -------------------------------------------------------------------------------
 
 
-def test_what_a_value_says_is_shown_and_runs_nowhere(
+def test_hostile_values_are_displayed_and_never_executed(
     chromium: Any, tmp_path: Path, hostile: ReportData
 ) -> None:
     visit = Visit(chromium.new_page(), write_report(tmp_path / "h.html", hostile).as_uri())
@@ -324,7 +323,7 @@ def test_what_a_value_says_is_shown_and_runs_nowhere(
     assert all(text in card_text for text in texts[:7])
     for escaped in ("nul ␀ bell ␇ escape ␛[31m", "⟨U+D800⟩ ⟨U+DFFF⟩", "⟨U+202E⟩", "⟨U+2028⟩"):
         assert escaped in card_text
-    # The script shows them, too: in the list, in the detail, and at the pointer.
+    # The script also displays them, in the list, the detail panel and the tooltip.
     page.fill("#query", "onerror")
     wait_until(page, lambda: page.locator("#results tbody tr").count() == 1)
     page.locator("#results tbody td").first.click()

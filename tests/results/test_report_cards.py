@@ -1,4 +1,4 @@
-"""The cards of anomalies: possible states, versions, lines of the nodes' logs, and copies."""
+"""Anomaly cards: possible states, versions, node logs and copyable text."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from markupsafe import escape
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
@@ -25,12 +26,13 @@ from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.picture import points_of
 from splitbrain.results.report.states import reasoning_of
 from splitbrain.results.report.versions import versions_of
+from splitbrain.results.verdict_text import advice_for
 
 SECOND = 1_000_000_000
 
 
 def history_of(script: str, *, timeless: bool = False) -> History:
-    """A history from lines ``process type f value``, one second apart; process n uses node n."""
+    """Parse ``process type f value`` lines, one second apart. Process n uses node n."""
     ops: list[Op] = []
     for line in script.strip().splitlines():
         process, kind, f, text = line.split()
@@ -76,9 +78,11 @@ def data_of(script: str, *, timeless: bool = False, **fields: Any) -> ReportData
 
 def test_a_stale_read_is_explained_by_states_and_an_order() -> None:
     html = build_report(data_of(STALE))
-    assert "Possible states before this operation, and why it does not fit" in html
-    assert "read 3 needs the value 3; here it is 9" in html
-    assert "Considering all 4 operations on this object so far." in html
+    assert (
+        "Why no valid order exists: the possible states before the offending operation" in html
+    )
+    assert "read 3 needs the value 3, but it is 9" in html
+    assert "This considers all 4 operations on this object up to that point." in html
     picture = html.split('<svg class="picture"')[1].split("</svg>")[0]
     assert picture.count('class="point"') == 3
     assert picture.count('class="path"') == 1
@@ -86,9 +90,9 @@ def test_a_stale_read_is_explained_by_states_and_an_order() -> None:
     assert '<text class="valuetext"' in picture
 
 
-def test_a_history_without_times_has_it_too() -> None:
+def test_states_are_also_shown_without_timestamps() -> None:
     html = build_report(data_of(STALE, timeless=True))
-    assert "read 3 needs the value 3; here it is 9" in html
+    assert "read 3 needs the value 3, but it is 9" in html
     assert "could not be shown" not in html
     assert "Node logs and events" not in html
 
@@ -108,7 +112,7 @@ def test_a_history_without_times_has_it_too() -> None:
         {"impossible": ["text", {"op": "x"}], "unstated": 7},
     ],
 )
-def test_shapeless_states_do_no_harm(data: Mapping[str, Any]) -> None:
+def test_malformed_states_are_ignored(data: Mapping[str, Any]) -> None:
     reasoning_of(data)
     anomaly = Anomaly(kind="k", explanation="e", ops=(0, 1), picture=data)
     result = Result(verdict="invalid", summary="", anomalies=(anomaly,))
@@ -116,7 +120,7 @@ def test_shapeless_states_do_no_harm(data: Mapping[str, Any]) -> None:
     assert "could not be shown" not in html
 
 
-def test_points_never_run_back_in_time() -> None:
+def test_linearization_points_never_go_back_in_time() -> None:
     intervals = {i.begin.index: i for i in frame_of(history_of(STALE))}
     points = points_of([(0, "3"), (2, "9"), (4, "9")], intervals, 7 * SECOND)
     assert [point.op for point in points] == [0, 2, 4]
@@ -130,26 +134,26 @@ def test_points_never_run_back_in_time() -> None:
 
 
 def marks_of(script: str, order: tuple[int, ...] = ()) -> list[tuple[str, str, bool]]:
-    """Value, marks and branch of each row."""
+    """Return the value, marks and branch of each row."""
     versions = versions_of(frame_of(history_of(script)), (), order)
     assert versions is not None
     return [(r.value, " ".join(word for word, _ in r.marks), r.branch) for r in versions.rows]
 
 
-def test_readers_who_disagree_fork_the_history() -> None:
+def test_readers_that_disagree_are_marked_as_a_fork() -> None:
     assert marks_of(STALE) == [("3", "", False), ("9", "", False), ("3", "fork", True)]
 
 
-def test_a_stale_read_by_the_only_reader() -> None:
+def test_stale_read_by_the_only_reader_is_not_a_fork() -> None:
     script = STALE.replace("4 invoke", "7 invoke").replace("4 ok", "7 ok")
     assert marks_of(script) == [("3", "", False), ("9", "", False), ("3", "stale", True)]
 
 
-def test_a_lost_write_is_a_dead_end() -> None:
+def test_lost_write_is_on_the_side_branch() -> None:
     assert marks_of(LOST) == [("1", "", False), ("2", "lost", True)]
 
 
-def test_what_was_refused_made_up_or_early_is_marked() -> None:
+def test_reads_of_failed_unwritten_and_future_values_are_marked() -> None:
     script = """
     0 invoke write 1
     0 fail write 1
@@ -163,11 +167,11 @@ def test_what_was_refused_made_up_or_early_is_marked() -> None:
     4 ok write 5
     """
     assert {value: marks for value, marks, _ in marks_of(script)} == {
-        "1": "refused", "8": "phantom", "5": "future"
+        "1": "failed", "8": "phantom", "5": "future"
     }  # fmt: skip
 
 
-def test_a_write_of_unknown_outcome_seen_again() -> None:
+def test_indeterminate_write_that_reappears_is_marked() -> None:
     script = """
     0 invoke write 1
     0 info write 1
@@ -180,15 +184,11 @@ def test_a_write_of_unknown_outcome_seen_again() -> None:
     """
     assert marks_of(script) == [("1", "unknown", False), ("2", "lost", True)]
     longer_script = script + "    3 invoke read nil\n    3 ok read 2\n"
-    assert marks_of(longer_script)[-1] == ("1", "again", True) or (
-        "1",
-        "again",
-        True,
-    ) in marks_of(longer_script)
+    assert ("1", "reappeared", True) in marks_of(longer_script)
 
 
-def test_an_order_tells_equal_values_apart() -> None:
-    """Value 1 is written twice during a read that returns it: the order tells which one it saw."""
+def test_order_distinguishes_equal_values() -> None:
+    """The value 1 is written twice around a read. The order determines which write it saw."""
     script = """
     0 invoke write 1
     0 ok write 1
@@ -212,10 +212,10 @@ def test_an_order_tells_equal_values_apart() -> None:
 
 @pytest.mark.parametrize("values", [0, 3])
 @pytest.mark.parametrize("functions", [("read", "write"), ("read", "write", "cas", "delete")])
-def test_nothing_odd_is_told_of_a_history_that_is_right(
+def test_linearizable_history_has_no_anomalous_marks(
     values: int, functions: tuple[str, ...]
 ) -> None:
-    """Marked versions are violations: there are none in 100 histories of an atomic object."""
+    """Marks indicate violations, so 100 histories of an atomic register must have none."""
     for seed in range(100):
         stream = Random(seed).stream("versions")
         shape = Shape(
@@ -227,13 +227,13 @@ def test_nothing_odd_is_told_of_a_history_that_is_right(
         assert versions.odd == 0, [(row.value, row.marks) for row in versions.rows if row.marks]
 
 
-def test_other_objects_have_no_versions() -> None:
+def test_objects_other_than_registers_have_no_versions() -> None:
     ops = [Op(process=0, type="invoke", f="enqueue", key="x", value=1)]
     assert versions_of(frame_of(ops), ()) is None
     assert versions_of([], ()) is None
 
 
-def test_many_versions_show_those_near_the_anomaly() -> None:
+def test_only_versions_near_the_anomaly_are_shown() -> None:
     lines = []
     for n in range(100, 300):
         lines += [f"0 invoke write {n}", f"0 ok write {n}"]
@@ -247,15 +247,15 @@ def test_many_versions_show_those_near_the_anomaly() -> None:
     assert [row.value for row in versions.rows if row.culprit] == ["3", "9", "3"]
 
 
-# --- what nodes said ---------------------------------------------------------------------------
+# --- node logs ------------------------------------------------------------------------------------
 
 
-def test_log_lines_of_each_form_are_set_against_the_test(tmp_path: Path) -> None:
+def test_each_log_timestamp_format_is_converted_to_test_time(tmp_path: Path) -> None:
     wall_ns = 1_795_583_681 * SECOND  # 05:14:41 UTC
     events = [{"kind": "test-start", "time_ns": 5, "wall_ns": wall_ns + 5}]
     assert started_wall_ns(events) == wall_ns
     (tmp_path / "n1.log").write_text("   1.5 early\n   9.250000   at\n  more\n  30.0 late\n")
-    (tmp_path / "n2.log").write_text("05:14:50.500000 n2 told\nTraceback:\n  deep\n")
+    (tmp_path / "n2.log").write_text("05:14:50.500000 n2 error\nTraceback:\n  deep\n")
     (tmp_path / "n3.log").write_text(
         '{"ts":"2026-11-25T05:14:51.25Z"}\n2026-11-25T05:14:52Z hi\n'
     )
@@ -263,7 +263,7 @@ def test_log_lines_of_each_form_are_set_against_the_test(tmp_path: Path) -> None
     by_node = log_lines_around(tmp_path, [10 * SECOND], wall_ns)
     assert {node: [tuple(line) for line in lines] for node, lines in by_node.items()} == {
         "n1": [(9_250_000_000, "  at"), (9_250_000_000, "  more")],
-        "n2": [(9_500_000_000, "told"), (9_500_000_000, "Traceback:"),
+        "n2": [(9_500_000_000, "error"), (9_500_000_000, "Traceback:"),
                (9_500_000_000, "  deep")],
         "n3": [(11 * SECOND, "hi")],
     }  # fmt: skip
@@ -271,20 +271,20 @@ def test_log_lines_of_each_form_are_set_against_the_test(tmp_path: Path) -> None
     assert log_lines_around(tmp_path / "absent", [0]) == {}
 
 
-def test_a_run_past_midnight(tmp_path: Path) -> None:
+def test_log_times_can_cross_midnight(tmp_path: Path) -> None:
     (tmp_path / "n1.log").write_text("23:59:59.0 n1 a\n00:00:01.0 n1 b\n")
     by_node = log_lines_around(tmp_path, [2 * SECOND], 86_399 * SECOND)
     assert [tuple(line) for line in by_node["n1"]] == [(0, "a"), (2 * SECOND, "b")]
 
 
-def test_a_large_log_is_read_near_the_moment_alone(tmp_path: Path) -> None:
+def test_only_the_relevant_part_of_a_large_log_is_returned(tmp_path: Path) -> None:
     path = tmp_path / "n1.log"
     path.write_text("".join(f"{n / 100:12.6f} line {n}\n" for n in range(200_000)))
     (lines,) = log_lines_around(tmp_path, [1_234 * SECOND]).values()
     assert [line.text for line in lines] == [f"line {n}" for n in range(123_200, 123_601)]
 
 
-def test_a_card_shows_what_nodes_said() -> None:
+def test_card_shows_node_logs_and_events() -> None:
     lines = {"n7": [(6 * SECOND, "leader in term 4"), (90 * SECOND, "too late")]}
     events = [
         {"time_ns": 6 * SECOND, "node": "n7", "kind": "leader", "term": 4},
@@ -295,13 +295,13 @@ def test_a_card_shows_what_nodes_said() -> None:
     assert "leader in term 4" in section
     assert "too late" not in section
     assert "lease: term 3" in section
-    assert "2 lines" in section, "an event that a log line tells is left out"
+    assert "2 lines" in section, "an event that duplicates a log line is omitted"
 
 
-# --- copies and other cards --------------------------------------------------------------------
+# --- copyable text and other cards ----------------------------------------------------------------
 
 
-def test_copies_give_back_the_operations(tmp_path: Path) -> None:
+def test_copied_operations_round_trip(tmp_path: Path) -> None:
     odd_text = "\u202e \x00 </pre> \U0001f600 \n"
     ops = [
         Op(index=0, time_ns=5, process=0, type="invoke", f="read", key=odd_text, value=None),
@@ -317,31 +317,31 @@ def test_copies_give_back_the_operations(tmp_path: Path) -> None:
         assert "\x00" not in text
 
 
-def test_a_copy_is_bounded_and_says_so() -> None:
+def test_copied_text_is_limited_and_notes_the_omission() -> None:
     ops = [Op(index=n, process=0, type="invoke", f="w", value="v" * 20_000) for n in range(8)]
     text = copies.json_lines(ops)
     assert len(text) < 70_000
-    assert text.endswith("more operations are too long for a copy: see history.jsonl")
+    assert text.endswith("more operations are omitted for length; see history.jsonl")
 
 
-def test_a_divergence_shows_what_each_node_answered() -> None:
+def test_divergence_shows_the_response_of_each_node() -> None:
     anomaly = Anomaly(
         kind="divergence", explanation="they differ", ops=(5, 7), key="x",
         picture={"op": 7, "answers": {"n4": "9", "n7": "3"}, "quiet_ns": 1},
     )  # fmt: skip
     result = Result(verdict="invalid", summary="", anomalies=(anomaly,))
     html = build_report(ReportData(result=result, history=history_of(STALE)))
-    assert "Last answer of each node" in html
-    assert "whether both apply the same log" in html
+    assert "Last response from each node" in html
+    assert "Did both nodes apply the same log?" in html
 
 
-def test_no_progress_says_where_to_look() -> None:
+def test_unknown_verdict_has_advice() -> None:
     result = Result(verdict="unknown", summary="worker 3 had no success", reason="no-progress")
     html = build_report(ReportData(result=result, history=history_of(STALE)))
-    assert "whether there was a leader at all" in html
+    assert f"<b>What to do:</b> {escape(advice_for(result))}." in html
 
 
-def test_a_node_crash_without_operations_has_words_and_copies() -> None:
+def test_node_crash_without_operations_has_a_complete_card() -> None:
     crash = Op(index=0, time_ns=SECOND, process=NEMESIS, type="info", f="node-crash", value={})
     anomaly = Anomaly(
         kind="node-crash",
@@ -360,7 +360,7 @@ def test_a_node_crash_without_operations_has_words_and_copies() -> None:
     assert 'id="edn-1"' in html
 
 
-def test_cards_lead_to_each_other() -> None:
+def test_cards_link_to_each_other() -> None:
     first_anomaly = data_of(STALE).result.anomalies[0]
     other_anomalies = [
         msgspec.structs.replace(first_anomaly, explanation=f"e{n}", key=key)
@@ -370,25 +370,25 @@ def test_cards_lead_to_each_other() -> None:
     html = build_report(ReportData(result=result, history=history_of(STALE)))
     cards = html.split('<article class="card"')[1:]
     assert 'href="#anomaly-2" rel="next"' in cards[0]
-    assert '<a href="#anomaly-3">next of this key' in cards[0]
+    assert '<a href="#anomaly-3">next on this key' in cards[0]
     assert 'href="#anomaly-1" rel="prev"' in cards[1]
     assert 'rel="next"' not in cards[2]
 
 
-def test_a_card_as_text() -> None:
+def test_card_can_be_copied_as_text() -> None:
     html = build_report(data_of(LOST))
     text = html.split('<pre id="text-1" tabindex="0">')[1].split("</pre>")[0]
-    assert text.startswith("lost write of key x\nkey &#34;x&#34;: the write of 2 by process 1")
-    assert "read 1 needs the value 1; here it is 2" in text
-    assert "&lt;- impossible" in text
+    assert text.startswith("lost write on key x\n  3.000 s  process 1 wrote 2")
+    assert "read 1 needs the value 1, but it is 2" in text
+    assert "&lt;- offending operation" in text
     assert "lost: never read" in text
 
 
-# --- several broken keys -----------------------------------------------------------------------
+# --- anomalies on many keys -----------------------------------------------------------------------
 
 
-def test_each_broken_key_has_its_place_and_each_row_its_own_time() -> None:
-    """There are more than a thousand keys, whose operations took some microseconds each."""
+def test_many_invalid_keys_are_listed_with_distinguishable_times() -> None:
+    """There are more than 1,000 keys, and each operation took only microseconds."""
     ops = [
         msgspec.structs.replace(op, key=f"k{key:04}", time_ns=(8 * key + op.index) * 20_000)
         for key in range(1_100)
@@ -398,10 +398,10 @@ def test_each_broken_key_has_its_place_and_each_row_its_own_time() -> None:
     result = LinearizableChecker("register").check(history, {}, Budget(60))
     html = build_report(ReportData(result=result, history=history))
     assert "1,100 anomalies</h2>" in html
-    assert "1,000 of them are described; the others were only counted" in html
+    assert "recorded details for 1,000 of them and only counted the rest" in html
     assert html.count('<article class="card"') == 30
-    assert "keys k0001, k0002, k0003" in html
-    assert "<b>lost-write</b> key &#34;k0529&#34;: the write of 2" in html
+    assert "k0001, k0002, k0003" in html
+    assert "<b>lost-write</b> key &#34;k0529&#34;: at 0.08" in html
     card = html.partition('<article class="card"')[2].partition("</table>")[0]
     for time in ("0.00000 s", "0.00004 s", "0.00008 s"):
         assert f'<td class="n">{time}</td>' in card

@@ -1,4 +1,4 @@
-"""Leases and timestamps in the report: two holders at once are marked, but not a handover."""
+"""Leases and timestamps in the report: overlapping holders are marked, but handovers are not."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def event(time_ms: int, node: str, kind: str, **figures: float) -> dict[str, obj
     return {"time_ns": time_ms * MS, "node": node, "kind": kind, **figures}
 
 
-def test_a_lease_ends_when_it_is_given_up_or_its_holder_leads_no_longer():
+def test_lease_ends_when_released_or_when_its_holder_loses_leadership():
     events = [
         event(0, "n1", "lease", left_ms=600),
         event(400, "n1", "lease", left_ms=600),
@@ -49,7 +49,7 @@ def test_a_lease_ends_when_it_is_given_up_or_its_holder_leads_no_longer():
     assert overlaps(lease_spans) == []
 
 
-def test_an_answer_to_an_old_question_is_not_given_at_once_with_the_successor():
+def test_late_response_to_an_old_request_is_not_an_overlap():
     old_leader = [event(time_ms, "n1", "timestamp", ms=time_ms) for time_ms in (0, 200, 400)]
     new_leader = [
         event(time_ms, "n2", "timestamp", ms=3000 + time_ms) for time_ms in (700, 900)
@@ -71,7 +71,9 @@ def test_an_answer_to_an_old_question_is_not_given_at_once_with_the_successor():
         (CORRECT, 8, False, False),
     ],
 )
-def test_seeded_bugs_show(tmp_path: Path, arguments, seconds, two_leases, two_issuers):
+def test_seeded_bugs_appear_as_overlaps(
+    tmp_path: Path, arguments, seconds, two_leases, two_issuers
+):
     run_arguments = f"--on sim --seed 1 --time-limit {seconds} --store {tmp_path}"
     CliRunner().invoke(main, ["run", *arguments.split(), *run_arguments.split()])
     run = read_run(tmp_path / "latest")
@@ -82,4 +84,4 @@ def test_seeded_bugs_show(tmp_path: Path, arguments, seconds, two_leases, two_is
     assert bool(issuers) is ("register" not in arguments)
     assert (bool(overlaps(lease_spans)), bool(overlaps(issuers))) == (two_leases, two_issuers)
     page = (run.path / "report.html").read_text()
-    assert (">two at once<" in page) is (two_leases or two_issuers)
+    assert (">overlap<" in page) is (two_leases or two_issuers)

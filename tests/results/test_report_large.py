@@ -1,4 +1,4 @@
-"""Reports of very large histories stay small, and say what they shorten and leave out."""
+"""Reports of very large histories stay small, and state what they truncate or omit."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def history_of(values: list[Any], operations: int, **fields: Any) -> History:
 
 
 def operations_of(html: str) -> dict[str, Any]:
-    """The packed operations of a page."""
+    """Decode the operations that are embedded in a page."""
     return unpack(html.split('id="operations">')[1].split("</script>")[0])
 
 
@@ -80,12 +80,12 @@ def unpack(text: str) -> dict[str, Any]:
     return {**columns, "index": list(itertools.accumulate(columns["i"]))}
 
 
-def test_a_value_has_one_room_for_all_that_is_in_it() -> None:
+def test_budget_of_a_value_includes_nested_items() -> None:
     for value in LARGE:
         for size_max in (80, 400, 4_000, 40_000):
             shortened = abbreviate(value, size_max)
             text = json.dumps(shortened, ensure_ascii=False)
-            # It may exceed the limit by one mark for each level, and the quotes and commas of JSON.
+            # The budget may be exceeded by one marker per level, and by JSON's quotes and commas.
             assert size_of(text) <= 2.2 * size_max + 200
             assert "\u2026 (" in text
     rng = random.Random(4)
@@ -108,7 +108,7 @@ def random_value(rng: random.Random, depth: int) -> Any:
 
 
 def heavy_result() -> Result:
-    """The result of a checker with 60 anomalies and far too long texts."""
+    """Build a checker result with 60 anomalies and extremely long texts."""
     steps = [{"op": 1, "what": MEGABYTE, "why": MEGABYTE}] * 50
     picture = {
         "op": 3, "states": [{"state": MEGABYTE, "next": steps}] * 30, "why": [MEGABYTE] * 100,
@@ -134,7 +134,7 @@ def heavy_result() -> Result:
 
 
 @pytest.mark.deep
-def test_values_of_a_megabyte_leave_the_page_small(tmp_path: Path) -> None:
+def test_page_stays_small_with_megabyte_values(tmp_path: Path) -> None:
     history = history_of(LARGE, 300, error="timeout: " + MEGABYTE, ext={"saw": LARGE})
     data = ReportData(result=heavy_result(), history=history, notes=[MEGABYTE] * 50)
     path = write_report(tmp_path / "report.html", data)
@@ -145,23 +145,25 @@ def test_values_of_a_megabyte_leave_the_page_small(tmp_path: Path) -> None:
     first_card = html.split('<article class="card"')[1]
     assert "\u2026 (1,048,576 characters)" in first_card
     assert re.search(r"\u2026 \(99,\d\d\d more\)", first_card)
-    assert "nested deeper" in first_card
-    assert "shortened; full value in history.jsonl, lines 1 and 2<" in first_card
+    assert "nested too deeply" in first_card
+    assert "truncated; the full value is in history.jsonl, lines 1 and 2<" in first_card
     lines = first_card.split('id="lines-1" tabindex="0">')[1].split("</pre>")[0].splitlines()
-    assert any("shortened here, in full in history.jsonl, lines" in line for line in lines)
-    assert "its values are shortened on this page" not in first_card, "it is no register"
+    assert any(
+        "truncated; the full values are in history.jsonl, lines" in line for line in lines
+    )
+    assert "its values are too long" not in first_card, "the key is not a register"
     # Every anomaly has a card, or is listed.
     cards = html.count('<article class="card"')
     assert cards >= 4
-    listed_count = int(re.search(r"(\d+) more, without pictures", html).group(1))  # type: ignore[union-attr]
+    listed_count = int(re.search(r"(\d+) more, without diagrams", html).group(1))  # type: ignore[union-attr]
     assert cards + listed_count == 60
     packed = operations_of(html)
     assert len(packed["index"]) == 300
     assert {index for name in "ar" for index in packed[name]} <= {-1, *packed["cut"]}
 
 
-def test_a_register_of_long_values_tells_no_versions() -> None:
-    """Two values with the same beginning would look like one value, written twice."""
+def test_versions_are_omitted_for_a_register_with_long_values() -> None:
+    """After truncation, two values with the same prefix would look like one value written twice."""
     history = History([
         Op(time_ns=n * MS + part, process=0, type="ok" if part else "invoke", f="write", key="k",
            value=f"{MEGABYTE}{n}")
@@ -173,12 +175,12 @@ def test_a_register_of_long_values_tells_no_versions() -> None:
             result=Result(verdict="invalid", summary="", anomalies=(anomaly,)), history=history
         )
     )
-    assert "its values are shortened on this page" in html
+    assert "its values are too long" in html
     assert "Versions of key" not in html
 
 
-def test_operations_fit_into_the_room_that_is_left() -> None:
-    """Values are shortened first, then operations are left out; those of the evidence always stay."""
+def test_operations_are_packed_within_the_budget() -> None:
+    """Values are truncated first, and then operations are dropped, but never the evidence."""
     rng = random.Random(5)
     alphabet = "abcdefghijklmnopqrstuvwxyz0123456789<&\"'"
     values = ["".join(rng.choices(alphabet, k=400)) for _ in range(1_000)]
@@ -211,17 +213,17 @@ def test_operations_fit_into_the_room_that_is_left() -> None:
     assert cut_count < 2_000
 
 
-# --- many anomalies, or one of very many operations ---------------------------------------------
+# --- many anomalies, or one with very many operations ---------------------------------------------
 
 
 LIMIT = 60_000
-"""The limit of operations on a page in these tests: half of the usual one."""
+"""The maximum number of operations per page in these tests, which is half the default."""
 OPERATIONS = LIMIT + 10_000
 
 
 @pytest.fixture(scope="module")
 def long_run() -> Iterator[History]:
-    """A history with more operations than a page can have, of 50 workers and 400 keys."""
+    """A history of 50 workers and 400 keys, with more operations than fit in a page."""
     events: list[Op] = []
     for n in range(OPERATIONS):
         start_ns = n // 50 * 50 * MS + n % 50
@@ -236,8 +238,8 @@ def long_run() -> Iterator[History]:
         yield History(sorted(events, key=lambda op: op.time_ns))
 
 
-def neighbours(history: History, index: int, reach: int) -> set[int]:
-    """Up to ``reach`` invocations before and after the event's: of any key, and of the same key."""
+def neighbors(history: History, index: int, reach: int) -> set[int]:
+    """Return up to ``reach`` invocations on each side of an event, on any key and on its key."""
     invocation = history.invocation(index)
     own_index = invocation if invocation is not None else index
     indexes: set[int] = set()
@@ -252,7 +254,7 @@ def neighbours(history: History, index: int, reach: int) -> set[int]:
     return indexes
 
 
-def test_of_many_anomalies_the_first_keep_everything_around_them(long_run: History) -> None:
+def test_first_anomalies_keep_all_their_neighbors(long_run: History) -> None:
     total = len(long_run)
     anomalies = tuple(
         Anomaly(
@@ -266,20 +268,20 @@ def test_of_many_anomalies_the_first_keep_everything_around_them(long_run: Histo
     assert len(html.encode()) < SIZE_MAX
     assert html.count('<article class="card"') == 30
     assert "5,000 anomalies</h2>" in html
-    assert "500 more, without pictures" in html
-    assert "4,470 more anomalies are left out to keep this page small" in html
-    assert "all 5,000 are in what splitbrain check --json prints" in html
+    assert "500 more, without diagrams" in html
+    assert "4,470 more anomalies are omitted to keep this page small" in html
+    assert "All 5,000 are in the output of splitbrain check --json" in html
     packed = operations_of(html)
     packed_indexes = set(packed["index"])
     assert len(packed_indexes) <= LIMIT
-    match = re.search(r"all [\d,]+ around (those|the first (\d+) anomalies)", html)
+    match = re.search(r"all [\d,]+ near (those|the first (\d+) anomalies)", html)
     assert match
     complete_count = 30 if match.group(1) == "those" else int(match.group(2))
     assert complete_count >= 5
     first_anomalies = [finding.anomaly for finding in findings(result)[:30]]
     for number in (0, 1, complete_count - 1):
         for index in first_anomalies[number].ops:
-            assert neighbours(long_run, index, 350) <= packed_indexes
+            assert neighbors(long_run, index, 350) <= packed_indexes
     for anomaly in first_anomalies:
         for index in anomaly.ops:
             assert {index, long_run.invocation(index)} & packed_indexes
@@ -289,7 +291,7 @@ def test_of_many_anomalies_the_first_keep_everything_around_them(long_run: Histo
     assert len(card_ops) == 3
 
 
-def test_an_anomaly_of_very_many_operations(long_run: History) -> None:
+def test_anomaly_with_very_many_operations_is_truncated(long_run: History) -> None:
     ops = tuple(range(2_000, 102_000, 2))
     small_anomaly = Anomaly(kind="wrong-total", explanation="b", ops=(110_000, 110_400))
     cycle = Anomaly(kind="cycle", explanation="a", ops=ops, picture={"op": ops[-1]})
@@ -302,26 +304,26 @@ def test_an_anomaly_of_very_many_operations(long_run: History) -> None:
     rows = [int(n) for n in re.findall(r'<tr[^>]* data-op="(\d+)"', first)]
     assert len(rows) == 60
     assert 'class="culprit" data-op=' in first, (
-        "the last operation of all is the one that cannot be"
+        "the offending operation is shown although it is the last one"
     )
-    more_count = re.search(r"and ([\d,]+) more operations involved", first)
+    more_count = re.search(r"involves ([\d,]+) more operations", first)
     assert more_count
     involved = {long_run.invocation(i) if long_run[i].type != "invoke" else i for i in ops}
     assert int(more_count.group(1).replace(",", "")) == len(involved) - 60
     packed_indexes = set(operations_of(html)["index"])
     assert set(rows) <= packed_indexes
     for index in (*rows[:2], rows[-1], 110_000, 110_400):
-        assert neighbours(long_run, index, 60) <= packed_indexes
+        assert neighbors(long_run, index, 60) <= packed_indexes
     assert second.count("data-op=") == 2
 
 
-# --- everything else of a page -------------------------------------------------------------------
+# --- the other parts of a page --------------------------------------------------------------------
 
 LONG = "y" * 30_000
 
 
 def crowded_data() -> ReportData:
-    """Data with few operations, and far too much of everything else."""
+    """Build report data with few operations but far too much of everything else."""
     pairs = [
         Op(time_ns=n * MS + part, process=n % 5, type="ok" if part else "invoke", f="read", key=n % 3)
         for n in range(200) for part in (0, 500)
@@ -358,27 +360,27 @@ def crowded_data() -> ReportData:
     )
 
 
-def test_whatever_is_left_out_is_counted() -> None:
+def test_every_omission_is_reported() -> None:
     html = build_report(crowded_data())
     assert len(html.encode()) < 2_000_000
     assert "could not be" not in html
     assert "y" * 20_001 not in html
     for text in (
-        "of 3,000</span>",
-        "later faults left out of this page: all 3,000 are in history.jsonl",
-        "the 600 longest are drawn",
-        "more checkers left out of this page",
-        "before them left out",
+        "of 3,000 are shown</span>",
+        "later faults. All 3,000 are in history.jsonl",
+        "only the 600 longest are shown",
+        "more checkers. All of them are in result.json",
+        " more omitted",
         "… (30,000 characters)",
     ):
         assert text in html
     table = html.split('class="checkers"')[1].split("</table>")[0]
-    assert "key-399<" in table, "a checker that says invalid is shown before those that do not"
-    # Each of the 30 faults has its lane, even if few of its bands are drawn.
+    assert "key-399<" in table, "invalid checkers are shown first"
+    # Each of the 30 faults has a lane, even if only a few of its intervals are drawn.
     assert html.split('id="strip-faults"')[1].count('title="fault-') == 30
 
 
-def test_a_crowded_chart_takes_larger_cells_and_hides_no_failure() -> None:
+def test_crowded_chart_uses_larger_cells_and_hides_no_failure() -> None:
     """There are five functions and 64 workers, with latencies from 1 µs to 100 s."""
     rng = random.Random(6)
     events = []
@@ -408,7 +410,7 @@ def test_a_crowded_chart_takes_larger_cells_and_hides_no_failure() -> None:
 
 @pytest.mark.browser
 @pytest.mark.parametrize("width", [1280, 420])
-def test_a_checker_s_name_stands_in_one_line(chromium: Any, tmp_path: Path, width: int) -> None:
+def test_checker_name_is_never_wrapped(chromium: Any, tmp_path: Path, width: int) -> None:
     checker_result = Result(
         verdict="valid", summary="every key has an order " * 40, kernel="zones"
     )

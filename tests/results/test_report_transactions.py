@@ -1,4 +1,4 @@
-"""The picture of transactions is well-formed and readable, whatever the history contains."""
+"""The transaction diagram is well-formed and readable for any history."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HOSTILE = ["</svg><script>alert(1)</script>", "&amp;\"'", "a\x00b\u202ec", "\U00
 
 
 def cycle_of(length: int, keys: list[Any]) -> History:
-    """A cycle: each transaction does not see what the next one appends."""
+    """Build a cycle in which each transaction misses the append of the next one."""
     names = [f"{keys[n % len(keys)]}{n}" for n in range(length)]
     values = [
         [["r", names[n], []], ["append", names[n - 1], f"{keys[0]}{n}"]] for n in range(length)
@@ -31,7 +31,7 @@ def cycle_of(length: int, keys: list[Any]) -> History:
 
 
 @pytest.mark.parametrize("length", [2, 3, 8, 30])
-def test_texts_of_users_stay_text(length: int) -> None:
+def test_hostile_keys_and_values_are_escaped(length: int) -> None:
     events = cycle_of(length, HOSTILE)
     result = ListAppendChecker("serializable").check(events, {}, Budget())
     (anomaly,) = result.anomalies
@@ -53,5 +53,5 @@ def test_texts_of_users_stay_text(length: int) -> None:
 @pytest.mark.parametrize(
     "data", [None, 3, "x", [], {}, {"transactions": 3}, {"transactions": []}]
 )
-def test_data_of_another_shape_draw_nothing(data: Any) -> None:
+def test_malformed_data_draws_nothing(data: Any) -> None:
     assert draw_transactions(data) is None

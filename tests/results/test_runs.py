@@ -1,4 +1,4 @@
-"""Run directories: names never collide, and damaged files are readable or a clear error."""
+"""Run directories: names never collide, and damaged files are tolerated or reported clearly."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def operation_event(index: int, type_: str, **fields: object) -> Op:
     )  # type: ignore[arg-type]
 
 
-def test_runs_of_one_moment_do_not_collide(tmp_path: Path) -> None:
+def test_concurrent_runs_get_unique_directories(tmp_path: Path) -> None:
     paths: list[Path] = []
     start = threading.Barrier(8)
 
@@ -54,10 +54,10 @@ def test_runs_of_one_moment_do_not_collide(tmp_path: Path) -> None:
     assert len(set(paths)) == 200
     assert all(read_run(path).spec == SPEC for path in paths)
     assert (tmp_path / "latest").resolve() in {path.resolve() for path in paths}
-    assert not list(tmp_path.glob(".*")), "nothing half made is left"
+    assert not list(tmp_path.glob(".*")), "no temporary files remain"
 
 
-def test_latest_points_to_the_newest_and_moves_with_the_store(tmp_path: Path) -> None:
+def test_latest_points_to_the_newest_run_and_survives_a_move(tmp_path: Path) -> None:
     store = tmp_path / "store"
     create_run(store, SPEC)
     newest = create_run(store, msgspec.structs.replace(SPEC, workload="cas-register"))
@@ -66,7 +66,7 @@ def test_latest_points_to_the_newest_and_moves_with_the_store(tmp_path: Path) ->
     assert (tmp_path / "elsewhere" / "latest" / "spec.json").exists()
 
 
-def test_what_was_written_is_read_again(tmp_path: Path) -> None:
+def test_recorded_run_round_trips(tmp_path: Path) -> None:
     path = create_run(tmp_path, SPEC)
     recorder = RunRecorder(path)
     ops = [operation_event(0, "invoke"), operation_event(1, "info", error="timeout: late")]
@@ -93,7 +93,7 @@ def test_what_was_written_is_read_again(tmp_path: Path) -> None:
     assert not run.notes
 
 
-def test_a_result_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_result_round_trips(tmp_path: Path) -> None:
     path = create_run(tmp_path, SPEC)
     checker_result = Result(
         verdict="invalid", summary="a stale read", kernel="zones", stats={"n": 1, "share": 0.5},
@@ -113,13 +113,13 @@ def test_a_result_is_read_as_it_was_written(tmp_path: Path) -> None:
     assert not list(path.glob(".*"))
 
 
-def test_a_result_that_cannot_be_read_is_passed_over_with_a_note(tmp_path: Path) -> None:
+def test_unreadable_result_is_ignored_with_a_note(tmp_path: Path) -> None:
     path = create_run(tmp_path, SPEC)
     RunRecorder(path).close()
     (path / "result.json").write_text('{"verdict":"maybe"}')
     run = read_run(path)
     assert run.result is None
-    assert "result.json cannot be read and is passed over" in run.notes[0]
+    assert "result.json, which cannot be read" in run.notes[0]
 
 
 @pytest.mark.parametrize(
@@ -131,7 +131,7 @@ def test_a_result_that_cannot_be_read_is_passed_over_with_a_note(tmp_path: Path)
         ("events.jsonl", "{}\n{\n", "events.jsonl:2: "),
     ],
 )
-def test_a_malformed_line_is_told_by_file_and_line(
+def test_malformed_line_is_reported_with_its_file_and_line(
     name: str, text: str, location: str, tmp_path: Path
 ) -> None:
     path = create_run(tmp_path, SPEC)
@@ -154,16 +154,16 @@ def test_a_torn_last_line_is_dropped_with_a_note(tmp_path: Path) -> None:
     assert len(run.notes) == 3
 
 
-def test_a_spec_of_a_newer_version_is_refused_whatever_else_it_holds(tmp_path: Path) -> None:
+def test_spec_of_a_newer_version_is_rejected_before_validation(tmp_path: Path) -> None:
     path = create_run(tmp_path, SPEC)
     newer_spec = {**msgspec.to_builtins(SPEC), "format": FORMAT + 1, "nodes": "all"}
     (path / "spec.json").write_bytes(msgspec.json.encode(newer_spec))
-    with pytest.raises(NewerStore, match="upgrade splitbrain") as caught:
+    with pytest.raises(NewerStore, match="Upgrade splitbrain") as caught:
         read_run(path)
     assert caught.value.exit_code == 2
 
 
-def test_a_directory_without_a_spec_is_no_run(tmp_path: Path) -> None:
+def test_directory_without_a_spec_is_not_a_run(tmp_path: Path) -> None:
     assert not is_run(tmp_path)
     assert not is_run(tmp_path / "nowhere")
     with pytest.raises(MalformedFile, match="not a run directory"):
@@ -171,13 +171,15 @@ def test_a_directory_without_a_spec_is_no_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("in_the_way", ["", "register", "latest/x"])
-def test_something_in_the_way_of_a_run_is_one_line(in_the_way: str, tmp_path: Path) -> None:
+def test_file_in_the_way_of_a_run_causes_a_one_line_error(
+    in_the_way: str, tmp_path: Path
+) -> None:
     store = tmp_path / "store"
     obstacle = store / in_the_way if in_the_way else store
     obstacle.parent.mkdir(parents=True, exist_ok=True)
     obstacle.write_text("a file")
     with pytest.raises(
-        HostError, match=r"cannot make a run directory below .*--store DIR"
+        HostError, match=r"cannot create a run directory in .*--results-dir DIR"
     ) as caught:
         create_run(store, SPEC)
     assert "\n" not in str(caught.value)
@@ -200,7 +202,7 @@ def test_a_write_that_fails_leaves_the_old_file(
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_every_file_is_closed_though_one_cannot_be_flushed(
+def test_all_files_are_closed_even_if_a_flush_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = create_run(tmp_path, SPEC)
@@ -220,7 +222,7 @@ def test_every_file_is_closed_though_one_cannot_be_flushed(
     assert set(os.listdir("/proc/self/fd")) == open_fds
 
 
-def test_behind_a_torn_line_nothing_is_written_though_space_comes_back(
+def test_nothing_is_written_after_a_torn_line_even_if_space_is_freed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = create_run(tmp_path, SPEC)

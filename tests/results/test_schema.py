@@ -1,4 +1,4 @@
-"""The published schemas match the current types, and the files that splitbrain really writes."""
+"""The published schemas match the current types and the files that splitbrain writes."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ SHIPPED = ROOT / "src" / "splitbrain" / "results" / "schemas"
 
 
 def schema_files(name: str) -> list[Path]:
-    """The files with the schema; that of result.json is also in the documentation."""
+    """Return the files that hold a schema. The docs have a copy of the one for result.json."""
     copies = [ROOT / "docs" / "result.schema.json"] if name == "result" else []
     return [SHIPPED / f"{name}.schema.json", *copies]
 
 
 @pytest.mark.parametrize("name", SCHEMAS)
-def test_the_files_are_those_of_todays_types(name: str, request: pytest.FixtureRequest) -> None:
+def test_schema_files_are_up_to_date(name: str, request: pytest.FixtureRequest) -> None:
     Draft202012Validator.check_schema(json.loads(text_of(name)))
     for path in schema_files(name):
         if request.config.getoption("--rewrite"):
             path.write_text(text_of(name))
         assert path.read_text() == text_of(name), (
-            "run pytest --rewrite, and tell of the change in CHANGELOG.md"
+            "run pytest --rewrite, and describe the change in CHANGELOG.md"
         )
 
 
@@ -54,7 +54,7 @@ def test_every_field_is_described(name: str) -> None:
 
 
 def strict_validator(name: str) -> Draft202012Validator:
-    """A validator that also refuses fields that the schema does not have."""
+    """Return a validator that also rejects fields that are not in the schema."""
     schema = load(name)
     for definition in schema["$defs"].values():
         definition["additionalProperties"] = False
@@ -92,7 +92,7 @@ RUNS = {
 
 
 @pytest.mark.parametrize("verdict", RUNS)
-def test_real_runs(verdict: str, tmp_path: Path) -> None:
+def test_outputs_of_real_runs_match_the_schemas(verdict: str, tmp_path: Path) -> None:
     arguments = [
         "--on",
         "sim",
@@ -117,7 +117,7 @@ def test_real_runs(verdict: str, tmp_path: Path) -> None:
     strict_validator("verdict").validate(checked_output)
 
 
-def test_several_and_errors(tmp_path: Path) -> None:
+def test_multiple_results_and_errors_match_the_schema(tmp_path: Path) -> None:
     history = tmp_path / "h.jsonl"
     history.write_text(
         '{"index":0,"time_ns":0,"process":0,"type":"invoke","f":"read","value":null}\n'
@@ -145,7 +145,7 @@ expect = "invalid"
 """
 
 
-def test_a_drill(tmp_path: Path) -> None:
+def test_drill_outputs_match_the_schemas(tmp_path: Path) -> None:
     file = tmp_path / "d.toml"
     file.write_text(DRILL)
     code, output = run_command("drill", file, "--store", tmp_path / "store", "--json")
@@ -159,7 +159,7 @@ def test_a_drill(tmp_path: Path) -> None:
     assert error_output["problems"][0]["line"] == 13
 
 
-def test_what_is_none_is_refused() -> None:
+def test_invalid_results_are_rejected() -> None:
     for document in (
         {},
         {"verdict": "fine", "summary": ""},
@@ -170,7 +170,7 @@ def test_what_is_none_is_refused() -> None:
             Draft202012Validator(load("result")).validate(document)
 
 
-def test_a_reader_may_meet_fields_that_it_does_not_know() -> None:
+def test_unknown_fields_are_allowed() -> None:
     Draft202012Validator(load("result")).validate(
         msgspec.json.decode(b'{"verdict": "valid", "summary": "", "later": 1}')
     )

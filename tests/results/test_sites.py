@@ -1,4 +1,4 @@
-"""The results of a run in three sites: what clients saw at each, and where the replicas were."""
+"""The results of a three-site run: client figures per site, and the locations of replicas."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ HISTORY = History(
 EVENTS = [
     {"kind": "leader", "node": "n2", "term": 1, "time_ns": 10 * MS},
     {"kind": "leader", "node": "<n4>", "term": 3, "time_ns": 650 * MS},
-    {"kind": "leader", "node": "n3", "term": 2, "time_ns": 651 * MS},  # of a term that is over
+    {"kind": "leader", "node": "n3", "term": 2, "time_ns": 651 * MS},  # from an outdated term
     {"kind": "leader", "node": "n1", "term": 6, "time_ns": 655 * MS, "region": 7},
     {"kind": "follower", "node": "n2", "term": 3, "time_ns": 660 * MS},
 ]
@@ -96,7 +96,7 @@ def shards(history: History, events: Iterable[dict[str, object]]) -> tuple[Shard
     return shards_of(SPEC, SYSTEM.replica_nodes(history), events)
 
 
-def test_clients_are_counted_where_they_stand_and_transactions_that_only_read_apart() -> None:
+def test_operations_are_counted_by_site_with_read_only_transactions_separate() -> None:
     sites = sites_of(SPEC, HISTORY)
     assert {name: site.nodes for name, site in sites.items()} == {
         "dc1": ("n1", "<n4>"),
@@ -111,7 +111,7 @@ def test_clients_are_counted_where_they_stand_and_transactions_that_only_read_ap
     assert (sites["dc3"].unknown, sites["dc3"].p50_ms) == (1, None)
 
 
-def test_replicas_are_told_by_site_and_who_led_in_which_order() -> None:
+def test_shards_list_replicas_by_site_and_leaders_in_order() -> None:
     first, second = shards(HISTORY, EVENTS)
     assert first == Shard(
         region=1,
@@ -120,13 +120,13 @@ def test_replicas_are_told_by_site_and_who_led_in_which_order() -> None:
         leaders=(Lead(at_s=0.01, node="n2"), Lead(at_s=0.65, node="<n4>")),
     )
     assert (second.leader, second.replicas) == ("n1", {"dc1": ("n1",)})
-    # Without a comparison of replicas only the leader is known.
+    # Without a replica comparison, only the leader is known.
     (region,) = shards(HISTORY[:-2], EVENTS)
     assert (region.region, region.leader, region.replicas) == (None, "<n4>", {})
     assert shards(HISTORY[:-2], ()) == ()
 
 
-def test_a_report_has_the_section_only_where_there_are_sites() -> None:
+def test_report_has_a_sites_section_only_for_multi_site_runs() -> None:
     data = ReportData(
         result=Result(verdict="valid", summary=""),
         spec=SPEC,
@@ -135,13 +135,13 @@ def test_a_report_has_the_section_only_where_there_are_sites() -> None:
         replica_nodes=SYSTEM.replica_nodes,
     )
     page = build_report(data)
-    assert '<span class="replica leads">&lt;n4&gt; leads</span>' in page
+    assert '<span class="replica leads">&lt;n4&gt; (leader)</span>' in page
     assert "<n4>" not in page.partition('id="sites"')[2].partition("</section>")[0]
     single_site = msgspec.structs.replace(data, spec=msgspec.structs.replace(SPEC, topology=""))
     assert 'id="sites"' not in build_report(single_site)
 
 
-def test_odd_events_of_a_plug_in_cost_no_verdict_and_are_named() -> None:
+def test_malformed_plugin_events_are_reported_and_do_not_affect_the_verdict() -> None:
     result, odd_events = Result(verdict="valid", summary=""), [{"kind": "leader", "node": "n1"}]
     assert complete_result(result, SPEC, HISTORY, odd_events, SYSTEM) is result
     page = build_report(

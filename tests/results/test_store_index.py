@@ -1,4 +1,4 @@
-"""The index of a store always equals a fresh scan, whatever happens to the store or to its cache."""
+"""The index always matches a fresh scan, whatever happens to the results or the cache."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ SPECS = {
 
 @pytest.fixture
 def settled(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Files that were just written count as settled; tests wait for the next tick of file times."""
+    """Treat new files as settled. Tests instead wait for the next tick of file timestamps."""
     monkeypatch.setattr(walk, "_SETTLED_NS", -(10**12))
 
 
@@ -49,7 +49,7 @@ def run_result(verdict: str, sentence: str) -> StoredResult:
 
 
 class PlainStore:
-    """A store, and a dictionary with its expected runs."""
+    """A results directory, and a dictionary of the runs that it should contain."""
 
     def __init__(self, path: Path, seed: int) -> None:
         self.path = path
@@ -57,9 +57,11 @@ class PlainStore:
         self.runs: dict[str, dict[str, Any]] = {}
 
     def change(self) -> None:
-        change = self.rng.choice([self.add, self.add, self.add, self.judge, self.remove])
+        change = self.rng.choice(
+            [self.add, self.add, self.add, self.write_verdict, self.remove]
+        )
         change()
-        time.sleep(0.012)  # file times have steps of up to 10 ms
+        time.sleep(0.012)  # file timestamps have a resolution of up to 10 ms
 
     def add(self) -> None:
         settings = {name: self.rng.choice(values) for name, values in SPECS.items()}
@@ -67,9 +69,9 @@ class PlainStore:
         path = create_run(self.path, spec).relative_to(self.path).as_posix()
         self.runs[path] = {"spec": spec, "verdict": "", "sentence": ""}
         if self.rng.random() < 0.9:
-            self.judge(path)
+            self.write_verdict(path)
 
-    def judge(self, path: str = "") -> None:
+    def write_verdict(self, path: str = "") -> None:
         if self.runs:
             path = path or self.rng.choice(sorted(self.runs))
             verdict = self.rng.choice(["valid", "invalid", "unknown"])
@@ -84,7 +86,7 @@ class PlainStore:
             del self.runs[path]
 
     def query(self) -> tuple[str, list[str]]:
-        """A random query, and the paths of all runs that match it."""
+        """Return a random query, and the paths of all runs that match it."""
         terms, paths = (
             [],
             sorted(self.runs, key=lambda path: path.rpartition("/")[2], reverse=True),
@@ -128,7 +130,7 @@ def matches(run: dict[str, Any], name: str, value: str) -> bool:
 
 @pytest.mark.usefixtures("settled")
 @pytest.mark.parametrize("seed", range(4))
-def test_the_index_finds_what_a_plain_filter_finds(tmp_path: Path, seed: int) -> None:
+def test_search_matches_a_naive_filter(tmp_path: Path, seed: int) -> None:
     store = PlainStore(tmp_path / "store", seed)
     store.add()
     index = StoreIndex(store.path, cache=tmp_path / "cache")
@@ -155,13 +157,14 @@ def damage(file: Path, rng: random.Random) -> None:
     file.write_bytes(data[: rng.choice([len(data), len(data) // 2, 0])])
 
 
-def test_an_entry_says_what_the_command_line_printed(tmp_path: Path) -> None:
+def test_entry_has_the_same_verdict_as_the_command_line(tmp_path: Path) -> None:
     catalog, store = builtin(), tmp_path / "store"
     spec = TestSpec(workload="register", substrate="sim", time_limit_s=3, seed=7)
     finished = run_stored(spec, catalog, store)
     index = StoreIndex(store, cache=tmp_path / "cache")
     (entry,) = index.search("seed:7 on:sim").entries
-    assert entry.sentence == finished.sentence
+    assert (entry.sentence, entry.details) == (finished.sentence, finished.details)
+    assert entry.details
     assert (entry.verdict, entry.operations) == ("valid", finished.operations)
     assert entry.duration_s == pytest.approx(finished.seconds, abs=0.5)
     assert entry.rate is not None
@@ -169,20 +172,41 @@ def test_an_entry_says_what_the_command_line_printed(tmp_path: Path) -> None:
     assert 0 < entry.p50_ms <= entry.p99_ms  # type: ignore[operator]
     assert entry.has_report
     assert entry.time_s == pytest.approx(datetime.now(UTC).timestamp(), abs=60)
-    # Earlier versions stored neither; checking the run again adds them.
+    # Earlier versions stored neither field. Checking the run again adds them.
     file = finished.directory / "result.json"
     old_result = msgspec.json.decode(file.read_bytes())
     file.write_bytes(msgspec.json.encode({**old_result, "sentence": "", "figures": {}}))
     index.refresh()
     (old_entry,) = index.search().entries
-    assert old_entry.sentence.startswith("VALID: linearizable: ")
+    assert old_entry.sentence.startswith("VALID: the history is linearizable")
     assert old_entry.rate is None
     check_path(finished.directory, CheckOptions(), catalog)
     index.refresh()
     assert index.search().entries == (entry,)
 
 
-def test_what_cannot_be_read_is_listed_with_the_reason(tmp_path: Path) -> None:
+def test_search_finds_words_in_the_evidence_and_in_old_sentences(tmp_path: Path) -> None:
+    store = tmp_path / "store"
+    new, old = (create_run(store, TestSpec(workload="register")) for _ in range(2))
+    details = (
+        "  3.070 s  process 6 wrote 103",
+        "  fault    n2 was paused",
+        "in 1,655 operations",
+    )
+    result = run_result("invalid", "lost write on key 5")
+    write_result(new, msgspec.structs.replace(result, details=details))
+    sentence = "INVALID: a stale read of key 17: process 7 read 3; in force: n2 was killed."
+    old_result = {"verdict": "invalid", "summary": "", "sentence": sentence}
+    (old / "result.json").write_bytes(msgspec.json.encode(old_result))
+    index = StoreIndex(store, cache=tmp_path / "cache")
+    (new_entry,) = index.search('"wrote 103" paused').entries
+    assert (new_entry.sentence, new_entry.details) == (result.sentence, details)
+    (old_entry,) = index.search("n2 killed").entries
+    assert (old_entry.sentence, old_entry.details) == (sentence, ())
+    assert not index.search("655").entries, "the totals would match too many numbers"
+
+
+def test_unreadable_entries_are_listed_with_the_reason(tmp_path: Path) -> None:
     store = tmp_path / "store"
     finished, malformed, newer, empty = (
         create_run(store, TestSpec(workload="register")) for _ in range(4)
@@ -195,8 +219,8 @@ def test_what_cannot_be_read_is_listed_with_the_reason(tmp_path: Path) -> None:
     (store / "notes" / "todo.txt").write_text("buy milk")
     (store / "empty").mkdir()
     (store / os.fsdecode(b"\xff")).mkdir()
-    shutil.copytree(finished, store / "copied" / "latest")  # only that was copied
-    # Some archives contain the directory to which the link points.
+    shutil.copytree(finished, store / "copied" / "latest")  # an archive with only this run
+    # Some archives contain a copy of the directory instead of the link.
     (store / "latest").unlink()
     shutil.copytree(finished, store / "latest")
     times_ns = {path: path.lstat().st_mtime_ns for path in store.rglob("*")}
@@ -204,18 +228,18 @@ def test_what_cannot_be_read_is_listed_with_the_reason(tmp_path: Path) -> None:
     problems = {entry.path: entry.problem for entry in entries if entry.kind == "unreadable"}
     assert {path: text.partition(":")[0] for path, text in problems.items()} == {
         f"register/{malformed.name}": "spec.json",
-        f"register/{newer.name}": "written by a newer splitbrain (format 99, this one reads up to 1);"
-        " upgrade splitbrain to read it",
-        f"register/{empty.name}": "it has no spec.json or drill.json",
-        "notes": "splitbrain did not make it",
-        "\ufffd": "its name is not UTF-8",
+        f"register/{newer.name}": "written by a newer version of splitbrain (format 99; "
+        "this version reads up to format 1). Upgrade splitbrain to read it",
+        f"register/{empty.name}": "no spec.json or drill.json",
+        "notes": "not created by splitbrain",
+        "\ufffd": "its name is not valid UTF-8",
     }
     runs = [entry.path for entry in entries if entry.kind == "run"]
     assert sorted(runs) == ["copied/latest", f"register/{finished.name}"]
     assert {path: path.lstat().st_mtime_ns for path in store.rglob("*")} == times_ns
 
 
-def test_a_run_goes_on_as_long_as_its_process_is_at_work_on_it(tmp_path: Path) -> None:
+def test_run_is_running_while_its_process_holds_the_lock(tmp_path: Path) -> None:
     store = tmp_path / "store"
     run = create_run(store, TestSpec(workload="register"))
     index = StoreIndex(store, cache=tmp_path / "cache")
@@ -226,7 +250,7 @@ def test_a_run_goes_on_as_long_as_its_process_is_at_work_on_it(tmp_path: Path) -
         (copy,) = StoreIndex(tmp_path / "copy", cache=tmp_path / "cache").search().entries
         assert not copy.running
     (entry,) = index.search().entries
-    assert (entry.running, entry.problem) == (False, "it never ended")
+    assert (entry.running, entry.problem) == (False, "did not finish")
     assert index.search("verdict:running").total == 0
 
 
@@ -247,7 +271,7 @@ def test_runs_of_a_drill_are_found_and_belong_to_it(tmp_path: Path) -> None:
     assert index.search().entries == (
         StoreEntry(
             kind="drill", path=path, name="smoke", time_s=1797914930.129, verdict="failed",
-            sentence="1 of 1 scenario did not come out as expected.", system="etcd",
+            sentence="1 of 1 scenario failed.", system="etcd",
             faults=("kill",), commit="9be01d7c", operations=5,
         ),
     )  # fmt: skip
@@ -256,7 +280,7 @@ def test_runs_of_a_drill_are_found_and_belong_to_it(tmp_path: Path) -> None:
     assert index.entry(entry.path) == entry
     assert index.series(kind="run", name="register", system="etcd") == [entry]
     assert index.entry("register") is None
-    # A store may also be a copy of the drill's directory only.
+    # The results directory may also be a copy of just the drill's directory.
     index = StoreIndex(drill, cache=tmp_path / "cache")
     assert [(entry.kind, entry.path) for entry in index.search().entries] == [
         ("run", f"runs/register/{run.name}"),
@@ -267,22 +291,22 @@ def test_runs_of_a_drill_are_found_and_belong_to_it(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("query", "problem"),
     [
-        ("...", "there is no word in ..."),
+        ("...", "the query ... contains no words"),
         ('"stale read', "the quotation mark before stale read is not closed"),
         (
             "sytem:etcd",
-            "there is no field sytem (did you mean system?); to find the text, put it in quot",
+            "unknown field sytem (did you mean system?). To search for this text, quote it",
         ),
     ],
 )
-def test_a_query_that_makes_no_sense_is_told(tmp_path: Path, query: str, problem: str) -> None:
+def test_invalid_query_is_reported(tmp_path: Path, query: str, problem: str) -> None:
     page = StoreIndex(tmp_path, cache=tmp_path / "cache").search(query)
     assert page.problem.startswith(problem)
     assert (page.entries, page.total, page.page, page.pages) == ((), 0, 1, 1)
 
 
 @given(st.text() | st.text('-"*: ak\x00'))
-def test_any_text_is_a_query_or_told(query: str) -> None:
+def test_any_text_is_parsed_or_rejected_with_a_message(query: str) -> None:
     try:
         terms = parse(query)
     except BadQuery as problem:

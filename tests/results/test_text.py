@@ -1,16 +1,17 @@
-"""Texts are escaped so that they cannot break a page."""
+"""Formatting values so that they cannot break a page."""
 
 from __future__ import annotations
 
 import pytest
 
 from splitbrain.results import text
+from splitbrain.results.verdict_text import VerdictText
 
 
 @pytest.mark.parametrize(
     "code", [0, 7, 0x1B, 0x7F, 0x85, 0x200B, 0x202E, 0x2028, 0x2066, 0xFEFF, 0xD800]
 )
-def test_no_invisible_character_survives(code: int) -> None:
+def test_invisible_characters_are_replaced(code: int) -> None:
     visible_text = text.visible(f"a{chr(code)}b")
     assert chr(code) not in visible_text
     assert visible_text.startswith("a")
@@ -19,7 +20,20 @@ def test_no_invisible_character_survives(code: int) -> None:
     visible_text.encode("utf-8")
 
 
-def test_what_is_readable_is_left_alone() -> None:
+def test_details_split_back_into_the_evidence_they_were_made_from() -> None:
+    evidence = [
+        ("9.5 s", "a"),
+        ("10.5 s", "b c"),
+        ("event 7", "d"),
+        ("", "e f"),
+        ("fault", "g"),
+    ]
+    verdict = VerdictText(verdict="invalid", headline="h", evidence=tuple(evidence), totals="t")
+    assert text.split_details(verdict.details) == (evidence, "t")
+    assert text.split_details(()) == ([], "")
+
+
+def test_readable_text_is_unchanged() -> None:
     assert text.visible("naïve 東京 \t\n ✓ 😀") == "naïve 東京 \t\n ✓ 😀"
 
 
@@ -37,7 +51,7 @@ def test_values_of_different_types_look_different(value: object, value_text: str
     assert text.value_text(value) == value_text
 
 
-def test_a_value_that_is_no_json_is_still_shown() -> None:
+def test_value_that_is_not_json_is_still_shown() -> None:
     cyclic_list: list[object] = []
     cyclic_list.append(cyclic_list)
     assert text.value_text(cyclic_list) == "[[...]]"
@@ -48,5 +62,5 @@ def test_a_value_that_is_no_json_is_still_shown() -> None:
     ("names", "prose"),
     [([], ""), (["a"], "a"), (["a", "b"], "a and b"), (["a", "b", "c"], "a, b and c")],
 )
-def test_lists_read_as_prose(names: list[str], prose: str) -> None:
+def test_lists_are_joined_with_and(names: list[str], prose: str) -> None:
     assert text.and_list(names) == prose

@@ -1,4 +1,4 @@
-"""The page of trends in a headless browser."""
+"""The trends page in a headless browser."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .conftest import HOSTILE
 pytestmark = NEEDS_CHROMIUM
 
 
-def test_texts_of_others_stay_text_and_nothing_is_loaded(chromium, tmp_path: Path):
+def test_hostile_text_is_escaped_and_nothing_is_loaded(chromium, tmp_path: Path):
     texts = [value for value in HOSTILE if isinstance(value, str)]
     entries = [
         StoreEntry(

@@ -211,7 +211,7 @@ def fresh_directory(parent: Path, store: Path, what: str) -> Iterator[Path]:
     except OSError as error:
         raise HostError(
             f"cannot create {what} in {store}: {error.strerror}. Choose another results "
-            "directory with --store DIR"
+            "directory with --results-dir DIR"
         ) from error
 
 

@@ -1,4 +1,4 @@
-"""Makes scenarios without a file, and results of runs that were not made."""
+"""Builds scenarios without a drill file, and results without executing a run."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from splitbrain.runner.result import RunResult
 
 
 def scenario(name: str = "s", *, seeds: tuple[int, ...] = (1,), **fields: Any) -> Scenario:
-    """A scenario on sim; ``time_limit_s`` and ``substrate`` go to its spec."""
+    """Build a simulated scenario. Fields such as ``time_limit_s`` go into its spec."""
     spec_fields = {
         key: fields.pop(key)
         for key in ("time_limit_s", "substrate", "bugs", "workload")
@@ -49,6 +49,7 @@ def finished_run(
         directory=store / spec.workload / str(spec.seed),
         result=result,
         sentence=f"{verdict.upper()}: s",
+        details=("10 operations",),
         operations=10,
         seconds=1.0,
         again=f"splitbrain run ... --seed {spec.seed}",
@@ -58,7 +59,7 @@ def finished_run(
 
 @pytest.fixture(name="make", scope="session")
 def make_fixture() -> Any:
-    """The functions above, for tests that cannot import a conftest."""
+    """The functions above, as a fixture, because tests cannot import a conftest."""
 
     class Make:
         scenario: Callable[..., Scenario] = staticmethod(scenario)
@@ -70,7 +71,7 @@ def make_fixture() -> Any:
 
 @pytest.fixture
 def write(tmp_path: Path) -> Callable[[str], Path]:
-    """Write a drill's file."""
+    """A function that writes a drill file."""
 
     def to(text: str, name: str = "some.toml") -> Path:
         path = tmp_path / name

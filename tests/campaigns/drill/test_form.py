@@ -1,4 +1,4 @@
-"""Reading a drill's file: each mistake is reported with its line before anything starts."""
+"""Parsing drill files: each error is reported with its line number before anything starts."""
 
 from __future__ import annotations
 
@@ -25,68 +25,74 @@ def read(path: Path) -> Drill:
     return read_drill(path, CATALOGS)
 
 
-def refused(path: Path) -> MalformedDrill:
+def parse_error(path: Path) -> MalformedDrill:
     with pytest.raises(MalformedDrill) as caught:
         read(path)
     return caught.value
 
 
 HEAD = '[[scenario]]\nname = "a"\nworkload = "register"\non = "sim"\n'
-"""Four lines; the text that a test adds begins at line 5."""
+"""The first four lines of a file. The text that a test appends starts at line 5."""
 
 
 @pytest.mark.parametrize(
     ("added", "message"),
     [
         ("seds = [1]", "5: scenario 'a': unknown key 'seds'; did you mean seeds?"),
-        ("\n# x\nrate = -1", "7: scenario 'a': rate: -1: expected a number >= 0"),
-        ("rate = inf", "5: scenario 'a': rate: inf: expected a number <= "),
-        ("rate = true", "5: scenario 'a': rate: True: expected a number, got true or false"),
-        ("time-limit = 0", "5: scenario 'a': time-limit: 0: expected a number > 0"),
-        ("nodes = 0", "5: scenario 'a': nodes: 0: expected a whole number >= 1"),
-        ("nodes = 2.5", "5: scenario 'a': nodes: 2.5: expected a whole number"),
-        ("seeds = []", "5: scenario 'a': seeds: []: expected a list of length >= 1"),
-        ("seeds = [3, 4, 3]", "5: scenario 'a': seeds: 3 stands there twice"),
-        ('seeds = "9..3"', "5: scenario 'a': seeds: '9..3': write up to 100000 seeds as"),
-        ('seeds = "1-20"', '5: scenario \'a\': seeds: \'1-20\': write up to 100000 seeds as "1..20"'),
-        ('seeds = "1..999999999"', "write up to 100000 seeds"),
+        ("\n# x\nrate = -1", "7: scenario 'a': rate: invalid value -1: expected a number >= 0"),
+        ("rate = inf", "5: scenario 'a': rate: invalid value inf: expected a number <= "),
+        ("rate = true",
+         "5: scenario 'a': rate: invalid value True: expected a number, got true or false"),
+        ("time-limit = 0", "5: scenario 'a': time-limit: invalid value 0: expected a number > 0"),
+        ("nodes = 0", "5: scenario 'a': nodes: invalid value 0: expected an integer >= 1"),
+        ("nodes = 2.5", "5: scenario 'a': nodes: invalid value 2.5: expected an integer"),
+        ("seeds = []", "5: scenario 'a': seeds: invalid value []: expected a list of length >= 1"),
+        ("seeds = [3, 4, 3]", "5: scenario 'a': seeds: 3 is listed twice"),
+        ('seeds = "9..3"', "5: scenario 'a': seeds: invalid value '9..3': expected at most 100000"),
+        ('seeds = "1-20"', 'invalid value \'1-20\': expected at most 100000 seeds, written as "1..20"'),
+        ('seeds = "1..999999999"', "expected at most 100000 seeds"),
         ("seeds = { from = 1 }", "{ from = 1, to = 20 }"),
-        ("seeds = [-1]", "seeds: [-1]: expected a whole number >= 0"),
-        ("nemesis = []", "nemesis: []: expected a list of length >= 1"),
-        ('nemesis = "kill,none"', "none cannot be joined with other faults"),
-        ('nemesis = ["kill", "kill"]', "('kill',) stands there twice"),
+        ("seeds = [-1]", "seeds: invalid value [-1]: expected an integer >= 0"),
+        ("nemesis = []", "nemesis: invalid value []: expected a list of length >= 1"),
+        ('nemesis = "kill,none"', "none cannot be combined with other faults"),
+        ('nemesis = ["kill", "kill"]', "('kill',) is listed twice"),
         ('nemesis = "partitio"', "5: scenario 'a': unknown fault 'partitio'; did you mean"),
         ('nemesis = ["kill",\n "partitio"]', "5: scenario 'a': unknown fault 'partitio'"),
         ('bugs = ["ack-on-apend"]', "5: scenario 'a': unknown bug 'ack-on-apend'; did you mean"),
         ('topology = "2dc"', "5: scenario 'a': unknown topology '2dc'; did you mean 3dc"),
         ('system = "minitikw"', "5: scenario 'a': unknown system 'minitikw'; did you mean"),
-        ('faults = "vote-not"', "5: scenario 'a': faults 'vote-not': no such file"),
-        ('concurrency = "2x"', "5: scenario 'a': concurrency '2x': a number such as 10"),
-        ("concurrency = 0", "5: scenario 'a': concurrency '0': a number such as 10"),
-        ("options = { keys = 0 }", "5: scenario 'a': option keys=0: a whole number from 1"),
+        ('faults = "vote-not"',
+         "5: scenario 'a': invalid value 'vote-not' for faults: there is no such"),
+        ('concurrency = "2x"', "5: scenario 'a': invalid value '2x' for concurrency: expected an"),
+        ("concurrency = 0", "5: scenario 'a': invalid value '0' for concurrency: expected an"),
+        ("options = { keys = 0 }",
+         "5: scenario 'a': invalid value 0 for option keys: expected an integer from 1"),
         ("[scenario.options]\nscale = 1\nkys = 3", "7: scenario 'a': unknown option 'kys'"),
-        ("options = 3", "options: 3: expected a table, got a whole number"),
-        ("options = { keys = [1] }", "or a word, got a list"),
-        ('expect = "ok"', '5: scenario \'a\': expect: \'ok\': expected valid, invalid or unknown'),
-        ("found = 1", '5: scenario \'a\': found goes with expect = "invalid", not with "valid"'),
+        ("[scenario.options]\nscale = 1\ntries = 0", "7: scenario 'a': invalid value 0 for option"),
+        ("options = 3", "options: invalid value 3: expected a table, got an integer"),
+        ("options = { keys = [1] }", "or a string, got a list"),
+        ('expect = "ok"',
+         '5: scenario \'a\': expect: invalid value \'ok\': expected valid, invalid or unknown'),
+        ("found = 1", '5: scenario \'a\': found requires expect = "invalid", but this scenario'),
         ('expect = "invalid"\nfound = 2', "6: scenario 'a': found = 2, but there are only 1 seeds"),
-        ('expect = "invalid"\naccept = {}', '6: scenario \'a\': accept goes with expect = "valid"'),
+        ('expect = "invalid"\naccept = {}', '6: scenario \'a\': accept requires expect = "valid"'),
         ("accept = { losst = 0 }", "5: scenario 'a': accept: unknown key 'losst'; did you mean lost?"),
         ("accept = { availability = 2 }", "expected a number <= 1.0 - at `$.availability`"),
-        ("accept = 1", "accept: 1: expected a table"),
+        ("accept = 1", "accept: invalid value 1: expected a table"),
         ('load = ["no.py"]', "5: scenario 'a': "),
-        ("nodes = ", "5: not TOML: "),
-        ("nodes = 1\nnodes = 2", "6: not TOML: "),
-        ('[[scenario]]\nname = "b"', "5: scenario 'b': has no workload"),
-        ("[[scenario]]\nworkload = 3", "5: scenario 2: has no name"),
-        ('[[scenario]]\nname = "b"\nworkload = ""', "7: scenario 'b': workload: '': expected a word"),
+        ("nodes = ", "5: invalid TOML: "),
+        ("nodes = 1\nnodes = 2", "6: invalid TOML: "),
+        ('[[scenario]]\nname = "b"', "5: scenario 'b': the key 'workload' is missing"),
+        ("[[scenario]]\nworkload = 3", "5: scenario 2: the key 'name' is missing"),
+        ('[[scenario]]\nname = "b"\nworkload = ""',
+         "7: scenario 'b': workload: invalid value '': expected a string"),
         ("[[scenarios]]\nx = 1", "5: unknown key 'scenarios'; did you mean scenario?"),
         ("[defaults]\nname = 'x'", "6: unknown key 'name'; did you mean "),
-        ("[defaults]\ntime-limit = 'x'", "6: time-limit: 'x': expected a number"),
+        ("[defaults]\ntime-limit = 'x'", "6: time-limit: invalid value 'x': expected a number"),
     ],
 )  # fmt: skip
-def test_each_mistake_has_its_line(added: str, message: str, write: Write) -> None:
-    error = refused(write(HEAD + added + "\n"))
+def test_each_error_is_reported_with_its_line(added: str, message: str, write: Write) -> None:
+    error = parse_error(write(HEAD + added + "\n"))
     assert any(message in line for line in error.lines), error.lines
     assert all(line.startswith(str(write(HEAD + added))) for line in error.lines)
     assert error.exit_code == 2
@@ -95,23 +101,26 @@ def test_each_mistake_has_its_line(added: str, message: str, write: Write) -> No
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("", "some.toml:1: holds no [[scenario]]"),
-        ("[scenario]\nname = 'a'", "some.toml:1: each scenario begins with [[scenario]]"),
+        ("", "some.toml:1: the file contains no [[scenario]]"),
+        (
+            "[scenario]\nname = 'a'",
+            "some.toml:1: each scenario must start with a [[scenario]] header",
+        ),
         ("nam = 'x'\n" + HEAD, "some.toml:1: unknown key 'nam'; did you mean name?"),
-        ("\nname = '../x'\n" + HEAD, "some.toml:2: name = '../x': only letters"),
-        ("defaults = 3\n" + HEAD, "some.toml:1: defaults = ...: write it as a table"),
-        (HEAD + HEAD, "some.toml:5: scenario 'a': this name stands already at line 1"),
+        ("\nname = '../x'\n" + HEAD, "some.toml:2: invalid name '../x': use only letters"),
+        ("defaults = 3\n" + HEAD, "some.toml:1: defaults must be a table"),
+        (HEAD + HEAD, "some.toml:5: scenario 'a': this name is already used on line 1"),
         (
             HEAD.replace('"sim"', '["sim", "local"]') + HEAD.replace('"a"', '"a/sim"'),
-            "some.toml:5: scenario 'a/sim': the scenario at line 1 is called 'a/sim' too",
+            "5: scenario 'a/sim': the name 'a/sim' is also used by the scenario on line 1",
         ),
     ],
 )
-def test_mistakes_of_the_whole_file(text: str, message: str, write: Write) -> None:
-    assert message in str(refused(write(text)))
+def test_errors_in_the_structure_of_the_file(text: str, message: str, write: Write) -> None:
+    assert message in str(parse_error(write(text)))
 
 
-def test_all_mistakes_are_told_at_once_and_nothing_starts(
+def test_all_errors_are_reported_together_and_nothing_starts(
     write: Write, invoke: Callable[..., Any], tmp_path: Path
 ) -> None:
     path = write(HEAD + "seds = 1\nrate = -1\n" + HEAD.replace('"a"', '"b"') + 'bugs = ["x"]\n')
@@ -126,19 +135,21 @@ def test_all_mistakes_are_told_at_once_and_nothing_starts(
     assert not (tmp_path / "store").exists()
 
 
-def test_what_the_machine_cannot_do_is_another_exit_code(write: Write) -> None:
+def test_unsupported_scenario_has_its_own_exit_code(write: Write) -> None:
     impossible = HEAD.replace('"sim"', '"local"') + 'nemesis = "loss"\n'
-    error = refused(write(impossible))
+    error = parse_error(write(impossible))
     assert error.exit_code == 4
-    assert ":5: scenario 'a': fault 'loss' is not possible on local" in str(error)
-    error = refused(write(impossible + "seds = 1\n[[scenario]]\nname = 'b'\nworkload = 'x'\n"))
+    assert ":5: scenario 'a': fault 'loss' is not supported on local" in str(error)
+    error = parse_error(
+        write(impossible + "seds = 1\n[[scenario]]\nname = 'b'\nworkload = 'x'\n")
+    )
     assert error.exit_code == 2
 
 
 @pytest.mark.parametrize("options", ["--shard 5/4", "--deadline soon", "--keep-size big",
     "--archive x.rar", "--archive no/x.zip", "--seeds no/seeds.toml", "--unknown maybe",
     "--keep-runs 0", "--shard 0/2"])  # fmt: skip
-def test_words_that_make_no_sense(
+def test_invalid_options_are_rejected(
     options: str, write: Write, invoke: Callable[..., Any], one_line: Callable[..., str]
 ) -> None:
     result = invoke("drill", write(HEAD), "--dry-run", *options.split())
@@ -146,21 +157,21 @@ def test_words_that_make_no_sense(
     assert one_line(result)
 
 
-def test_a_file_that_is_not_there(
+def test_missing_or_undecodable_file_is_rejected(
     invoke: Callable[..., Any], one_line: Callable[..., str], write: Write
 ) -> None:
     result = invoke("drill", "nowhere.toml")
     assert result.exit_code == 2
-    assert one_line(result).startswith("nowhere.toml: no such file; ")
+    assert one_line(result).startswith("nowhere.toml: no such file. ")
     path = write("")
     path.write_bytes(b"\xff")
     result = invoke("drill", path)
     assert result.exit_code == 2
-    assert "is not UTF-8" in one_line(result)
+    assert "invalid UTF-8" in one_line(result)
 
 
 @pytest.mark.parametrize("name", ["smoke", "nightly"])
-def test_the_drills_that_ship_can_be_run(name: str) -> None:
+def test_bundled_drills_can_be_planned(name: str) -> None:
     drill = read(Path(__file__).parents[3] / "drills" / f"{name}.toml")
     minutes = make_plan(drill).seconds / 60
     assert {scenario.expect for scenario in drill.scenarios} == {"valid", "invalid"}
@@ -168,7 +179,7 @@ def test_the_drills_that_ship_can_be_run(name: str) -> None:
     assert minutes < {"smoke": 5, "nightly": 90}[name]
 
 
-def test_lists_multiply_and_name_what_varies(write: Write) -> None:
+def test_lists_expand_to_scenarios_named_after_their_elements(write: Write) -> None:
     drill = read(
         write(
             """
@@ -204,8 +215,8 @@ def test_lists_multiply_and_name_what_varies(write: Write) -> None:
     assert first.spec.options == {"keys": 4, "read-share": 0.5, "check": "replicas"}
     assert (first.accept.lost, first.accept.availability) == (0, 0.5)
     assert first.spec.time_limit_s == 7
-    assert last.accept.lost is None, "a default of accept gives way to expect = invalid"
-    assert len(last.spec.nemesis) > 3, "all is what is possible there"
+    assert last.accept.lost is None, "the default accept is dropped if expect is invalid"
+    assert len(last.spec.nemesis) > 3, "all expands to every supported fault"
     assert drill.name == "some"
 
 
@@ -236,7 +247,7 @@ VALUES = [
 @settings(max_examples=150, deadline=None)
 @given(st.data())
 def test_every_key_is_found_at_its_line(data: st.DataObject) -> None:
-    """Difficult documents are written line by line, so that the lines of their keys are known."""
+    """Build tricky documents line by line, so that the line of each key is known."""
     lines: list[str] = []
     expected: dict[tuple[str | int, ...], int] = {}
     table: tuple[str | int, ...] = ()

@@ -1,4 +1,4 @@
-"""Scenarios whose system is not installed here."""
+"""Scenarios whose system is not installed."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def files(tmp_path: Path) -> None:
     (tmp_path / "none.toml").write_text(MISSING)
 
 
-def test_are_skipped_by_name_and_the_others_decide(invoke: Invoke) -> None:
+def test_missing_system_is_skipped_and_other_scenarios_decide_the_result(
+    invoke: Invoke,
+) -> None:
     result = invoke("drill", "some.toml", "--json")
     assert result.exit_code == 0, result.output
     assert f"skipped missing  {HOW}" in result.stderr
@@ -57,10 +59,10 @@ def test_are_skipped_by_name_and_the_others_decide(invoke: Invoke) -> None:
     assert "store is not installed here" in (directory / "summary.md").read_text()
 
 
-def test_a_place_that_is_not_there_counts_as_not_installed(
+def test_unavailable_substrate_counts_as_not_installed(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reason = "no such place here: apt install one"
+    reason = "this substrate is not installed: apt install one"
     nowhere = (
         "from splitbrain.contracts.fault import Fault\n"
         "class Nowhere:\n"
@@ -82,11 +84,11 @@ def test_a_place_that_is_not_there_counts_as_not_installed(
     }
     assert missing == {
         "here": "",
-        "there": f"fault 'kill' is not possible on nowhere: {reason}",
+        "there": f"fault 'kill' is not supported on nowhere: {reason}",
     }
 
 
-def test_a_mistake_is_told_also_where_the_system_is_not_installed(
+def test_errors_are_reported_even_if_the_system_is_not_installed(
     invoke: Invoke, tmp_path: Path
 ) -> None:
     (tmp_path / "typo.toml").write_text(HERE + MISSING + 'nemesis = "kil"\n')
@@ -96,7 +98,7 @@ def test_a_mistake_is_told_also_where_the_system_is_not_installed(
 
 
 @pytest.mark.parametrize("given", [("some.toml", "--missing", "fail"), ("none.toml",)])
-def test_fail_where_that_is_asked_or_nothing_is_left(
+def test_missing_system_fails_if_requested_or_if_no_scenario_remains(
     invoke: Invoke, tmp_path: Path, given: tuple[str, ...]
 ) -> None:
     result = invoke("drill", *given)

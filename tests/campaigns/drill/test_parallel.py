@@ -1,4 +1,4 @@
-"""Parallel simulated runs have the same lines, records and histories as sequential ones."""
+"""Simulated runs produce the same records and histories in parallel as sequentially."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ from splitbrain.campaigns.drill import parallel
 from splitbrain.campaigns.drill.parallel import parallel_ranges
 from splitbrain.campaigns.drill.plan import make_plan
 
-MORTAL = """
+CRASHING = """
 import os, signal
 import msgspec
 from splitbrain.workloads.register import register
 
-class Deadly:
+class SelfKilling:
     def check(self, *_):
         os.kill(os.getpid(), signal.SIGKILL)
 
 def make(spec):
     workload = register(spec)
-    deadly = {"deadly": Deadly()} if "MORTAL" in os.environ and spec.seed == 2 else {}
-    return msgspec.structs.replace(workload, checkers={**workload.checkers, **deadly})
+    killer = {"killer": SelfKilling()} if "CRASHING" in os.environ and spec.seed == 2 else {}
+    return msgspec.structs.replace(workload, checkers={**workload.checkers, **killer})
 
-WORKLOADS = {"mortal": make}
+WORKLOADS = {"crashing": make}
 """
 DRILL = """
 [defaults]
-workload = "mortal"
-load = "mortal.py"
+workload = "crashing"
+load = "crashing.py"
 on = "sim"
 time-limit = 1
 [[scenario]]
@@ -55,7 +55,7 @@ seeds = [7, 8, 9]
 """
 
 
-def test_they_go_no_further_than_the_next_real_one(make: Any) -> None:
+def test_parallel_ranges_stop_at_the_next_real_run(make: Any) -> None:
     drill = make.drill(
         make.scenario("a", seeds=(1, 2, 3)),
         make.scenario("real", substrate="local"),
@@ -69,7 +69,7 @@ def test_they_go_no_further_than_the_next_real_one(make: Any) -> None:
 
 
 def histories(row: dict[str, Any], directory: Path) -> list[tuple[int, str, str]]:
-    """Seed, verdict and SHA-256 of the history of each run, in order."""
+    """Return the seed, verdict and history SHA-256 of each run, in order."""
     return [
         (
             run["seed"],
@@ -81,32 +81,32 @@ def histories(row: dict[str, Any], directory: Path) -> list[tuple[int, str, str]
     ]  # fmt: skip
 
 
-def test_one_that_dies_is_told_and_the_others_are_as_ever(
+def test_dead_worker_is_reported_and_other_runs_are_unaffected(
     invoke: Callable[..., Any],
     write: Callable[..., Path],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    write(MORTAL, "mortal.py")
+    write(CRASHING, "crashing.py")
     path = write(DRILL)
     sequential = invoke("drill", path, "--jobs", 1, "--json")
     assert sequential.exit_code == 0, sequential.output
     expected = histories(json.loads(sequential.stdout), tmp_path)
-    monkeypatch.setenv("MORTAL", "yes")
+    monkeypatch.setenv("CRASHING", "yes")
     monkeypatch.setattr(parallel, "WORTH_S", 0)
     in_parallel = invoke("drill", path, "--jobs", 2, "--json")
     assert in_parallel.exit_code == 4, in_parallel.output
     row = json.loads(in_parallel.stdout)
     runs = histories(row, tmp_path)
-    assert [run[0] for run in runs] == [1, 1, 2], "in the order of the file"
+    assert [run[0] for run in runs] == [1, 1, 2], "in file order"
     assert [run[2] for run in runs] == [run[2] for run in expected]
     assert [run[1] for run in runs] == ["valid", "valid", "error"]
     dead_run = row["scenarios"][1]["runs"][1]
-    assert "has ended (signal SIGKILL)" in dead_run["sentence"]
+    assert "exited (signal SIGKILL)" in dead_run["sentence"]
     assert "--seed 2" in dead_run["again"]
     latest = tmp_path / row["directory"] / "runs" / "latest"
     assert latest.resolve() == tmp_path / dead_run["directory"], (
-        "as if they had been made one after the other"
+        "latest points to the last run, as in a sequential drill"
     )
 
 
@@ -122,7 +122,7 @@ def child(tool: Any, write: Callable[..., Path], wait_for: Callable[..., None]) 
     return child
 
 
-def test_a_signal_ends_all_that_go_on(child: Any) -> None:
+def test_signal_stops_all_runs_in_progress(child: Any) -> None:
     child.send_signal(signal.SIGTERM)
     out, err = child.communicate(timeout=60)
     assert child.returncode == 3, err

@@ -1,4 +1,4 @@
-"""The runs of a plan and their order: shards are disjoint, and together they have all runs."""
+"""The runs in a plan and their order. Shards are disjoint and together cover all runs."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def scenarios(make: Any, seconds: list[tuple[str, float, int]]) -> list[Any]:
 
 class CheckShards:
     @given(SECONDS, st.integers(1, 8))
-    def test_they_are_disjoint_and_make_the_whole(
+    def test_shards_are_disjoint_complete_and_balanced(
         self, make: Any, seconds: list[tuple[str, float, int]], count: int
     ) -> None:
         drill = make.drill(*scenarios(make, seconds))
@@ -42,9 +42,9 @@ class CheckShards:
             estimate_s(scenario.spec) * len(scenario.seeds) for scenario in drill.scenarios
         )
         times = [shard.seconds for shard in shards]
-        assert max(times) - min(times) <= longest + 1e-6, "no shard has much more than another"
+        assert max(times) - min(times) <= longest + 1e-6, "shards are balanced"
 
-    def test_what_failed_on_one_machine_does_not_move_them(self, make: Any) -> None:
+    def test_failing_seeds_do_not_change_the_shards(self, make: Any) -> None:
         drill = make.drill(*(make.scenario(f"s{n}") for n in range(5)))
         failed_seeds = {"s0": (4, 5, 6), "s3": (9,)}
         for number in (1, 2):
@@ -54,7 +54,7 @@ class CheckShards:
             assert {turn.scenario for turn in second_plan.turns} == set(first_plan.members)
 
 
-def test_seeds_that_failed_come_first_and_once(make: Any) -> None:
+def test_failing_seeds_run_first_and_only_once(make: Any) -> None:
     drill = make.drill(make.scenario("a", seeds=(1, 2, 3)), make.scenario("b", seeds=(1, 2)))
     plan = make_plan(drill, failed_seeds={"b": (2, 77), "a": (3,), "gone": (1,)})
     assert plan.turns == (
@@ -69,16 +69,16 @@ def test_seeds_that_failed_come_first_and_once(make: Any) -> None:
     assert plan.spec(plan.turns[2]).seed == 77
 
 
-def test_the_pace_is_learned(make: Any) -> None:
+def test_expected_duration_adapts_to_earlier_runs(make: Any) -> None:
     pace = Pace()
     local = make.scenario("a", substrate="local", time_limit_s=20).spec
     longer = make.scenario("b", substrate="local", time_limit_s=50).spec
     sim = make.scenario("c", time_limit_s=20).spec
     assert pace.expected_s(0, local) == 30
     pace.learn(0, local, 25.0)
-    assert pace.expected_s(0, local) == 25, "its own longest run"
+    assert pace.expected_s(0, local) == 25, "the scenario's longest run so far"
     pace.learn(0, local, 60.0)
     pace.learn(0, local, 25.0)
     assert pace.expected_s(0, local) == 60
-    assert pace.expected_s(1, longer) == 120, "twice as slow as estimated, as the other was"
-    assert pace.expected_s(2, sim) == estimate_s(sim), "another substrate"
+    assert pace.expected_s(1, longer) == 120, "twice the estimate, like the other scenario"
+    assert pace.expected_s(2, sim) == estimate_s(sim), "other substrates are unaffected"

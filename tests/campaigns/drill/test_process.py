@@ -1,4 +1,4 @@
-"""Whole drills, as CI jobs run them: without a terminal, with a step summary, signals and kills."""
+"""Complete drills as CI jobs run them: no terminal, a step summary, signals and kills."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ nemesis = "partition"
 seeds = [1, 2]
 accept = { lost = 0, recovery-seconds = 15, outage-seconds = 20, availability = 0.3 }
 [[scenario]]
-name = "a planted bug"
+name = "a seeded bug"
 workload = "register"
 nemesis = "partition"
 bugs = ["ack-on-append"]
@@ -66,7 +66,7 @@ def latest(directory: Path, name: str) -> Path:
     return (directory / "store" / "drills" / name / "latest").resolve()
 
 
-def test_a_drill_in_a_ci_job(
+def test_drill_in_a_ci_job_writes_all_outputs(
     invoke: Invoke, write: Callable[..., Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     summary = tmp_path / "summary.md"
@@ -83,7 +83,7 @@ def test_a_drill_in_a_ci_job(
     figures = row["scenarios"][0]["runs"][0]["figures"]
     assert set(figures) == {"lost", "recovery_s", "outage_s", "availability"}
     lines = [line for line in result.stderr.splitlines() if "/3 passed" in line]
-    assert len(lines) == 3, "one plain line a run"
+    assert len(lines) == 3, "one plain line per run"
     assert "\x1b" not in result.stderr
     directory = latest(tmp_path, "ci")
     assert drill_json(directory)["finished"]
@@ -97,7 +97,7 @@ def test_a_drill_in_a_ci_job(
     totals = ElementTree.parse(directory / "junit.xml").getroot().attrib
     counts = [totals[key] for key in ("tests", "failures", "errors", "skipped")]
     assert counts == ["3", "0", "0", "0"]
-    assert "a planted bug" in summary.read_text()
+    assert "a seeded bug" in summary.read_text()
     page = (directory / "index.html").read_text()
     for run in row["scenarios"][0]["runs"]:
         assert f"runs/register/{Path(run['directory']).name}/report.html" in page
@@ -108,17 +108,17 @@ def test_a_drill_in_a_ci_job(
     assert not any("/runs/" in name for name in names), "nothing failed"
 
 
-def test_a_bug_that_is_removed_fails_the_drill(
+def test_drill_fails_if_an_expected_bug_is_not_found(
     invoke: Invoke, write: Callable[..., Path], tmp_path: Path
 ) -> None:
     text = CHECKED[: CHECKED.index("[[scenario]]")]
-    text += CHECKED[CHECKED.index('[[scenario]]\nname = "a planted') :]
+    text += CHECKED[CHECKED.index('[[scenario]]\nname = "a seeded') :]
     path = write(text.replace('bugs = ["ack-on-append"]\n', ""))
     result = invoke("drill", path, "--archive", "failed.zip")
     assert result.exit_code == 1
-    assert "1/1 failed  a planted bug  seed 2: valid" in result.stdout
-    assert "expected invalid: VALID: " in result.stdout
-    assert "again  splitbrain run register --on sim" in result.stdout
+    assert "1/1 failed  a seeded bug  seed 2: valid" in result.stdout
+    assert "expected invalid, got VALID: " in result.stdout
+    assert "repeat  splitbrain run register --on sim" in result.stdout
     assert "drill ci: 1 failed in " in result.stdout
     assert '2 = { verdict = "valid"' in (tmp_path / "seeds.toml").read_text()
     with zipfile.ZipFile(tmp_path / "failed.zip") as archive:
@@ -130,7 +130,7 @@ def test_a_bug_that_is_removed_fails_the_drill(
 
 
 def wait_for_endless_run(tool: Any, wait_for: WaitFor, child: subprocess.Popen[str]) -> Path:
-    """Wait until the first scenario has ended and the endless one is running."""
+    """Wait until the first scenario has finished and the endless one is running."""
 
     def is_running() -> bool:
         assert child.poll() is None
@@ -149,7 +149,7 @@ def wait_for_endless_run(tool: Any, wait_for: WaitFor, child: subprocess.Popen[s
     return directory
 
 
-def test_killed_half_way_it_leaves_what_was_done(
+def test_killed_drill_keeps_its_results_so_far(
     tool: Any, invoke: Invoke, write: Callable[..., Path], wait_for: WaitFor
 ) -> None:
     child = tool.start("drill", write(LONG), "--jobs", "1")
@@ -168,11 +168,11 @@ def test_killed_half_way_it_leaves_what_was_done(
     assert len(suites[0].findall("testcase")) == 1
     assert "first" in (directory / "index.html").read_text()
     pruned = invoke("prune", "--keep-runs", 1, "--keep-size", 0)
-    assert "a drill that is not finished; left alone" in pruned.stderr
+    assert "the drill has not finished" in pruned.stderr
     assert directory.is_dir()
 
 
-def test_a_signal_ends_the_run_and_the_rest_is_skipped(
+def test_signal_stops_the_run_and_skips_the_rest(
     tool: Any, write: Callable[..., Path], wait_for: WaitFor
 ) -> None:
     child = tool.start(
@@ -190,13 +190,13 @@ def test_a_signal_ends_the_run_and_the_rest_is_skipped(
     assert (endless["status"], endless["runs"][0]["reason"]) == ("unknown", "unfinished")
     assert endless["why"] == "interrupted: 1 of 2 seeds were not run"
     assert (last["status"], last["why"][:11]) == ("skipped", "interrupted")
-    assert "UNKNOWN: unfinished" in out
+    assert "UNKNOWN: the run was interrupted" in out
     with tarfile.open(tool.directory / "failed.tar.gz") as archive:
         assert any(name.endswith("/history.jsonl") for name in archive.getnames())
     assert not (tool.directory / "seeds.toml").exists()
 
 
-def test_a_second_signal_gives_up_and_leaves_the_outputs(
+def test_second_signal_abandons_the_run_but_keeps_the_outputs(
     tool: Any, write: Callable[..., Path], wait_for: WaitFor
 ) -> None:
     child = tool.start("drill", write(LONG), "--jobs", "1")
@@ -214,35 +214,36 @@ def test_a_second_signal_gives_up_and_leaves_the_outputs(
     assert (directory / "junit.xml").exists()
 
 
-HASTY = """
+EARLY_SIGNAL = """
 import os, signal
 from pathlib import Path
 from splitbrain.workloads.register import register
 
 def make(spec):
-    if Path("store").exists() and not SENT:  # the run is about to begin, its handler not yet there
+    if Path("store").exists() and not SENT:  # the run is about to start, before its signal handler
         SENT.append(os.kill(os.getpid(), signal.SIGINT))
     return register(spec)
 
 SENT = []
-WORKLOADS = {"hasty": make}
+WORKLOADS = {"early": make}
 """
 
 
-def test_a_signal_just_before_a_run_ends_it_too(
+def test_signal_just_before_a_run_also_stops_it(
     invoke: Invoke, write: Callable[..., Path], tmp_path: Path
 ) -> None:
-    write(HASTY, "hasty.py")
-    text = '[[scenario]]\nname = "a"\nworkload = "hasty"\nload = "hasty.py"\non = "sim"\n'
+    write(EARLY_SIGNAL, "early.py")
+    text = '[[scenario]]\nname = "a"\nworkload = "early"\nload = "early.py"\non = "sim"\n'
     path = write(text + "time-limit = 100000\nseeds = [1, 2]\n")
     result = invoke("drill", path, "--jobs", 1)
     assert result.exit_code == 3, result.stderr
-    assert "UNKNOWN: unfinished" in result.stdout
+    assert "expected valid, got UNKNOWN: " in result.stdout
     (scenario,) = drill_json(latest(tmp_path, "some"))["scenarios"]
+    assert scenario["runs"][0]["reason"] == "unfinished"
     assert scenario["why"] == "interrupted: 1 of 2 seeds were not run"
 
 
-def test_drills_at_once_never_collide(
+def test_concurrent_drills_use_separate_directories(
     tool: Any, invoke: Invoke, write: Callable[..., Path]
 ) -> None:
     path = write(LONG[: LONG.index('[[scenario]]\nname = "endless"')])
@@ -262,9 +263,9 @@ def test_drills_at_once_never_collide(
     assert pruned.exit_code == 0
     assert " removed, " in pruned.stdout.splitlines()[-1]
     remaining_names = {path.name for path in (tool.store / "drills" / "some").iterdir()}
-    assert latest_name in remaining_names, "what latest points to"
+    assert latest_name in remaining_names, "the target of latest is kept"
     assert len(remaining_names) in (2, 3), (
-        "the link, its drill, and the newest if that is another"
+        "the link, its target, and the newest drill if that is a different one"
     )
 
 

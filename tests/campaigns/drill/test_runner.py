@@ -1,4 +1,4 @@
-"""The course of a drill, with simulated results of runs and a simulated clock."""
+"""The execution of a drill, with fake runs and a fake clock."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned
 
 
-class Stage:
-    """Runs advance the clock by ``seconds``; nothing else does.  ``act`` returns their results."""
+class FakeEnvironment:
+    """A fake environment in which only runs advance the clock. ``execute`` returns their results."""
 
-    def __init__(self, directory: Path, act: Callable[[TestSpec, Path], RunResult]) -> None:
+    def __init__(self, directory: Path, execute: Callable[[TestSpec, Path], RunResult]) -> None:
         self.directory = directory
-        self.act = act
+        self.execute = execute
         self.now_s = 100.0
         self.seconds = 10.0
         self.stop = False
@@ -46,9 +46,9 @@ class Stage:
     def run(self, spec: TestSpec, store: Path) -> RunResult:
         self.started_runs.append((spec.workload, spec.seed))
         self.now_s += self.seconds
-        return self.act(spec, store)
+        return self.execute(spec, store)
 
-    def play(
+    def run_drill(
         self,
         drill: Any,
         *,
@@ -80,49 +80,50 @@ class Stage:
 
 
 @pytest.fixture
-def stage(tmp_path: Path, make: Any) -> Stage:
-    return Stage(tmp_path, make.finished)
+def env(tmp_path: Path, make: Any) -> FakeEnvironment:
+    return FakeEnvironment(tmp_path, make.finished)
 
 
 def statuses(record: DrillRecord) -> list[str]:
     return [scenario.status for scenario in record.scenarios]
 
 
-def test_outputs_come_after_each_scenario_and_the_record_after_each_run(
-    stage: Stage, make: Any
+def test_outputs_are_written_after_each_scenario_and_the_record_after_each_run(
+    env: FakeEnvironment, make: Any
 ) -> None:
     drill = make.drill(make.scenario("a", seeds=(1, 2)), make.scenario("b", seeds=(3,)))
     records: list[tuple[list[str], int]] = []
 
-    def act(spec: TestSpec, store: Path) -> RunResult:
-        record = stage.on_disk()
+    def execute(spec: TestSpec, store: Path) -> RunResult:
+        record = env.on_disk()
         records.append(
             (statuses(record), sum(len(scenario.runs) for scenario in record.scenarios))
         )
         return make.finished(spec, store)
 
-    stage.act = act
-    record = stage.play(drill)
+    env.execute = execute
+    record = env.run_drill(drill)
     assert records == [
         (["running", "pending"], 0),
         (["running", "pending"], 1),
         (["passed", "running"], 2),
-    ], "a drill killed at any moment leaves what it had found"
-    assert [statuses(output) for output in stage.outputs] == [
+    ], "a drill that is killed at any time keeps its results so far"
+    assert [statuses(output) for output in env.outputs] == [
         ["pending", "pending"],
         ["passed", "pending"],
         ["passed", "passed"],
         ["passed", "passed"],
     ]
-    assert [output.finished for output in stage.outputs] == [False, False, False, True]
-    assert stage.started_runs == [("register", 1), ("register", 2), ("register", 3)]
-    assert [(report.number, report.total) for report in stage.reports] == [
+    assert [output.finished for output in env.outputs] == [False, False, False, True]
+    assert env.started_runs == [("register", 1), ("register", 2), ("register", 3)]
+    assert [(report.number, report.total) for report in env.reports] == [
         (1, 3),
         (2, 3),
         (3, 3),
     ]
     first = record.scenarios[0].runs[0]
     assert (first.seconds, first.operations, first.verdict) == (10.0, 10, "valid")
+    assert (first.sentence, first.details) == ("VALID: s", ("10 operations",))
     assert exit_code(record) == 0
 
 
@@ -135,10 +136,10 @@ def test_outputs_come_after_each_scenario_and_the_record_after_each_run(
         (ZeroDivisionError("oh\nno"), 4, "ZeroDivisionError"),
     ],
 )
-def test_a_run_that_breaks_does_not_stop_the_others(
-    error: Exception, code: int, reason: str, stage: Stage, make: Any
+def test_error_in_one_run_does_not_stop_the_others(
+    error: Exception, code: int, reason: str, env: FakeEnvironment, make: Any
 ) -> None:
-    def act(spec: TestSpec, store: Path) -> RunResult:
+    def execute(spec: TestSpec, store: Path) -> RunResult:
         if spec.seed == 1:
             run_directory = store / "register" / "broken"
             run_directory.mkdir(parents=True)
@@ -146,8 +147,8 @@ def test_a_run_that_breaks_does_not_stop_the_others(
             raise error
         return make.finished(spec, store)
 
-    stage.act = act
-    record = stage.play(make.drill(make.scenario(seeds=(1, 2))))
+    env.execute = execute
+    record = env.run_drill(make.drill(make.scenario(seeds=(1, 2))))
     broken, second_run = record.scenarios[0].runs
     assert (broken.verdict, broken.exit_code, broken.reason) == ("error", code, reason)
     assert "\n" not in broken.sentence
@@ -157,62 +158,64 @@ def test_a_run_that_breaks_does_not_stop_the_others(
     assert exit_code(record) == code
 
 
-def test_the_deadline_begins_no_run_that_would_outlast_it(stage: Stage, make: Any) -> None:
+def test_run_that_would_exceed_the_deadline_is_not_started(
+    env: FakeEnvironment, make: Any
+) -> None:
     drill = make.drill(
         make.scenario("long", substrate="local", time_limit_s=20, seeds=tuple(range(1, 9))),
         make.scenario("short", time_limit_s=20, seeds=(1,)),
     )
-    stage.seconds = 40.0  # expected 30 at first; then, having seen one, 40
+    env.seconds = 40.0  # the estimate is 30 s at first, and 40 s after the first run
 
-    def act(spec: TestSpec, store: Path) -> RunResult:
-        stage.seconds = 1.0 if len(stage.started_runs) == 2 else 40.0
+    def execute(spec: TestSpec, store: Path) -> RunResult:
+        env.seconds = 1.0 if len(env.started_runs) == 2 else 40.0
         return make.finished(spec, store)
 
-    stage.act = act
-    record = stage.play(drill, deadline_s=90)
+    env.execute = execute
+    record = env.run_drill(drill, deadline_s=90)
     long, short = record.scenarios
     assert [run.seconds for run in long.runs] == [40.0, 40.0], (
-        "at 80 s the third would end at 120"
+        "a third run would start at 80 s and end at 120 s"
     )
     assert long.status == "skipped"
     assert long.why == "deadline: 6 of 8 seeds were not run"
-    assert short.status == "passed", "what still fits is run"
-    assert stage.now_s - 100 <= 90
+    assert short.status == "passed", "runs that still fit are executed"
+    assert env.now_s - 100 <= 90
     assert exit_code(record) == 3
-    assert stage.play(drill, deadline_s=1).scenarios[0].runs == ()
+    assert env.run_drill(drill, deadline_s=1).scenarios[0].runs == ()
 
 
-def test_a_run_that_broke_early_says_nothing_of_the_time_a_whole_one_takes(
-    stage: Stage, make: Any
+def test_run_that_fails_early_does_not_affect_the_expected_duration(
+    env: FakeEnvironment, make: Any
 ) -> None:
-    def act(spec: TestSpec, store: Path) -> RunResult:
+    def execute(spec: TestSpec, store: Path) -> RunResult:
         raise HostError("a port is taken")
 
-    stage.act, stage.seconds = act, 0.1
+    env.execute, env.seconds = execute, 0.1
     drill = make.drill(
         make.scenario(substrate="local", time_limit_s=20, seeds=tuple(range(40)))
     )
-    record = stage.play(drill, deadline_s=32)
-    assert len(record.scenarios[0].runs) == 21, "none began with less than 30 s left"
+    record = env.run_drill(drill, deadline_s=32)
+    assert len(record.scenarios[0].runs) == 21, "no run started with less than 30 s left"
 
 
 @pytest.mark.parametrize("how", ["in a run", "between runs", "twice"])
-def test_an_interrupted_drill_skips_the_rest(how: str, stage: Stage, make: Any) -> None:
-    def act(spec: TestSpec, store: Path) -> RunResult:
+def test_an_interrupted_drill_skips_the_rest(how: str, env: FakeEnvironment, make: Any) -> None:
+    def execute(spec: TestSpec, store: Path) -> RunResult:
         if spec.seed < 2:
             return make.finished(spec, store)
         if how == "twice":
             raise Abandoned("given up")
-        stage.stop = how == "between runs"
+        env.stop = how == "between runs"
         if how == "between runs":
             return make.finished(spec, store)
         return make.finished(spec, store, "unknown", interrupted=True)
 
-    stage.act = act
-    seeds = SeedFile(stage.directory / "seeds.toml", "d")
+    env.execute = execute
+    seeds = SeedFile(env.directory / "seeds.toml", "d")
     drill = make.drill(make.scenario("a", seeds=(1, 2, 3)), make.scenario("b"))
-    record = stage.play(drill, seeds=seeds)
-    assert [seed for _, seed in stage.started_runs] == [1, 2]
+    record = env.run_drill(drill, seeds=seeds)
+    assert [seed for _, seed in env.started_runs] == [1, 2]
     a, b = record.scenarios
     assert a.status == {"in a run": "unknown", "between runs": "skipped", "twice": "error"}[how]
     assert a.why == "interrupted: 1 of 3 seeds were not run"
@@ -220,64 +223,70 @@ def test_an_interrupted_drill_skips_the_rest(how: str, stage: Stage, make: Any) 
     assert exit_code(record) == (4 if how == "twice" else 3)
     assert exit_code(msgspec.structs.replace(record, unknown_fails=False)) != 0
     assert record.finished
-    assert stage.outputs[-1] == record
-    assert read_seeds(seeds.path) == {}, "the user ended it, not the seed"
+    assert env.outputs[-1] == record
+    assert read_seeds(seeds.path) == {}, "an interruption is not the seed's fault"
 
 
-def test_an_invalid_of_another_kind_says_what_was_demanded(stage: Stage, make: Any) -> None:
-    stage.act = lambda spec, store: make.finished(spec, store, "invalid", kinds=("x",))
+def test_unexpected_anomaly_kind_reports_the_expected_kinds(
+    env: FakeEnvironment, make: Any
+) -> None:
+    env.execute = lambda spec, store: make.finished(spec, store, "invalid", kinds=("x",))
     scenario = make.scenario("bug", expect="invalid", kinds=("stale-read",))
-    record = stage.play(make.drill(scenario))
+    record = env.run_drill(make.drill(scenario))
     assert exit_code(record) == 1
-    assert record.scenarios[0].runs[0].missed == ("found x; demanded one of stale-read",)
+    assert record.scenarios[0].runs[0].missed == ("found x, but expected one of: stale-read",)
 
 
-def test_a_demanded_figure_that_is_not_there_is_not_passed(stage: Stage, make: Any) -> None:
+def test_missing_figure_does_not_pass_its_limit(env: FakeEnvironment, make: Any) -> None:
     drill = make.drill(make.scenario(accept=Accept(recovery_s=5, lost=0)))
-    record = stage.play(drill)
+    record = env.run_drill(drill)
     (run,) = record.scenarios[0].runs
     assert (record.scenarios[0].status, run.reason) == ("unknown", "no-figure")
-    assert run.missed == ("no figure for recovery-seconds",)
+    assert run.missed == ("recovery-seconds was not measured",)
     assert exit_code(record) == 3
-    stage.act = lambda spec, store: make.finished(spec, store, stats={"recovery_s": 6.5})
-    record = stage.play(drill)
+    env.execute = lambda spec, store: make.finished(spec, store, stats={"recovery_s": 6.5})
+    record = env.run_drill(drill)
     assert record.scenarios[0].status == "failed"
-    assert record.scenarios[0].runs[0].missed == ("recovery-seconds 6.5, at most 5 accepted",)
-    stage.act = lambda spec, store: make.finished(spec, store, stats={"recovery_s": 4.5})
-    assert exit_code(stage.play(drill)) == 0
+    assert record.scenarios[0].runs[0].missed == (
+        "recovery-seconds is 6.5, above the limit of 5",
+    )
+    env.execute = lambda spec, store: make.finished(spec, store, stats={"recovery_s": 4.5})
+    assert exit_code(env.run_drill(drill)) == 0
 
 
-def test_failing_seeds_are_remembered_and_come_first(stage: Stage, make: Any) -> None:
+def test_failing_seeds_are_stored_and_run_first(env: FakeEnvironment, make: Any) -> None:
     failing_seeds = {2, 5}
 
-    def act(spec: TestSpec, store: Path) -> RunResult:
+    def execute(spec: TestSpec, store: Path) -> RunResult:
         return make.finished(spec, store, "invalid" if spec.seed in failing_seeds else "valid")
 
-    stage.act = act
-    seeds = SeedFile(stage.directory / "seeds.toml", "d")
+    env.execute = execute
+    seeds = SeedFile(env.directory / "seeds.toml", "d")
     drill = make.drill(
         make.scenario("a", seeds=(1, 2, 3)), make.scenario("b", seeds=(4, 5), workload="kv")
     )
-    stage.play(drill, seeds=seeds)
+    env.run_drill(drill, seeds=seeds)
     assert seeds.failed_seeds() == {"a": (2,), "b": (5,)}
-    stage.started_runs.clear()
+    env.started_runs.clear()
     failing_seeds.clear()
-    record = stage.play(drill, seeds=seeds)
-    assert [seed for _, seed in stage.started_runs] == [2, 5, 1, 3, 4]
+    record = env.run_drill(drill, seeds=seeds)
+    assert [seed for _, seed in env.started_runs] == [2, 5, 1, 3, 4]
     assert [run.repeated for run in record.scenarios[0].runs] == [True, False, False]
     for _ in range(4):
         assert seeds.failed_seeds() == {"a": (2,), "b": (5,)}
-        stage.play(drill, seeds=seeds)
-    assert seeds.failed_seeds() == {}, "five passes in a row"
+        env.run_drill(drill, seeds=seeds)
+    assert seeds.failed_seeds() == {}, "five consecutive passes"
 
 
-def test_some_seeds_that_may_miss_a_bug_are_not_remembered(stage: Stage, make: Any) -> None:
-    def act(spec: TestSpec, store: Path) -> RunResult:
+def test_seeds_that_are_allowed_to_miss_a_bug_are_not_stored(
+    env: FakeEnvironment, make: Any
+) -> None:
+    def execute(spec: TestSpec, store: Path) -> RunResult:
         return make.finished(spec, store, "invalid" if spec.seed == 1 else "valid")
 
-    stage.act = act
-    seeds = SeedFile(stage.directory / "seeds.toml", "d")
-    record = stage.play(
+    env.execute = execute
+    seeds = SeedFile(env.directory / "seeds.toml", "d")
+    record = env.run_drill(
         make.drill(make.scenario(expect="invalid", seeds_needed=1, seeds=(1, 2, 3))),
         seeds=seeds,
     )
@@ -285,34 +294,36 @@ def test_some_seeds_that_may_miss_a_bug_are_not_remembered(stage: Stage, make: A
     assert not seeds.path.exists()
 
 
-def test_a_shard_tells_what_the_others_run(stage: Stage, make: Any) -> None:
+def test_shard_skips_the_scenarios_of_other_shards(env: FakeEnvironment, make: Any) -> None:
     drill = make.drill(*(make.scenario(f"s{n}", seeds=(n,)) for n in range(4)))
     started_runs = []
     for number in (1, 2):
-        stage.started_runs.clear()
-        record = stage.play(drill, shard=(number, 2))
+        env.started_runs.clear()
+        record = env.run_drill(drill, shard=(number, 2))
         assert sorted(statuses(record)) == ["passed", "passed", "skipped", "skipped"]
         assert record.shard == f"{number}/2"
         assert exit_code(record) == 0
-        started_runs += stage.started_runs
+        started_runs += env.started_runs
     assert sorted(started_runs) == [("register", seed) for seed in range(4)]
 
 
-def test_what_cannot_be_written_is_told_and_the_drill_goes_on(stage: Stage, make: Any) -> None:
-    stage.directory = stage.directory / "gone"
-    stage.act = lambda spec, store: make.finished(spec, store, "invalid")
-    seeds = SeedFile(stage.directory / "seeds.toml", "d")
-    record = stage.play(make.drill(make.scenario(seeds=(1, 2))), seeds=seeds)
+def test_write_errors_are_reported_and_the_drill_continues(
+    env: FakeEnvironment, make: Any
+) -> None:
+    env.directory = env.directory / "gone"
+    env.execute = lambda spec, store: make.finished(spec, store, "invalid")
+    seeds = SeedFile(env.directory / "seeds.toml", "d")
+    record = env.run_drill(make.drill(make.scenario(seeds=(1, 2))), seeds=seeds)
     assert len(record.scenarios[0].runs) == 2
-    assert stage.errors
-    assert all("drill.json" in line for line in stage.errors)
-    assert len(stage.warnings) == 2
-    assert all("seeds.toml" in line for line in stage.warnings)
+    assert env.errors
+    assert all("drill.json" in line for line in env.errors)
+    assert len(env.warnings) == 2
+    assert all("seeds.toml" in line for line in env.warnings)
     with pytest.raises(HostError, match="cannot write"):
-        save_record(record, stage.directory)
+        save_record(record, env.directory)
 
 
-def test_half_a_surrogate_pair_in_an_error_costs_no_record(tmp_path: Path) -> None:
+def test_record_with_an_unpaired_surrogate_can_be_saved(tmp_path: Path) -> None:
     run = RunRecord(seed=1, verdict="error", exit_code=4, sentence="odd \ud800 text")
     scenario = ScenarioRecord(name="s", status="error", runs=(run,))
     save_record(DrillRecord(name="d", scenarios=(scenario,)), tmp_path)

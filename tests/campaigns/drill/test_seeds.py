@@ -1,4 +1,4 @@
-"""seeds.toml: no seed is lost, whatever characters names have, and if several drills write at once."""
+"""seeds.toml never loses a seed, even with unusual names or concurrent writers."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from splitbrain.campaigns.drill.seeds import (
         max_size=8,
     )
 )
-def test_what_is_told_is_read_again(
+def test_recorded_seeds_round_trip(
     tmp_path: Path, failures: list[tuple[str, str, int, str]]
 ) -> None:
     path = tmp_path / "seeds.toml"
@@ -58,10 +58,10 @@ def outcome(seed: int, *, passed: bool) -> SeedOutcome:
     )
 
 
-def test_a_failure_begins_the_count_of_passes_anew(tmp_path: Path) -> None:
+def test_failure_resets_the_count_of_passes(tmp_path: Path) -> None:
     file = SeedFile(tmp_path / "seeds.toml", "smoke")
     file.record(outcome(3, passed=True))
-    assert not file.path.exists(), "a pass of a seed that never failed is nothing"
+    assert not file.path.exists(), "a pass of a seed that never failed is not recorded"
     file.record(outcome(3, passed=False))
     for _ in range(PASSES_TO_FORGET - 1):
         file.record(outcome(3, passed=True))
@@ -73,7 +73,7 @@ def test_a_failure_begins_the_count_of_passes_anew(tmp_path: Path) -> None:
     assert file.failed_seeds() == {}
 
 
-def test_what_people_write_is_kept(tmp_path: Path) -> None:
+def test_manual_entries_and_notes_are_preserved(tmp_path: Path) -> None:
     file = SeedFile(tmp_path / "seeds.toml", "smoke")
     file.path.write_text('[smoke."a b"]\n7 = { note = "the one of June" }\n[other.x]\n1 = {}\n')
     assert file.failed_seeds() == {"a b": (7,)}
@@ -94,7 +94,7 @@ for seed in range(int(sys.argv[2]), int(sys.argv[3])):
 """
 
 
-def test_two_drills_at_once_lose_nothing(tmp_path: Path) -> None:
+def test_concurrent_drills_lose_no_seeds(tmp_path: Path) -> None:
     path = tmp_path / "seeds.toml"
     writers = [
         subprocess.Popen(
@@ -111,7 +111,9 @@ def test_two_drills_at_once_lose_nothing(tmp_path: Path) -> None:
         writer.communicate(timeout=60)
         assert writer.returncode == 0
     assert SeedFile(path, "smoke").failed_seeds() == {"s": (*range(60), *range(100, 160))}
-    assert [path.name for path in tmp_path.iterdir()] == ["seeds.toml"], "nothing else is left"
+    assert [path.name for path in tmp_path.iterdir()] == ["seeds.toml"], (
+        "no temporary files remain"
+    )
 
 
 FILE = '[[scenario]]\nname = "a"\nworkload = "register"\non = "sim"\n'
@@ -129,7 +131,7 @@ FILE = '[[scenario]]\nname = "a"\nworkload = "register"\non = "sim"\n'
         ("[some.a\n", 1),
     ],
 )
-def test_a_malformed_file_is_told_by_its_line(
+def test_malformed_file_is_reported_with_its_line(
     text: str,
     line: int,
     write: Callable[..., Path],
@@ -142,12 +144,15 @@ def test_a_malformed_file_is_told_by_its_line(
     assert one_line(result).startswith(f"{path}:{line}: ")
 
 
-def test_seeds_of_a_scenario_that_is_gone_are_told(
+def test_seeds_of_a_removed_scenario_cause_a_warning(
     write: Callable[..., Path], invoke: Callable[..., Any]
 ) -> None:
     write("[some.a]\n4 = {}\n[some.b]\n1 = {}\n[other.c]\n1 = {}\n", "seeds.toml")
     result = invoke("drill", write(FILE), "--dry-run")
     assert result.exit_code == 0
-    assert "some has no scenario 'b'; its seeds are passed over" in result.stderr
+    assert (
+        "ignoring the seeds of scenario 'b', which does not exist in drill some"
+        in result.stderr
+    )
     assert "'c'" not in result.stderr
-    assert "seeds 1, first 4 again" in result.stdout
+    assert "seeds 1, after repeating 4" in result.stdout

@@ -1,4 +1,4 @@
-"""Drills that come with splitbrain can be run by name from any directory."""
+"""Bundled drills can be run by name from any directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def scenarios(result: Result) -> list[str]:
     return [scenario["name"] for scenario in json.loads(result.stdout)["scenarios"]]
 
 
-def test_each_is_there_with_its_schedules(invoke: Invoke) -> None:
+def test_every_bundled_drill_can_be_loaded_with_its_schedules(invoke: Invoke) -> None:
     rows = json.loads(invoke("list", "drills", "--json").stdout)["drills"]
     names = [row["name"] for row in rows]
     assert {"smoke.toml", "nightly.toml", "fleet.toml", "read-modes.toml"} <= set(names)
@@ -30,7 +30,7 @@ def test_each_is_there_with_its_schedules(invoke: Invoke) -> None:
         assert lacks_server or scenarios(result)
 
 
-def test_a_file_of_that_name_comes_first(
+def test_local_file_takes_precedence_over_a_bundled_drill(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "smoke.toml").write_text(SMALL)
@@ -38,18 +38,19 @@ def test_a_file_of_that_name_comes_first(
     result = invoke("drill", "drills/smoke.toml", "--dry-run")
     assert result.exit_code == 2
     assert (
-        "no such file; these come with splitbrain, by name alone: databases.toml"
-        in result.stderr
+        "no such file. The bundled drills can be run by name: databases.toml" in result.stderr
     )
 
 
-def test_seeds_are_remembered_where_it_was_run(
+def test_seeds_of_a_bundled_drill_are_stored_in_the_working_directory(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home = tmp_path / "shipped"
     home.mkdir()
     (home / "tiny.toml").write_text(SMALL + 'expect = "invalid"\n')
-    monkeypatch.setattr("splitbrain.campaigns.drill.matrix._bundled_directory", lambda kind: home)
+    monkeypatch.setattr(
+        "splitbrain.campaigns.drill.matrix._bundled_directory", lambda kind: home
+    )
     assert invoke("drill", "tiny.toml").exit_code == 1
     assert "[tiny.mine]" in (tmp_path / "seeds.toml").read_text()
     assert [path.name for path in home.iterdir()] == ["tiny.toml"]

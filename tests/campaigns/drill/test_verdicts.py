@@ -1,4 +1,4 @@
-"""The status of a run, of a scenario and of a drill."""
+"""The statuses of runs and scenarios, and the exit code of a drill."""
 
 from __future__ import annotations
 
@@ -49,11 +49,13 @@ def run(verdict: Any, seed: int = 1, **fields: Any) -> RunRecord:
         ("unknown", "error", "error"),
     ],
 )
-def test_a_run(expect: str, verdict: str, status: str, make: Any) -> None:
+def test_run_status_depends_on_the_expected_verdict(
+    expect: str, verdict: str, status: str, make: Any
+) -> None:
     assert run_status(run(verdict), make.scenario(expect=expect)) == status
 
 
-def test_an_invalid_of_another_kind_is_not_what_was_expected(make: Any) -> None:
+def test_unexpected_anomaly_kind_fails_the_run(make: Any) -> None:
     scenario = make.scenario(expect="invalid", kinds=("stale-read", "lost-write"))
     assert run_status(run("invalid", kinds=("x", "lost-write")), scenario) == "passed"
     assert run_status(run("invalid", kinds=("node-crash",)), scenario) == "failed"
@@ -75,7 +77,7 @@ FIGURES = {"lost": 0.0, "recovery_s": 15.0, "outage_s": 20.0, "availability": 0.
         ({"recovery_s": None, "lost": 2.0}, "failed"),
     ],
 )
-def test_figures_are_demanded(worse: dict[str, Any], status: str, make: Any) -> None:
+def test_acceptance_limits_are_enforced(worse: dict[str, Any], status: str, make: Any) -> None:
     accept = Accept(lost=0, recovery_s=15, outage_s=20, availability=0.5)
     figures = {name: value for name, value in {**FIGURES, **worse}.items() if value is not None}
     scenario = make.scenario(accept=accept)
@@ -110,10 +112,10 @@ OPEN = st.lists(st.sampled_from(["valid", "invalid", "unknown"]), min_size=1, ma
 
 
 @given(OPEN, st.integers(0, 3), st.integers(1, 9))
-def test_found_by_some_seeds_is_decided_as_trying_all_ways_out_would(
+def test_status_with_found_matches_a_brute_force_evaluation(
     make: Any, verdicts: list[str], left: int, needed: int
 ) -> None:
-    """Compares with the slow and obvious way, which tries both outcomes of each undecided seed."""
+    """The reference tries both outcomes of each undecided seed."""
     scenario = make.scenario(expect="invalid", seeds_needed=needed)
     undecided = verdicts.count("unknown") + left
     outcomes = {
@@ -128,7 +130,7 @@ def test_found_by_some_seeds_is_decided_as_trying_all_ways_out_would(
     runs = [run(verdict) for verdict in verdicts]
     assert scenario_status(scenario, runs, {DEADLINE: left} if left else {}) in expected
     broken = scenario_status(scenario, [*runs, run("error")], {DEADLINE: left} if left else {})
-    assert broken in ("error", "failed"), "what could not be run is never passed"
+    assert broken in ("error", "failed"), "a scenario with an error never passes"
 
 
 @pytest.mark.parametrize(
@@ -142,7 +144,7 @@ def test_found_by_some_seeds_is_decided_as_trying_all_ways_out_would(
         ([], 3, "skipped"),
     ],
 )
-def test_a_scenario_is_the_worst_of_its_runs(
+def test_scenario_has_the_worst_status_of_its_runs(
     verdicts: list[str], left: int, status: str, make: Any
 ) -> None:
     lefts = {DEADLINE: left} if left else {}
@@ -184,12 +186,14 @@ OTHER = scenario_record("skipped", why=skipped_why([], {ANOTHER_SHARD: 1}))
         ([scenario_record("failed"), ERROR, scenario_record("unknown"), CUT], 1, 1),
     ],
 )
-def test_the_exit_code(scenarios: list[ScenarioRecord], fails: int, warns: int) -> None:
+def test_exit_code_is_the_worst_of_all_scenarios(
+    scenarios: list[ScenarioRecord], fails: int, warns: int
+) -> None:
     assert exit_code(record(*scenarios)) == fails
     assert exit_code(record(*scenarios, unknown_fails=False)) == warns
 
 
-def test_what_was_left_out_says_why() -> None:
+def test_skipped_seeds_are_explained() -> None:
     assert CUT.why == "deadline: 2 of 3 seeds were not run"
     assert STOPPED.why == "interrupted: 3 of 3 seeds were not run"
     assert OTHER.why == "another shard"

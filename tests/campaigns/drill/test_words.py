@@ -1,4 +1,4 @@
-"""The table at the end of a drill: no text is cut off, neither in a log nor on a narrow terminal."""
+"""The table at the end of a drill is never truncated, in a log or on a narrow terminal."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ ENDED = DrillResult(
 )
 
 
-def test_in_a_log() -> None:
+def test_plain_table_has_all_values() -> None:
     header, failed, skipped = plain_table(ENDED).strip().splitlines()
     assert header.split() == [
         "status", "scenario", "expect", "runs", "lost", "recovery", "outage", "available",
@@ -47,21 +47,21 @@ def test_in_a_log() -> None:
     assert "none (deadline: 2 of 2 seeds)" in skipped
 
 
-def test_what_is_let_pass_is_said() -> None:
+def test_tolerated_undecided_scenarios_cause_a_warning() -> None:
     scenarios = (
         ScenarioRecord(name="a", status="unknown"),
         ScenarioRecord(name="b", status="skipped", why="deadline: 1 of 1 seeds were not run"),
         ScenarioRecord(name="c", status="skipped", why="another shard"),
     )
     warned = DrillResult(exit_code=0, record=DrillRecord(name="d", scenarios=scenarios))
-    assert "warning  2 left undecided" in summary(warned)
+    assert "warning  2 undecided" in summary(warned)
     assert "warning" not in summary(DrillResult(exit_code=3, record=warned.record))
     other_shard_record = DrillRecord(name="d", scenarios=scenarios[2:])
     assert "warning" not in summary(DrillResult(exit_code=0, record=other_shard_record))
 
 
 @pytest.mark.parametrize("columns", [80, 140])
-def test_on_a_terminal(
+def test_table_fits_the_terminal_without_truncation(
     columns: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", str(columns))

@@ -1,4 +1,4 @@
-"""Records of drills: an example with every status, and random ones with hostile texts."""
+"""Drill records: an example with every status, and random ones with hostile text."""
 
 from __future__ import annotations
 
@@ -56,14 +56,18 @@ def nightly() -> DrillRecord:
     """A drill in which every status occurs."""
     stale = run_record(
         2, "invalid", kinds=("stale-read",),
-        sentence="INVALID: a stale read of key 3: process 7 read <b>3</b> | 4.",
+        sentence="INVALID: stale read on key 3",
+        details=(
+            "  1.250 s  process 7 read <b>3</b> | 4.", "  fault    n2 was killed",
+            "1 anomaly in 1,234 operations",
+        ),
         figures={"lost": 2.0, "recovery_s": 1.0},
     )  # fmt: skip
     stuck = run_record(1, "unknown", reason="no-progress", sentence="UNKNOWN: no progress.")
     broken = run_record(
         1, "error", reason="HostError", directory="", sentence="port 4711 is taken", figures={}
     )
-    slow = run_record(3, missed=("recovery-seconds 17.25, at most 15 accepted",))
+    slow = run_record(3, missed=("recovery-seconds is 17.25, above the limit of 15",))
     scenarios = [
         scenario_record(f"register/sim/{fault}", *map(run_record, range(1, 4)), nemesis=(fault,))
         for fault in ("kill", "pause", "clock")
@@ -98,6 +102,7 @@ def run_records() -> st.SearchStrategy[RunRecord]:
         verdict=st.sampled_from(["valid", "invalid", "unknown", "error"]),
         exit_code=st.sampled_from([2, 4]),
         sentence=texts(),
+        details=st.lists(texts() | texts().map("  label  {}".format), max_size=2).map(tuple),
         reason=st.none() | st.sampled_from(["budget", "unfinished", "no-figure"]) | texts(),
         missed=st.lists(texts(), max_size=2).map(tuple),
         kinds=st.lists(texts(), max_size=2).map(tuple),
@@ -112,7 +117,7 @@ def run_records() -> st.SearchStrategy[RunRecord]:
 
 @st.composite
 def scenario_records(draw: Any, name: str) -> ScenarioRecord:
-    """Random scenarios whose status is computed as in a drill."""
+    """Generate scenarios whose status is computed as in a real drill."""
     expect = draw(st.sampled_from(["valid", "invalid", "unknown"]))
     limits = {"recovery_s": 2.0} if expect == "valid" and draw(st.booleans()) else {}
     seeds_needed = 2 if expect == "invalid" and draw(st.booleans()) else None
@@ -138,13 +143,13 @@ def scenario_records(draw: Any, name: str) -> ScenarioRecord:
 
 
 def _with_missed_limits(run: RunRecord, has_limits: bool) -> RunRecord:
-    """Add what the runner records about figures: limits that were missed, or that one is absent."""
+    """Add the messages that the runner records for exceeded limits and missing figures."""
     import msgspec
 
     missed: tuple[str, ...] = ()
     reason = None if run.reason == "no-figure" else run.reason
     if has_limits and "recovery_s" not in run.figures:
-        missed = ("no figure for recovery-seconds",)
+        missed = ("recovery-seconds was not measured",)
         reason = "no-figure" if run.verdict == "valid" else reason
     elif has_limits and run.figures["recovery_s"] > 2.0:
         missed = ("recovery-seconds: too long",)
@@ -152,11 +157,11 @@ def _with_missed_limits(run: RunRecord, has_limits: bool) -> RunRecord:
 
 
 @st.composite
-def records(draw: Any, *, honest: bool = False) -> DrillRecord:
-    """Random records; ``honest`` ones are as a drill makes them, others have any status."""
+def records(draw: Any, *, consistent: bool = False) -> DrillRecord:
+    """Generate records. With ``consistent``, statuses are consistent; otherwise they are arbitrary."""
     names = draw(st.lists(texts(), max_size=5, unique=True))
     scenarios = [draw(scenario_records(name)) for name in names]
-    if not honest:
+    if not consistent:
         import msgspec
 
         scenarios = [
@@ -183,15 +188,15 @@ def drill() -> DrillRecord:
 
 
 @pytest.fixture(scope="session")
-def wild() -> st.SearchStrategy[DrillRecord]:
-    """Records of any kind at all."""
+def arbitrary_records() -> st.SearchStrategy[DrillRecord]:
+    """Arbitrary records, which may be inconsistent."""
     return records()
 
 
 @pytest.fixture(scope="session")
-def honest() -> st.SearchStrategy[DrillRecord]:
-    """Records as a drill makes them."""
-    return records(honest=True)
+def consistent() -> st.SearchStrategy[DrillRecord]:
+    """Consistent records, as a real drill writes them."""
+    return records(consistent=True)
 
 
 @pytest.fixture(scope="session")

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.browser
 def visit(
     chromium: Any, drill: DrillRecord, tmp_path: Path
 ) -> Iterator[Callable[..., tuple[Any, list[str]]]]:
-    """Opens the page of a drill; returns it with a list of its errors, dialogs and requests."""
+    """A function that opens a drill's page and returns it with its errors, dialogs and requests."""
     contexts = []
 
     def open_page(
@@ -80,11 +80,11 @@ def test_search_sort_and_filter(visit: Callable[..., Any]) -> None:
     assert visible_scenarios(page)[-2:] == [
         "broken",
         "late",
-    ]  # without a figure: last in both orders
+    ]  # missing figures sort last in both directions
     assert errors == []
 
 
-def test_copying_and_links(visit: Callable[..., Any]) -> None:
+def test_copy_buttons_and_matrix_links(visit: Callable[..., Any]) -> None:
     page, errors = visit()
     page.wait_for_selector("html.ready")
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
@@ -95,42 +95,44 @@ def test_copying_and_links(visit: Callable[..., Any]) -> None:
     assert page.locator("#query").input_value() == "splitbrain run register --on sim --seed 2"
     page.locator("#query").fill("nothing like it")
     assert visible_scenarios(page) == []
-    page.locator("a.cell.unknown").click()  # from the matrix to its row, found or not
+    # A matrix cell reveals its row even if it is filtered out
+    page.locator("a.cell.unknown").click()
     assert visible_scenarios(page) == ["stuck"]
     assert "UNKNOWN: no progress." in page.locator("#scenario-6 .message").inner_text()
     assert errors == []
 
 
-def test_it_fits_the_window_and_paper_in_both_schemes(visit: Callable[..., Any]) -> None:
+def test_page_fits_the_window_and_paper_in_both_themes(visit: Callable[..., Any]) -> None:
     page, _ = visit()
-    colours = "[getComputedStyle(document.body).color, getComputedStyle(document.body).backgroundColor]"
+    colors = "[getComputedStyle(document.body).color, getComputedStyle(document.body).backgroundColor]"
     for scheme, width in itertools.product(("light", "dark"), (1280, 420)):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 900})
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         brightness = [
-            sum(int(channel) for channel in colour[4:-1].split(","))
-            for colour in page.evaluate(colours)
+            sum(int(channel) for channel in color[4:-1].split(","))
+            for color in page.evaluate(colors)
         ]
         assert (brightness[0] < brightness[1]) is (scheme == "light")
 
-    # Printed, it is dark on white, and complete.
+    # In print, the page is dark on white and nothing is cut off.
     page.emulate_media(media="print", color_scheme="dark")
-    page.set_viewport_size({"width": 1040, "height": 700})  # A4 across, at 96 pixels an inch
-    text_colour = page.evaluate("getComputedStyle(document.querySelector('h1')).color")
-    assert sum(int(channel) for channel in text_colour[4:-1].split(",")) < 200
+    page.set_viewport_size({"width": 1040, "height": 700})  # A4 landscape at 96 dpi
+    text_color = page.evaluate("getComputedStyle(document.querySelector('h1')).color")
+    assert sum(int(channel) for channel in text_color[4:-1].split(",")) < 200
     assert page.evaluate("document.documentElement.scrollWidth") <= 1040
     assert page.locator("#query").is_hidden()
     assert page.get_by_role("button", name="Copy").count() == 0
 
 
-def test_without_javascript_it_is_a_plain_table(visit: Callable[..., Any]) -> None:
+def test_page_is_a_plain_table_without_javascript(visit: Callable[..., Any]) -> None:
     page, _ = visit(java_script_enabled=False)
     assert len(visible_scenarios(page)) == 9
     assert page.locator("#query").is_hidden()
     assert page.get_by_role("button", name="Copy").count() == 0
     stale_row = page.locator("#scenario-4")
-    assert "expected valid, got INVALID: a stale read of key 3" in stale_row.inner_text()
+    assert "expected valid, got INVALID: stale read on key 3" in stale_row.inner_text()
+    assert stale_row.locator(".evidence dt").all_inner_texts() == ["1.250 s", "fault"]
     assert stale_row.get_by_role("link", name="report").first.get_attribute("href") == (
         "runs/register/2026-2/report.html"
     )
@@ -140,17 +142,34 @@ def test_without_javascript_it_is_a_plain_table(visit: Callable[..., Any]) -> No
     assert message.is_visible()
 
 
-def test_what_means_harm_is_text(
+def test_hostile_text_is_escaped(
     visit: Callable[..., Any],
     drill: DrillRecord,
     make_scenario: Callable[..., Any],
     make_run: Callable[..., Any],
 ) -> None:
-    harm = "<img src=x onerror=alert(1)><script>alert(2)</script>\x00\u202e\"'>"
-    run = make_run(1, "invalid", sentence=harm, again=harm, reason=harm, kinds=(harm,))
-    scenario = make_scenario(harm, run, status="failed", workload=harm, bugs=(harm,), why=harm)
+    hostile_text = "<img src=x onerror=alert(1)><script>alert(2)</script>\x00\u202e\"'>"
+    run = make_run(
+        1,
+        "invalid",
+        sentence=hostile_text,
+        again=hostile_text,
+        reason=hostile_text,
+        kinds=(hostile_text,),
+    )
+    scenario = make_scenario(
+        hostile_text,
+        run,
+        status="failed",
+        workload=hostile_text,
+        bugs=(hostile_text,),
+        why=hostile_text,
+    )
     record = msgspec.structs.replace(
-        drill, scenarios=(scenario, make_scenario(harm + "2")), name=harm, command=harm
+        drill,
+        scenarios=(scenario, make_scenario(hostile_text + "2")),
+        name=hostile_text,
+        command=hostile_text,
     )
     page, errors = visit(record)
     page.wait_for_selector("html.ready")

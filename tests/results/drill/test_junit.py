@@ -1,4 +1,4 @@
-"""junit.xml matches its schema, is read by another parser, and agrees with the record."""
+"""junit.xml matches its schema, is readable by another parser, and agrees with the record."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def parse_junit(record: DrillRecord) -> Any:
 
 
 def case_counts(element: Any) -> dict[str, int]:
-    """The real numbers of test cases in an element."""
+    """Count the test cases in an element."""
     cases = element.findall(".//testcase")
     counts = Counter(
         name for case in cases for child in case if (name := OUTCOMES.get(child.tag, ""))
@@ -43,17 +43,17 @@ def declared_counts(element: Any) -> dict[str, int]:
 
 @settings(max_examples=35, deadline=None)
 @given(data=st.data())
-def test_any_record_gives_a_file_that_the_schema_accepts_and_whose_counts_are_true(
-    wild: st.SearchStrategy[DrillRecord], data: st.DataObject
+def test_any_record_gives_a_valid_file_with_correct_counts(
+    arbitrary_records: st.SearchStrategy[DrillRecord], data: st.DataObject
 ) -> None:
-    root = parse_junit(data.draw(wild))
+    root = parse_junit(data.draw(arbitrary_records))
     for element in (root, *root.findall("testsuite")):
         assert declared_counts(element) == case_counts(element)
     total = sum(float(suite.get("time")) for suite in root.findall("testsuite"))
     assert float(root.get("time")) == pytest.approx(total, abs=0.01)
 
 
-def test_a_run_that_was_cut_short_is_no_success_even_where_unknown_was_expected(
+def test_interrupted_run_fails_even_if_unknown_was_expected(
     make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     run = make_run(1, "unknown", reason="unfinished")
@@ -65,10 +65,10 @@ def test_a_run_that_was_cut_short_is_no_success_even_where_unknown_was_expected(
 
 @settings(max_examples=35, deadline=None)
 @given(data=st.data())
-def test_it_says_of_a_drill_what_its_exit_code_says(
-    honest: st.SearchStrategy[DrillRecord], data: st.DataObject
+def test_counts_agree_with_the_exit_code(
+    consistent: st.SearchStrategy[DrillRecord], data: st.DataObject
 ) -> None:
-    record = data.draw(honest)
+    record = data.draw(consistent)
     counts = declared_counts(parse_junit(record))
     code = exit_code(record)
     if code == 1:
@@ -83,7 +83,7 @@ def test_it_says_of_a_drill_what_its_exit_code_says(
         assert (counts["failures"], counts["errors"]) == (0, 0)
 
 
-def test_a_foreign_parser_reads_the_same_counts(drill: DrillRecord, tmp_path: Path) -> None:
+def test_third_party_parser_reads_the_same_counts(drill: DrillRecord, tmp_path: Path) -> None:
     path = tmp_path / "junit.xml"
     path.write_bytes(junit(drill))
     suites = junitparser.JUnitXml.fromfile(str(path))
@@ -110,15 +110,21 @@ def cases_by_name(record: DrillRecord) -> dict[tuple[str, str], Any]:
     }
 
 
-def test_what_a_failing_run_tells(drill: DrillRecord) -> None:
+def test_failure_has_the_verdict_the_command_and_the_report(drill: DrillRecord) -> None:
     case = cases_by_name(drill)["stale", "seed 2"]
     assert case.get("classname") == "nightly.stale"
     failure = case.find("failure")
     assert failure.get("type") == "stale-read"
-    assert failure.get("message").startswith(
-        "expected valid, got INVALID: a stale read of key 3"
-    )
+    assert failure.get("message").startswith("expected valid, got INVALID: stale read on key 3")
+    assert "\n" not in failure.get("message")
+    assert failure.text.splitlines() == [
+        failure.get("message"),
+        "  1.250 s  process 7 read <b>3</b> | 4.",
+        "  fault    n2 was killed",
+        "1 anomaly in 1,234 operations",
+    ]
     out = case.find("system-out").text
+    assert "  fault    n2 was killed\n" in out
     assert "again:  splitbrain run register --on sim --seed 2" in out
     assert (
         "report: store/drills/nightly/20260101T000000.000/runs/register/2026-2/report.html"
@@ -131,36 +137,38 @@ def test_what_a_failing_run_tells(drill: DrillRecord) -> None:
     assert {p.get("name"): p.get("value") for p in case.find("properties")} == {"seed": "2"}
 
 
-def test_outcomes_that_are_not_failures_of_a_verdict(drill: DrillRecord) -> None:
+def test_missed_limits_unknown_errors_and_skips_have_their_own_types(
+    drill: DrillRecord,
+) -> None:
     cases = cases_by_name(drill)
     assert cases["slow", "seed 3"].find("failure").get("type") == "figure"
     assert cases["stuck", "seed 1"].find("failure").get("type") == "no-progress"
     assert cases["broken", "seed 1"].find("error").get("type") == "HostError"
-    late = cases["late", "seeds left out"].find("skipped")
+    late = cases["late", "skipped seeds"].find("skipped")
     assert late.get("message") == "deadline: 5 of 5 seeds were not run"
     assert not [name for name, _ in cases if name == "elsewhere"]
     assert len(cases["found by some", "seed 1"].findall("failure")) == 0
 
 
-def test_a_drill_that_only_warns_of_unknown_skips_it(drill: DrillRecord) -> None:
+def test_unknown_is_skipped_if_the_drill_only_warns(drill: DrillRecord) -> None:
     stuck = cases_by_name(msgspec.structs.replace(drill, unknown_fails=False))[
         "stuck", "seed 1"
     ]
     assert stuck.find("skipped").get("message") == "no-progress: UNKNOWN: no progress."
 
 
-def test_a_scenario_that_is_worse_than_its_runs_has_a_case_of_its_own(
+def test_scenario_that_is_worse_than_its_runs_gets_an_extra_case(
     drill: DrillRecord, make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     run = make_run(1, "invalid", kinds=("lost-write",))
     scenario = make_scenario("found", run, expect="invalid", status="failed")
     case = cases_by_name(msgspec.structs.replace(drill, scenarios=(scenario,)))[
-        "found", "the whole scenario"
+        "found", "whole scenario"
     ]
     assert "lost-write" in case.find("failure").get("message")
 
 
-def test_a_seed_that_misses_a_bug_decides_nothing_alone(
+def test_seed_that_is_allowed_to_miss_a_bug_is_not_a_failure(
     drill: DrillRecord, make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     runs = [make_run(1), make_run(2, "unknown", reason="budget"), make_run(3, "invalid")]
@@ -171,7 +179,7 @@ def test_a_seed_that_misses_a_bug_decides_nothing_alone(
     assert declared_counts(root) == {"tests": 3, "failures": 0, "errors": 0, "skipped": 1}
 
 
-def test_a_seed_that_ran_twice_has_two_names(
+def test_repeated_seed_gets_a_distinct_name(
     drill: DrillRecord, make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     scenario = make_scenario("twice", make_run(1), make_run(1))
@@ -179,7 +187,7 @@ def test_a_seed_that_ran_twice_has_two_names(
     assert [name for _, name in cases] == ["seed 1", "seed 1 (2)"]
 
 
-def test_control_characters_are_shown(
+def test_control_characters_are_replaced_with_symbols(
     drill: DrillRecord, make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     run = make_run(1, "invalid", sentence="INVALID: \x00\x1b \ud800 </failure> ]]> .")

@@ -1,4 +1,4 @@
-"""The output files of a drill: each is always complete, and an error in one does not affect others."""
+"""The output files of a drill are always complete, and an error in one does not affect others."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from splitbrain.results.drill.record import DrillRecord
 FILES = {"drill.json", "junit.xml", "summary.md", "index.html"}
 
 
-def test_every_file_is_written_and_the_record_reads_back(
+def test_every_file_is_written_and_the_record_round_trips(
     drill: DrillRecord, tmp_path: Path
 ) -> None:
     write_outputs(drill, tmp_path, summary=tmp_path / "step")
@@ -34,12 +34,12 @@ def test_every_file_is_written_and_the_record_reads_back(
 
 @settings(max_examples=15, deadline=None)
 @given(data=st.data())
-def test_texts_that_mean_harm_are_written_too(
-    wild: st.SearchStrategy[DrillRecord],
+def test_outputs_with_hostile_text_are_well_formed(
+    arbitrary_records: st.SearchStrategy[DrillRecord],
     data: st.DataObject,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    record = data.draw(wild)
+    record = data.draw(arbitrary_records)
     directory = tmp_path_factory.mktemp("drill")
     write_outputs(record, directory, summary=directory / "step")
     document = msgspec.json.decode((directory / "drill.json").read_bytes())
@@ -47,7 +47,7 @@ def test_texts_that_mean_harm_are_written_too(
     etree.parse(str(directory / "junit.xml"))
 
 
-def test_one_file_in_the_way_does_not_keep_the_others(
+def test_failure_to_write_one_file_does_not_affect_the_others(
     drill: DrillRecord, tmp_path: Path
 ) -> None:
     (tmp_path / "junit.xml").mkdir()
@@ -60,7 +60,7 @@ def test_one_file_in_the_way_does_not_keep_the_others(
     assert {path.name for path in tmp_path.iterdir()} == FILES
 
 
-def test_a_reader_never_sees_a_part(drill: DrillRecord, tmp_path: Path) -> None:
+def test_reader_never_sees_a_partial_file(drill: DrillRecord, tmp_path: Path) -> None:
     short_drill = msgspec.structs.replace(drill, scenarios=drill.scenarios[:1])
     write_outputs(drill, tmp_path)
     complete_contents = {name: {(tmp_path / name).read_bytes()} for name in FILES}
@@ -108,7 +108,7 @@ class Page(HTMLParser):
                 self.handlers.append(name)
 
 
-def test_links_of_the_page_lead_somewhere(drill: DrillRecord) -> None:
+def test_links_on_the_page_have_targets(drill: DrillRecord) -> None:
     page = Page(index_page(drill))
     assert len(page.ids) == len(set(page.ids))
     anchors = [link[1:] for link in page.links if link.startswith("#")]
@@ -122,33 +122,35 @@ def test_links_of_the_page_lead_somewhere(drill: DrillRecord) -> None:
 @settings(max_examples=15, deadline=None)
 @given(data=st.data())
 def test_no_value_becomes_an_element(
-    wild: st.SearchStrategy[DrillRecord], data: st.DataObject
+    arbitrary_records: st.SearchStrategy[DrillRecord], data: st.DataObject
 ) -> None:
-    page = Page(index_page(data.draw(wild)))
+    page = Page(index_page(data.draw(arbitrary_records)))
     assert page.tags.count("script") == 1
     assert page.handlers == []
     assert "img" not in page.tags
     assert all(re.match(r"#|runs/|\.\./", link) for link in page.links)
 
 
-def test_the_worst_comes_first(drill: DrillRecord) -> None:
+def test_worst_scenarios_come_first(drill: DrillRecord) -> None:
     names = [row.scenario.name for row in rows_of(drill)]
     assert names[:5] == ["stale", "slow", "broken", "stuck", "late"]
 
 
-def test_the_matrix_holds_what_can_be_compared(drill: DrillRecord) -> None:
+def test_matrix_groups_comparable_scenarios(drill: DrillRecord) -> None:
     matrix = matrix_of(rows_of(drill))
     assert matrix is not None
     lines = dict(matrix.lines)
     assert [key[0] for key in lines] == ["register", "cas-register", "register"]
-    assert list(lines)[2][2] == ("local-leader-read",)  # it shares the fault with other lines
+    assert list(lines)[2][2] == ("local-leader-read",)  # it shares its fault with other lines
     column = matrix.columns.index(("partition", "sim"))
     cell = lines["register", "minitikv", ()][column]
     assert [row.scenario.name for row in cell] == ["stale", "late"]
     assert matrix.beside == 0
 
 
-def test_a_list_is_no_matrix(drill: DrillRecord, make_scenario: Any) -> None:
+def test_scenarios_that_share_no_column_are_not_shown_as_a_matrix(
+    drill: DrillRecord, make_scenario: Any
+) -> None:
     scenarios = [
         make_scenario(f"bug {i}", bugs=(f"b{i}",), nemesis=(f"n{i}",)) for i in range(9)
     ]
@@ -161,7 +163,7 @@ def test_a_list_is_no_matrix(drill: DrillRecord, make_scenario: Any) -> None:
     assert matrix.beside == 9
 
 
-def test_earlier_drills_are_read_and_strangers_passed_over(
+def test_earlier_drills_are_read_and_other_directories_ignored(
     drill: DrillRecord, tmp_path: Path
 ) -> None:
     parent = tmp_path / "nightly"

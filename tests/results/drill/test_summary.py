@@ -1,4 +1,4 @@
-"""summary.md and GitHub's step summary: short enough, escaped texts, one section for each drill."""
+"""summary.md and GitHub's step summary: size limits, escaping, and one section per drill."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ def render(text: str) -> str:
     return MarkdownIt("commonmark", {"html": True}).enable("table").render(text)
 
 
-def test_what_is_not_as_expected_comes_first(drill: DrillRecord) -> None:
+def test_unexpected_results_come_first(drill: DrillRecord) -> None:
     text = summary(drill)
-    assert text.startswith("## ✕ drill nightly: 2 of 9 scenarios did not come out as expected.")
+    assert text.startswith("## ✕ drill nightly: 2 of 9 scenarios failed.")
     assert "✕ 2 failed · ! 1 error · ? 1 unknown · ⊘ 1 skipped · ✓ 4 passed" in text
     bad, good = text.split("<details>")
     rows = [
@@ -45,17 +45,26 @@ def test_what_is_not_as_expected_comes_first(drill: DrillRecord) -> None:
     assert [row.split(" | ")[1] for row in rows] == ["stale", "slow", "broken", "stuck"]
     assert "<code>splitbrain run register --on sim --seed 2</code>" in rows[0]
     assert "runs/register/2026-2/report.html" in rows[0]
-    assert "recovery&#45;seconds" in rows[1] or "recovery-seconds 17.25" in rows[1]
+    assert "recovery&#45;seconds" in rows[1] or "recovery-seconds is 17.25" in rows[1]
     assert "found by some" in good
     assert "elsewhere" not in text
 
 
-def test_its_tables_are_tables(drill: DrillRecord) -> None:
+def test_tables_render_as_tables(drill: DrillRecord) -> None:
     page = render(summary(drill))
     assert page.count("<table>") == 2
     assert page.count("<tr>") == 2 + 4 + 5
     assert "<b>" not in page
     assert "read &lt;b&gt;3&lt;/b&gt; | 4." in page
+
+
+def test_evidence_follows_the_headline_with_aligned_labels(drill: DrillRecord) -> None:
+    assert (
+        "INVALID: stale read on key 3<br>"
+        "<code>1.250 s</code> process 7 read &lt;b&gt;3&lt;/b&gt; | 4.<br>"
+        "<code>fault\xa0\xa0</code> n2 was killed<br>"
+        "1 anomaly in 1,234 operations<br>"
+    ) in render(summary(drill))
 
 
 def without_comments(html: str) -> str:
@@ -65,9 +74,9 @@ def without_comments(html: str) -> str:
 @settings(max_examples=30, deadline=None)
 @given(data=st.data())
 def test_no_value_becomes_markup(
-    wild: st.SearchStrategy[DrillRecord], data: st.DataObject
+    arbitrary_records: st.SearchStrategy[DrillRecord], data: st.DataObject
 ) -> None:
-    text = summary(data.draw(wild))
+    text = summary(data.draw(arbitrary_records))
     page = without_comments(render(text))
     tags = set(re.findall(r"<\s*/?\s*([a-zA-Z!][^\s>/]*)", page))
     table_tags = {"h2", "h3", "p", "table", "thead", "tbody", "tr", "th", "td", "em"}
@@ -82,7 +91,7 @@ def test_no_value_becomes_markup(
     text=st.text()
     | st.sampled_from(["`a`", "a|b", "<!--", "&lt;", "http://x", "www.x.y", "@z"])
 )
-def test_an_escaped_text_is_shown_as_it_is(text: str) -> None:
+def test_escaped_text_renders_literally(text: str) -> None:
     rendered = without_comments(
         MarkdownIt("commonmark", {"html": True}).renderInline("x" + escape(text) + "x")
     )
@@ -106,7 +115,7 @@ def large_drill(
     return msgspec.structs.replace(drill, scenarios=(*good, *bad))
 
 
-def test_rows_that_passed_are_left_out_first(
+def test_passing_rows_are_omitted_first(
     drill: DrillRecord, make_scenario: Callable[..., Any], make_run: Callable[..., Any]
 ) -> None:
     record = large_drill(drill, make_scenario, make_run)
@@ -114,17 +123,19 @@ def test_rows_that_passed_are_left_out_first(
     assert len(text.encode()) <= LIMIT_BYTES < LONG
     assert text.count("| ✕ failed |") == 60
     left_out_count = int(
-        re.search(r"([\d,]+) more, left out to keep this short", text)[1].replace(",", "")
+        re.search(r"Omitted ([\d,]+) more to keep this summary short", text)[1].replace(",", "")
     )  # type: ignore[index]
     assert text.count("| ✓ passed |") + left_out_count == 2000
     short_text = summary(record, 20_000)
     assert len(short_text.encode()) <= 20_000
-    assert "more runs not as expected, left out to keep this short" in short_text
-    assert "2,000 more, left out to keep this short" in short_text
+    assert "more runs with unexpected results to keep this summary short" in short_text
+    assert "Omitted 2,000 more to keep this summary short" in short_text
     assert summary(record, 100) == ""
 
 
-def test_a_section_is_replaced_and_others_stay(drill: DrillRecord, tmp_path: Path) -> None:
+def test_section_is_replaced_and_other_text_is_preserved(
+    drill: DrillRecord, tmp_path: Path
+) -> None:
     path = tmp_path / "summary"
     path.write_bytes(b"# of another tool, without a newline \xff")
     unfinished_drill = msgspec.structs.replace(drill, finished=False)
@@ -138,7 +149,7 @@ def test_a_section_is_replaced_and_others_stay(drill: DrillRecord, tmp_path: Pat
     text = path.read_bytes()
     assert text.startswith(b"# of another tool, without a newline \xff\n<!--")
     assert text.count(b"\n## ") == 1
-    assert b"is not finished" not in text
+    assert b"has not finished" not in text
     assert text.endswith(b"-->\nafter\nstill after\n")
 
 
@@ -150,7 +161,7 @@ def test_a_shorter_section_leaves_nothing_behind(drill: DrillRecord, tmp_path: P
     assert path.read_bytes() == insert_section(b"", short_drill)
 
 
-def test_writers_take_turns(drill: DrillRecord, tmp_path: Path) -> None:
+def test_writer_waits_for_the_lock(drill: DrillRecord, tmp_path: Path) -> None:
     path = tmp_path / "summary"
     writer = threading.Thread(target=write_step_summary, args=(drill, path))
     with path.open("ab") as file:
@@ -164,7 +175,7 @@ def test_writers_take_turns(drill: DrillRecord, tmp_path: Path) -> None:
     assert path.read_bytes().startswith(b"of another drill\n<!--")
 
 
-def test_two_drills_of_a_step_have_a_section_each(drill: DrillRecord, tmp_path: Path) -> None:
+def test_two_drills_in_one_step_each_have_a_section(drill: DrillRecord, tmp_path: Path) -> None:
     path = tmp_path / "summary"
     other_drill = msgspec.structs.replace(
         drill, directory="store/drills/nightly/20260102T000000.000"
@@ -182,7 +193,7 @@ def test_two_drills_of_a_step_have_a_section_each(drill: DrillRecord, tmp_path: 
     assert path.read_text().count("## ✕ drill nightly") == 2
 
 
-def test_what_a_killed_writer_left_is_replaced(drill: DrillRecord) -> None:
+def test_partial_section_of_a_killed_writer_is_replaced(drill: DrillRecord) -> None:
     complete_text = insert_section(b"before\n", drill)
     for cut in range(len(b"before\n"), len(complete_text), 97):
         repaired_text = insert_section(complete_text[:cut], drill)
@@ -190,7 +201,7 @@ def test_what_a_killed_writer_left_is_replaced(drill: DrillRecord) -> None:
         assert repaired_text.count(b"\n## ") == 1
 
 
-def test_the_section_leaves_room_for_others(drill: DrillRecord) -> None:
+def test_section_shrinks_to_fit_the_remaining_space(drill: DrillRecord) -> None:
     other_sections = b"x" * 990_000 + b"\n"
     text = insert_section(other_sections, drill)
     assert text.startswith(other_sections)
@@ -199,6 +210,6 @@ def test_the_section_leaves_room_for_others(drill: DrillRecord) -> None:
     assert insert_section(full_text, drill) == full_text
 
 
-def test_a_file_that_cannot_be_written_is_told(drill: DrillRecord, tmp_path: Path) -> None:
+def test_write_error_is_reported(drill: DrillRecord, tmp_path: Path) -> None:
     with pytest.raises(HostError, match=r"step summary .*nowhere"):
         write_step_summary(drill, tmp_path / "nowhere" / "summary")

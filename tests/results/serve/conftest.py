@@ -1,4 +1,4 @@
-"""A store with recorded runs and foreign files, and a server for browsers."""
+"""A results directory with recorded runs and unrelated files, and a server for browser tests."""
 
 import json
 import os
@@ -21,7 +21,7 @@ RUNS = {"valid": "20260101T000001.000", "stale-read": "20260101T000002.000"}
 
 @pytest.fixture(scope="session")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Two runs, one of them with a report; a run with hostile text in its spec; foreign files."""
+    """Two runs (one with a report), a run with hostile text in its spec, and unrelated files."""
     store = tmp_path_factory.mktemp("stored") / "store"
     recorded = store.parent / "recorded"
     with zipfile.ZipFile(Path(__file__).parent.parent / "runs.zip") as archive:
@@ -50,7 +50,7 @@ Serve = Callable[..., contextmanager]
 
 @pytest.fixture(scope="session")
 def serving() -> Serve:
-    """Starts ``splitbrain serve`` as users do, yields the printed link, and stops it by Ctrl-C."""
+    """A context manager that runs ``splitbrain serve``, yields its link and sends Ctrl-C."""
 
     @contextmanager
     def serving(store: Path, *options: str) -> Iterator[str]:

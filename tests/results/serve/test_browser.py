@@ -1,4 +1,4 @@
-"""The pages in a browser: search, tick, compare, and read a report."""
+"""The served pages in a browser: searching, selecting, comparing and opening a report."""
 
 import pytest
 
@@ -16,12 +16,12 @@ def chromium():
 
 @pytest.fixture(scope="module")
 def link(serving, store):
-    # With a token, as its cookie must also be sent by links in the sandbox of a report.
+    # Use a token, because links inside a sandboxed report must also send its cookie.
     with serving(store, "--token", "T") as link:
         yield link
 
 
-def test_a_search_a_comparison_and_a_report(chromium, link):
+def test_search_compare_and_open_a_report(chromium, link):
     visit = Visit(chromium.new_page(viewport={"width": 1200, "height": 900}), link)
     page = visit.ready()
     assert HOSTILE in page.inner_text("table.entries")
@@ -52,12 +52,12 @@ def test_a_search_a_comparison_and_a_report(chromium, link):
     assert all(url.startswith((link.partition("?")[0], "data:")) for url in visit.requests)
 
 
-def test_without_a_script_one_run_leads_to_the_other(chromium, link):
+def test_runs_can_be_compared_without_javascript(chromium, link):
     first, second = RUNS.values()
     page = chromium.new_page(java_script_enabled=False)
     page.goto(link)
     page.locator(f"a[href='/runs/register/{first}']").click()
     page.get_by_text("Compare with another run").click()
     page.check(f"input[value='register/{second}']")
-    page.get_by_text("Compare them").click()
+    page.get_by_text("Compare selected runs").click()
     assert second in page.inner_text("main")

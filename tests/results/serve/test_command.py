@@ -12,13 +12,13 @@ from click.testing import CliRunner
 from splitbrain.cli import main
 
 
-def test_it_prints_its_address_and_ends_by_ctrl_c(serving, store):
+def test_serve_prints_its_address_and_exits_on_ctrl_c(serving, store):
     with serving(store) as link:
         assert urlsplit(link).hostname == "127.0.0.1"
         assert b"register" in urlopen(link).read()
 
 
-def test_beyond_loopback_the_printed_link_has_a_new_token(serving, store):
+def test_non_loopback_address_gets_a_generated_token(serving, store):
     with serving(store, "--host", "0.0.0.0") as link:
         address = f"http://127.0.0.1:{urlsplit(link).port}/"
         with pytest.raises(HTTPError, match="403"):
@@ -31,12 +31,12 @@ def test_beyond_loopback_the_printed_link_has_a_new_token(serving, store):
 @pytest.mark.parametrize(
     ("options", "code", "message"),
     [
-        (["--port", "{taken}"], 4, "port {taken} of 127.0.0.1 is taken; choose another one"),
-        (["--host", "192.0.2.7"], 4, "192.0.2.7 is no address of this machine"),
-        (["--store", "nowhere"], 2, "nowhere: no such directory; name the store with --store DIR"),
+        (["--port", "{taken}"], 4, "port {taken} on 127.0.0.1 is already in use. Choose another"),
+        (["--host", "192.0.2.7"], 4, "192.0.2.7 is not an address of this machine"),
+        (["--store", "nowhere"], 2, "nowhere: no such directory. Specify the results directory with"),
     ],
 )  # fmt: skip
-def test_what_cannot_be_served_is_one_line(store, options, code, message):
+def test_startup_errors_are_one_line(store, options, code, message):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         arguments = [option.format(taken=port) for option in options]
@@ -46,7 +46,7 @@ def test_what_cannot_be_served_is_one_line(store, options, code, message):
     assert result.stderr.count("\n") == 1
 
 
-def test_without_its_extra_it_names_the_command(monkeypatch, store):
+def test_missing_extra_prints_the_install_command(monkeypatch, store):
     monkeypatch.setitem(sys.modules, "starlette", None)
     result = CliRunner().invoke(main, ["serve", "--store", str(store)])
     assert result.exit_code == 4

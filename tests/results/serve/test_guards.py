@@ -1,4 +1,4 @@
-"""Which requests are allowed, and how pages show a store that somebody else has filled."""
+"""Which requests are allowed, and how pages display an untrusted results directory."""
 
 import pytest
 from starlette.testclient import TestClient
@@ -31,13 +31,13 @@ def client_with(store, tmp_path):
         "/runs/up", "/runs/../secret", "/compare?run=up&run=latest", "/nothing",
     ],
 )  # fmt: skip
-def test_what_leaves_the_store_is_not_there(client_with, path):
+def test_paths_outside_the_results_directory_are_not_found(client_with, path):
     response = client_with().get(path)
     assert response.status_code == 404
     assert "secret\n" not in response.text
 
 
-def test_files_of_the_store_come_as_they_are_in_a_sandbox(client_with, store):
+def test_files_are_served_unchanged_in_a_sandbox(client_with, store):
     client = client_with()
     for path in ("latest/report.html", "strange/20260101T000000.000/page.html"):
         response = client.get(f"/files/{path}")
@@ -50,7 +50,7 @@ def test_files_of_the_store_come_as_they_are_in_a_sandbox(client_with, store):
     assert log.headers["content-security-policy"] == "sandbox allow-scripts"
 
 
-def test_other_hosts_and_methods_are_refused(client_with):
+def test_other_hosts_and_methods_are_rejected(client_with):
     client = client_with(hosts=("localhost", "127.0.0.1", "ci.example"))
     for host in ("localhost:9000", "127.0.0.1", "CI.example:80"):
         assert client.get("/", headers={"host": host}).status_code == 200
@@ -64,7 +64,7 @@ def test_other_hosts_and_methods_are_refused(client_with):
         assert client.request(method, "/").status_code == 405
 
 
-def test_beyond_loopback_the_link_opens_the_store_and_nothing_else_does(client_with):
+def test_only_the_token_or_its_cookie_grants_access(client_with):
     client = client_with(token="T; ö")
     for path in ("/", "/files/latest/spec.json", "/?token=wrong", "/?token="):
         assert client.get(path).status_code == 403
@@ -82,7 +82,7 @@ def test_beyond_loopback_the_link_opens_the_store_and_nothing_else_does(client_w
     assert redirect.headers["location"] == "/other.example/"
 
 
-def test_text_of_the_store_stays_text_and_what_cannot_be_read_says_why(client_with):
+def test_stored_text_is_escaped_and_unreadable_runs_show_the_reason(client_with):
     client = client_with()
     page = client.get("/", params={"q": HOSTILE})
     policy = page.headers["content-security-policy"]
@@ -95,6 +95,6 @@ def test_text_of_the_store_stays_text_and_what_cannot_be_read_says_why(client_wi
         assert "&lt;img" in text
     list_page = pages[1]
     assert "broken/20260101T000000.000" in list_page
-    assert "not a test&#39;s spec" in list_page
+    assert "invalid test spec" in list_page
     for time in RUNS.values():
         assert f'href="/runs/register/{time}"' in list_page

@@ -1,4 +1,4 @@
-"""No page reads a file through a link that leads out of the results directory."""
+"""No page reads a file through a link that points outside the results directory."""
 
 import contextlib
 import os
@@ -80,7 +80,7 @@ def assert_stays_inside(results, opened, *more_pages):
         "logs", "logs/n1.log", "report.html",
     ],
 )  # fmt: skip
-def test_files_of_a_run(results, opened, name, running):
+def test_linked_run_files_are_not_read(results, opened, name, running):
     move_and_link(results / RUN / name, results.with_name("results-outside"))
     if running and name != "result.json":
         (results / RUN / "result.json").unlink()
@@ -89,16 +89,16 @@ def test_files_of_a_run(results, opened, name, running):
 
 
 @pytest.mark.parametrize("name", ["drill.json", "experiment.json", "hunt.json"])
-def test_records_and_runs_of_drills_experiments_and_hunts(results, opened, name):
+def test_linked_records_and_runs_of_campaigns_are_not_read(results, opened, name):
     shutil.copytree(results / RUN, results / "group" / "runs" / "a")
     (results / "group" / name).write_text("{}")
     for linked in (name, "runs"):
         move_and_link(results / "group" / linked, results.with_name("results-outside"))
     assert_stays_inside(results, opened)
-    assert f"{name} is a link" in client_of(results).get("/").text
+    assert f"{name} was not read, because it is a link" in client_of(results).get("/").text
 
 
-def test_a_loop_does_not_hide_a_link(results, opened):
+def test_symlink_loop_does_not_bypass_the_check(results, opened):
     move_and_link(results / RUN / "other.txt", results.with_name("results-outside"))
     (results / "loop").symlink_to("loop")
     assert_stays_inside(results, opened, f"/files/loop/%2e%2e/{RUN}/other.txt")

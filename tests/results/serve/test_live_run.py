@@ -18,7 +18,7 @@ from splitbrain.results.store_index import StoreIndex
 from splitbrain.runner.stop_on_anomaly import watch_stored_run
 
 
-def test_figures_are_those_of_all_operations_whatever_is_forgotten():
+def test_figures_stay_accurate_when_steps_are_merged():
     stream = random.Random(7)
     ends = sorted(stream.randrange(300 * 10**9) for _ in range(20_000))
     latencies = [int(10 ** stream.uniform(5, 9)) for _ in ends]
@@ -30,7 +30,7 @@ def test_figures_are_those_of_all_operations_whatever_is_forgotten():
     assert figures.totals == tuple(outcomes.count(kind) for kind in range(3))
 
     recent = figures.recent(300 * 10**9)
-    # The last three full steps of 1.6 s.
+    # The last three complete steps of 1.6 s each.
     recent_ops = [n for n, end in enumerate(ends) if 294.4e9 <= end < 299.2e9]
     assert 0.7 < recent.rate / (sum(outcomes[n] == 0 for n in recent_ops) / 4.8) < 1.4
     for measured, share in ((recent.p50_ns, 50), (recent.p99_ns, 99)):
@@ -55,7 +55,7 @@ EVENTS = [
 
 
 def write(writer, events, first=0):
-    """One event a second."""
+    """Write one event per second."""
     for index, op in enumerate(events, first):
         writer.write(msgspec.structs.replace(op, index=index, time_ns=index * 10**9))
     writer.flush()
@@ -83,7 +83,7 @@ def test_a_growing_history_is_followed(tmp_path):
     assert [strip.name for strip in status.strips] == ["faults", "rate", "percentiles"]
 
 
-def test_the_page_of_a_run_is_live_until_it_ends(tmp_path):
+def test_page_of_a_run_is_live_until_the_run_ends(tmp_path):
     directory = create_run(tmp_path / "store", TestSpec(workload="set"))
     with JsonlWriter(directory / "history.jsonl") as writer:
         write(writer, EVENTS)
@@ -97,10 +97,10 @@ def test_the_page_of_a_run_is_live_until_it_ends(tmp_path):
             assert "n2 was killed" in text
             assert "one leader: two leaders" in text
     assert client.get(f"{address}?part=live").status_code == 204
-    assert "it never ended" in client.get(address).text
+    assert "did not finish" in client.get(address).text
 
 
-def test_a_stale_read_shows_while_the_run_goes_on(tmp_path):
+def test_stale_read_is_shown_while_the_run_is_in_progress(tmp_path):
     (tmp_path / "spec.json").write_bytes(encode_op(TestSpec(workload="register")))
     steps = [("write", 1, 1), ("write", 2, 2), ("read", None, 1)]
     events = [

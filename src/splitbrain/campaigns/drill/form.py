@@ -232,7 +232,8 @@ def _convert_value(key: str, given: Any) -> Any:
     try:
         converted = convert(value, KEYS[key])
     except ValueError as error:
-        raise ValueError(f"{given!r}: {error}") from error
+        problem = re.sub(r" - at `\$\[[^`]*`$", "", str(error))  # the value is shown in full
+        raise ValueError(f"invalid value {given!r}: {problem}") from error
     if isinstance(converted, tuple):
         seen = set()
         for item in converted:
@@ -269,7 +270,7 @@ def _read_alternative(value: Any) -> Any:
     try:
         return list(dict.fromkeys(faults_of(",".join(words))))
     except RequestError as error:
-        raise ValueError(str(error).removeprefix("--nemesis ")) from error
+        raise ValueError(str(error).replace(" for --nemesis", "", 1)) from error
 
 
 class _Reader:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -29,6 +30,7 @@ from splitbrain.campaigns.drill.form import (
     ScenarioForm,
     read_form,
 )
+from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import (
     MalformedFile,
@@ -260,6 +262,10 @@ _KEY_OF_KIND: Mapping[str, str] = {
 """Maps the kind of an unknown name to the key that contains the name."""
 
 
+_NAMED_OPTION = re.compile(r"(?:invalid value .*? for )?options? ([\w-]+)")
+_NAMED_FLAG = re.compile(r"(invalid value .*? for )?--([\w-]+)")
+
+
 def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Problem:
     """Convert an error into a ``Problem`` that points to the line of the offending key."""
     text = _one_line(error)
@@ -267,15 +273,18 @@ def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Probl
         key = _KEY_OF_KIND.get(error.kind, "")
         if f"options.{error.name}" in form.key_lines:
             key = f"options.{error.name}"
-    elif text.startswith(("option ", "options ")):
-        key = "options." + text.split(" ", 1)[1].split("=", 1)[0]
+    elif match := _NAMED_OPTION.match(text):
+        # The message has the option's standard name, but the file may use its older name.
+        names = [match[1], *(old for old, new in STANDARD_NAMES.items() if new == match[1])]
+        keys = (f"options.{name}" for name in names)
+        key = next((candidate for candidate in keys if candidate in form.key_lines), "options")
     elif isinstance(error, MalformedFile):
         key = "faults"
     elif isinstance(error, Unsupported):
         key = "faults" if text.startswith("scheduled") else "nemesis"
-    elif text.startswith("--"):  # the message names a command-line flag; in a drill it is a key
-        text = text.removeprefix("--")
-        key = text.split(" ", 1)[0]
+    elif match := _NAMED_FLAG.match(text):  # in a drill file, a flag is written as a key
+        key = match[2]
+        text = f"{match[1] or ''}{key}{text[match.end() :]}"
     line = form.key_lines.get(key, form.key_lines.get(key.split(".")[0], form.line))
     return Problem(line=line, scenario=form.name, text=text, exit_code=error.exit_code)
 

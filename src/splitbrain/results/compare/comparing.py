@@ -10,6 +10,7 @@ import numpy as np
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.verdict import Anomaly
+from splitbrain.contracts.option import standard_options
 from splitbrain.results.anomalies import findings
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.compare.fault_effects import effects_of, stretches_of
@@ -33,7 +34,7 @@ from splitbrain.results.report.page import abbreviate_band
 from splitbrain.results.report.tables import label
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import tried_faults_of
-from splitbrain.results.text import first_sentence, key_text, plural, shorten, shorten_clauses
+from splitbrain.results.text import key_text, plural, shorten, shorten_clauses
 from splitbrain.results.verdict_text import EXPLANATION_MAX, verdict_text
 
 _NO_VERDICT: Final = (
@@ -157,7 +158,8 @@ def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDif
 def _settings(run: StoredRun) -> dict[str, Any]:
     """Return the settings, keyed by their labels in the report."""
     settings = msgspec.structs.asdict(run.spec)
-    options = settings.pop("options")
+    del settings["options"]
+    options = standard_options(run.spec)
     return {
         **{
             label(name): value
@@ -213,7 +215,7 @@ def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDif
             only_first=tuple(key for key in first_keys if key not in second_keys),
             only_second=tuple(key for key in second_keys if key not in first_keys),
             example=shorten_clauses(
-                first_sentence((first_anomalies or second_anomalies)[0].explanation),
+                (first_anomalies or second_anomalies)[0].explanation,
                 EXPLANATION_MAX,
             ),
         )

@@ -13,7 +13,7 @@ status for each run, which must be consistent with the status of its scenario:
 >>> [(case.name, case.status) for case in cases_of(scenario)]
 [('seed 7', 'failed')]
 >>> symbol("failed"), figure_text("recovery_s", 3.2), figure_text("availability", 0.985)
-('✕', '3.2 s', '98.5 %')
+('✕', '3.2 s', '98.5%')
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ def figure_text(name: str, value: float) -> str:
     if not math.isfinite(value):
         return str(value)
     if name == "availability":
-        return f"{100 * value:.1f}".removesuffix(".0") + " %"
+        return f"{100 * value:.1f}".removesuffix(".0") + "%"
     return f"{count(round(value, 2))} s" if name.endswith("_s") else count(round(value, 2))
 
 

@@ -135,7 +135,8 @@ def entry_of(record: ExperimentRecord, file: str) -> Entry:
     """Build the page's entry for an experiment."""
     claim, outcome, reason = _outcome(record)
     anchor = "".join(char for char in record.name.lower() if char.isalnum() or char in "-_")
-    sentences = [f"**{outcome.capitalize()}**: {_escape(reason)}."]
+    separator = " " if outcome == "holds if" else ": "
+    sentences = [f"**{outcome.capitalize()}**{separator}{_escape(reason)}."]
     if outcome == "holds if" and record.judged:  # otherwise the reason contains the figures
         medians = _escape("; ".join(record.judged.found))
         sentences.append(f"Medians over {plural(len(record.seeds), 'seed')}: {medians}.")

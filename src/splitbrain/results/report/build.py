@@ -39,7 +39,7 @@ from splitbrain.results.report.size_limits import (
 )
 from splitbrain.results.report.tables import sites_section
 from splitbrain.results.report.template import environment, page_assets, resource
-from splitbrain.results.text import first_sentence, shorten_clauses, visible
+from splitbrain.results.text import shorten_clauses, visible
 from splitbrain.results.verdict_text import VerdictText, verdict_text
 
 _STYLES = ("report.css", "cards.css", "transactions.css")
@@ -175,7 +175,7 @@ def _cards(page: Page, budget: int) -> dict[str, Any]:
         f.anomaly for f in page.findings[page.card_count : page.card_count + _LISTED_MAX]
     ]
     listed_anomalies, _ = fit(
-        (cut(a.kind, NAME_MAX), shorten_clauses(first_sentence(a.explanation), _LINE_MAX))
+        (cut(a.kind, NAME_MAX), shorten_clauses(a.explanation, _LINE_MAX))
         for a in next_anomalies
     )
     return {

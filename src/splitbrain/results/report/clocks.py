@@ -176,7 +176,7 @@ def _labels(line: Sequence[Segment], top: float) -> list[Label]:
         if segment.flip_ms:
             text = f"strobes by {_signed(segment.flip_ms)}"
         elif segment.rate:
-            text = f"drifts {segment.rate * 100:+.1f} %"
+            text = f"drifts {segment.rate * 100:+.1f}%"
         elif segment.offset_ms:
             text = _signed(segment.offset_ms)
         else:

@@ -246,7 +246,7 @@ def pack(
 ) -> tuple[str, Sample]:
     """Encode operations as at most ``budget`` bytes of base64, and return it with the sample.
 
-    Values are truncated until they fit. Once they would be too short to tell apart, the sample is
+    Values are truncated until they fit. Once they would be too short to distinguish, the sample is
     reduced instead.
 
     Args:

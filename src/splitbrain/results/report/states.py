@@ -157,7 +157,7 @@ def _scope_text(data: Mapping[str, Any]) -> str:
         return ""
     observations = plural(left_out, "earlier observation")
     exception_clause = (
-        f", except for {observations} that could not be explained either" if left_out else ""
+        f", except for {observations} that no order can explain either" if left_out else ""
     )
     return (
         f"This considers all {plural(call_count, 'operation')} on this object up to that "

@@ -13,6 +13,7 @@ import msgspec
 
 from splitbrain.checkers.time_text import shorten_times
 from splitbrain.checkers.verdict import Result
+from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import distance_ms, site_of
 from splitbrain.history.history import History
@@ -80,7 +81,7 @@ def _figure(name: str, value: Any, budget: int = _VALUE_MAX) -> str:
         return {True: "yes", False: "no", None: "\u2013"}[value]
     if isinstance(value, int | float) and abbreviate(value) is value:
         if name.endswith("share") and 0 <= value <= 1:
-            return f"{value * 100:.1f} %"
+            return f"{value * 100:.1f}%"
         return count(value) if value == value and abs(value) != float("inf") else str(value)
     if isinstance(value, str):
         return cut(value, budget)
@@ -269,12 +270,14 @@ def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fiel
 
 
 def spec_rows(spec: TestSpec | None) -> Pairs:
+    if spec is None:
+        return []
     rows: Pairs = []
-    for name, value in msgspec.structs.asdict(spec).items() if spec is not None else ():
+    for name, value in msgspec.structs.asdict(spec).items():
         if name == "options":
             rows += [
                 (f"option {cut(key_text(k), NAME_MAX)}", value_text(abbreviate(v, _VALUE_MAX)))
-                for k, v in value.items()
+                for k, v in standard_options(spec).items()
             ]
         elif name == "schedule":
             rows += [(name, f"{len(value)} faults at fixed times")] if value else []

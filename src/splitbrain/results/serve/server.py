@@ -70,7 +70,7 @@ def serve_store(
     """
     if not store.is_dir():
         raise RequestError(
-            f"{store}: no such directory. Specify the results directory with --store DIR"
+            f"{store}: no such directory. Specify the results directory with --results-dir DIR"
         )
     with _listen(host, port) as listener:
         address, port = listener.getsockname()[:2]

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
@@ -184,7 +185,7 @@ def _run_fields(files: _Files) -> dict[str, Any]:
     except MalformedFile as error:
         raise _Unreadable(f"spec.json: {error.problem}") from error
     except NewerStore as error:
-        raise _Unreadable(str(error).removeprefix(f"{directory}: ")) from error
+        raise _Unreadable(str(error).removeprefix(f"{directory} was ")) from error
     names = os.listdir(directory)
     job = read_ci_job(directory) if CI_FILE in names and files.has(CI_FILE) else None
     fields = {
@@ -224,13 +225,13 @@ def _settings_text(spec: TestSpec) -> str:
     has_drawn_options = RotationOptions.of(spec).rotation is not None
     options = (
         f"{name}={value}"
-        for name, value in sorted(spec.options.items())
+        for name, value in sorted(standard_options(spec).items())
         if not has_drawn_options and name not in _ADDRESS_OPTIONS
     )
     parts = (
         plural(len(spec.nodes), "node"),
         plural(spec.concurrency, "worker"),
-        f"{spec.rate_hz:g}/s" if spec.rate_hz else "no rate limit",
+        f"{spec.rate_hz:g} ops/s" if spec.rate_hz else "no rate limit",
         f"{spec.time_limit_s:g} s",
         spec.topology,
         *options,

@@ -20,7 +20,7 @@ def find_series(store: Path, name: str, *, system: str = "") -> list[Series]:
     """
     if not store.is_dir():
         raise RequestError(
-            f"{store}: no such directory. Specify the results directory with --store DIR"
+            f"{store}: no such directory. Specify the results directory with --results-dir DIR"
         )
     index = StoreIndex(store)
     index.refresh()

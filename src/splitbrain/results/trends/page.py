@@ -2,7 +2,7 @@
 
 A chart has a column for each run, oldest on the left, that links to the run in ``splitbrain
 serve``. Failing runs have a tall mark, passing runs a short one and undecided runs a hollow one, so
-they can be told apart without color. The page is self-contained and needs no JavaScript.
+they can be distinguished without color. The page is self-contained and needs no JavaScript.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ def settings_text(series: Series) -> str:
         return f"{entry.kind} {entry.name}"
     tested = " on ".join(filter(None, (entry.name, entry.system)))
     faults = and_list(sorted(entry.faults)) if entry.faults else "no faults"
-    bug = f"bug {entry.bug}" if entry.bug else ""
+    bug = f"seeded bug {entry.bug}" if entry.bug else ""
     return ", ".join(filter(None, (tested, entry.substrate, faults, bug, entry.settings)))
 
 
