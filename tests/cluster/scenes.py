@@ -1,19 +1,24 @@
-"""Tests as text: requests and replies of ``cluster.messages``, one on each line.
+"""Text-based tests ("scenes") with one request from ``cluster.messages`` per line.
 
-Lines are executed, and the indented lines below each one are its effects.  An empty line begins a
-new world, ``#`` a comment.  ``--rewrite`` replaces the effects by the current ones, so a new scene
-needs only the lines.
+Each unindented line is executed, and the indented lines below it are its expected effects. An empty
+line resets the state, and ``#`` starts a comment. ``--rewrite`` replaces the expected effects with
+the actual ones, so a new scene only needs its input lines.
 
-A request is its name and its fields, in order or by name; a name without value is ``True``:
+A request is written as its name followed by positional or named fields. A field name without a
+value means ``True``:
 
     Prewrite k=1,delete:l 10 ttl_ms=5 use_async_commit
 
-    k, k=value, delete:k, k?exist   a mutation; the first key is the primary, unless ``primary`` is
-    given !k                              a key that must not exist x*300, -                        a
-    long value, an empty one two_words                       a text 5ms+7, max
-    timestamps 1:a..m@3                        region 1 of [a, m), version 3, with peers on stores 1 to
-    3 2                               a peer or a store, by its number (Locked (k p 10 ttl_ms=5))      a
-    nested struct; with its name if several kinds are possible
+Values have this syntax:
+
+    k, k=value, delete:k, k?exist   a mutation; the first key is the default ``primary``
+    !k                              a key that must not exist
+    x*300, -                        a long value, an empty value
+    two_words                       text with spaces
+    5ms+7, max                      timestamps
+    1:a..m@3                        region 1, covering [a, m), version 3, on stores 1 to 3
+    2                               a peer or a store, by its id
+    (Locked (k p 10 ttl_ms=5))      a nested struct, named if several types are possible
 """
 
 from __future__ import annotations
@@ -33,7 +38,7 @@ from splitbrain.cluster.messages.region import Context, Epoch, Peer, Region, Reg
 from splitbrain.cluster.mvcc.codec import TS_MAX
 
 MS = 1 << 18
-"""One millisecond of an oracle's timestamp."""
+"""One millisecond as an oracle timestamp."""
 KINDS = {
     kind.__name__: kind
     for kinds in (
@@ -49,7 +54,7 @@ LOCKING = (txn.Prewrite, txn.PessimisticLock)
 
 
 def check(path: Path, request: pytest.FixtureRequest, play: Callable[[str], str]) -> None:
-    """Compare a scene with its file; with ``--rewrite``, update the file."""
+    """Compare a scene's output with its file or, with ``--rewrite``, update the file."""
     text = path.read_text()
     if request.config.getoption("--rewrite"):
         path.write_text(play(text))
@@ -58,20 +63,20 @@ def check(path: Path, request: pytest.FixtureRequest, play: Callable[[str], str]
 
 
 def play(text: str, begin: Callable[[], Any], run: Callable[[Any, str], list[str]]) -> str:
-    """The text of a file with the current effects of its lines."""
-    world, lines = begin(), list[str]()
+    """Run a scene, and return its text with the actual effects of each line."""
+    state, lines = begin(), list[str]()
     for line in text.splitlines():
         if line.startswith("  "):
             continue
         lines.append(line)
         if not line:
-            world = begin()
+            state = begin()
         elif line[0] != "#":
-            lines += [f"  {effect}" for effect in run(world, line)]
+            lines += [f"  {effect}" for effect in run(state, line)]
     return "\n".join(lines) + "\n"
 
 
-# -- from text -----------------------------------------------------------------------------------
+# -- parsing -------------------------------------------------------------------------------------
 
 
 def number(text: str) -> int:
@@ -81,7 +86,7 @@ def number(text: str) -> int:
     return int(milliseconds) * MS + int(logical or 0) if "ms" in text else int(text)
 
 
-def octets(text: str) -> bytes:
+def parse_bytes(text: str) -> bytes:
     piece, is_repeated, count = text.partition("*")
     return b"" if text == "-" else piece.encode() * (int(count) if is_repeated else 1)
 
@@ -92,8 +97,8 @@ def mutation(text: str) -> txn.Mutation:
     kind, key, value, assertion = match.groups()
     return txn.Mutation(
         txn.MutationKind[(kind or "put").upper()],
-        octets(key),
-        octets(value or "v"),
+        parse_bytes(key),
+        parse_bytes(value or "v"),
         txn.Assertion[(assertion or "none").upper()],
     )
 
@@ -112,12 +117,12 @@ PARSERS: dict[Any, Callable[[str], Any]] = {
     bool: bool,
     float: float,
     str: lambda text: text.replace("_", " "),
-    bytes: octets,
+    bytes: parse_bytes,
     txn.Mutation: mutation,
     Region: region,
     Peer: lambda text: Peer(int(text), int(text)),
     StoreMeta: lambda text: StoreMeta(int(text), f"n{text}"),
-    tuple[bytes, bool]: lambda text: (octets(text.lstrip("!")), text[0] == "!"),
+    tuple[bytes, bool]: lambda text: (parse_bytes(text.lstrip("!")), text[0] == "!"),
     tuple[bytes, bytes]: lambda text: tuple(part.encode() for part in text.split("..")),
     tuple[int, int]: lambda text: tuple(map(number, text.split(":"))),
 }
@@ -143,7 +148,7 @@ def split(text: str, separator: str) -> list[str]:
 
 
 def parse(line: str, kind: Any = None) -> Any:
-    """A struct: its name, unless ``kind`` is given, and its fields in order or by name."""
+    """Parse a struct from its name (omitted if ``kind`` is given) and its fields."""
     parts = split(line, " ")
     if kind is None:
         kind = KINDS[parts.pop(0)]
@@ -168,11 +173,11 @@ def parse(line: str, kind: Any = None) -> Any:
     return kind(**values)
 
 
-# -- to text -------------------------------------------------------------------------------------
+# -- formatting ----------------------------------------------------------------------------------
 
 
 def show(value: Any) -> str:
-    """A struct's fields without those that have their defaults; for messages also the name."""
+    """Format a value. A struct shows its non-default fields and, if it is a message, its name."""
     if isinstance(value, Region):
         range_ = f"{value.start.decode()}..{value.end.decode()}"
         return f"{value.id}:{range_}@{value.epoch.version}"

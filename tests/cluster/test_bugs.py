@@ -1,4 +1,4 @@
-"""The description of every seeded bug, and the classes that it changes; see also ``tests/finds``."""
+"""The metadata of every seeded bug, and the classes that it replaces. See also ``tests/finds``."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ REPLACEABLE_CLASSES = (
     *(Raft, Peer, Changes, Reads, Mvcc, Oracle, Tso),
     *(RawClient, TxnClient, Committer, Resolver, Snapshot, GarbageDriver),
 )
-"""The classes of nodes and clients that bugs may replace."""
+"""The node and client classes that bugs may replace."""
 
 
 @pytest.mark.parametrize("name", all_bugs())
-def test_a_bug_has_its_file_its_story_and_an_effect(name: str) -> None:
+def test_bug_has_its_own_module_and_metadata_and_replaces_a_class(name: str) -> None:
     described_class, *other_classes = all_bugs()[name]
     module = sys.modules[described_class.__module__]
     assert module.__name__.endswith("." + name.replace("-", "_"))
@@ -43,12 +43,12 @@ def test_a_bug_has_its_file_its_story_and_an_effect(name: str) -> None:
     assert changed_classes == {described_class, *other_classes}
 
 
-def test_several_bugs_of_one_class_are_joined() -> None:
+def test_bugs_in_the_same_class_are_combined() -> None:
     names = ("ack-on-append", "append-no-fsync", "lease-from-response")
     joined = with_bugs(Raft, names)
     assert all(issubclass(joined, all_bugs()[name][0]) for name in names)
 
 
-def test_an_unknown_bug_gets_the_nearest_names() -> None:
+def test_unknown_bug_error_suggests_similar_names() -> None:
     with pytest.raises(UnknownName, match="local-leader-read"):
         with_bugs(Peer, ("local-leader-reads",))

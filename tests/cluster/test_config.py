@@ -1,4 +1,4 @@
-"""The store's configuration: invalid values, and the effect of knobs."""
+"""The store's configuration: validation, and the effect of options."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_scale_multiplies_all_protocol_times():
         assert raft.lease_ns == int(2e9 * scale)
 
 
-def test_a_lease_that_no_clock_could_keep_is_refused():
+def test_lease_that_is_unsafe_without_drift_is_rejected():
     assert config(lease_reads=True).lease_drift_bound == pytest.approx(0.137, abs=0.001)
     with pytest.raises(RequestError, match="lease-reads"):
         config(lease_reads=True, lease_s=2.7)
@@ -45,17 +45,19 @@ def test_a_lease_that_no_clock_could_keep_is_refused():
         ({"assertions_off": ("commit-beyond-lost",)}, "did you mean commit-beyond-last"),
     ],
 )
-def test_what_can_never_work_is_refused_by_name(fields, name):
+def test_error_for_an_invalid_value_names_the_field(fields, name):
     with pytest.raises(RequestError, match=name):
         config(**fields)
 
 
-def test_a_node_outside_the_cluster_is_refused():
-    with pytest.raises(RequestError, match="'n4' is not one of n1, n2, n3"):
+def test_node_outside_the_cluster_is_rejected():
+    with pytest.raises(
+        RequestError, match="'n4' is not one of the configured stores: n1, n2, n3"
+    ):
         StoreConfig(node="n4", nodes=NODES)
 
 
-def test_options_become_fields_of_the_right_kind():
+def test_options_are_converted_to_their_field_types():
     changed = config().with_options(
         {
             "snapshot-every": 7,
@@ -77,7 +79,7 @@ def test_options_become_fields_of_the_right_kind():
     assert StoreConfig.from_json(changed.to_json()) == changed
 
 
-def test_every_knob_is_a_field_and_a_wrong_value_is_told():
+def test_every_option_is_a_field_and_invalid_values_are_rejected():
     assert all(hasattr(config(), name.replace("-", "_")) for name in KNOBS)
     for name, value in (
         ("snapshot-every", "often"),
@@ -88,11 +90,11 @@ def test_every_knob_is_a_field_and_a_wrong_value_is_told():
             config().with_options({name: value})
     with pytest.raises(UnknownName, match="assertion"):
         config().with_options({"assertions-off": "all"})
-    with pytest.raises(RequestError, match="snapshot_every 0"):
+    with pytest.raises(RequestError, match="invalid value 0 for snapshot_every"):
         config().with_options({"snapshot-every": 0})
 
 
-def test_a_malformed_file_is_told_in_one_line():
+def test_malformed_json_produces_a_one_line_error():
     for data in (b"{", b'{"node": 1, "nodes": []}', b"{}"):
         with pytest.raises(RequestError, match="store configuration") as error:
             StoreConfig.from_json(data)

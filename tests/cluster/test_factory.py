@@ -1,4 +1,4 @@
-"""A store and a member of the placement driver in one node, and how messages reach them."""
+"""A node with both a store and a PD member, and how messages are routed to them."""
 
 from __future__ import annotations
 
@@ -14,65 +14,67 @@ from splitbrain.cluster.messages.pd_types import PdNotLeader
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.testbed import Program
 
-from .store.world import World, put
+from .store.cluster import StoreCluster, put
 
 MEMBER = PdConfig(node="n1", nodes=("n1",))
 
 
-def control(world: World, node: str, verb: str) -> Any:
-    return world.loop.run_until_complete(world.hosts[node].control(verb, {}))
+def control(cluster: StoreCluster, node: str, verb: str) -> Any:
+    return cluster.loop.run_until_complete(cluster.hosts[node].control(verb, {}))
 
 
 @pytest.fixture
-def world() -> World:
-    """Two stores, the first with the only member of PD; each role has a seeded bug with a probe."""
+def cluster() -> StoreCluster:
+    """Two stores, with the only PD member on the first. Both roles have a seeded bug."""
     bugs = {"bugs": ("tso-batch-overlap",)}
-    world = World(("n1", "n2"), pd=("n1",), pd_options=bugs, bugs=("local-leader-read",))
-    world.start()
-    put(world, b"k")
-    return world
+    cluster = StoreCluster(
+        ("n1", "n2"), pd=("n1",), pd_options=bugs, bugs=("local-leader-read",)
+    )
+    cluster.start()
+    put(cluster, b"k")
+    return cluster
 
 
-def test_each_gets_what_is_for_it(world: World) -> None:
-    """Also messages within the node: both stores are registered at the member."""
+def test_messages_are_routed_to_the_store_or_the_pd_member(cluster: StoreCluster) -> None:
+    """This includes messages within a node, so both stores register with the member."""
     for _ in range(2):
-        assert world.call("n1", Tso(2)).error is None
-    assert world.call(world.leader(), RawGet(b"k")).value == b"v"
-    stores = world.stores.values()
-    assert world.run_ms(5000, lambda: all(s.status()["pd"]["registered"] for s in stores))
-    status = control(world, "n1", "status")
+        assert cluster.call("n1", Tso(2)).error is None
+    assert cluster.call(cluster.leader(), RawGet(b"k")).value == b"v"
+    stores = cluster.stores.values()
+    assert cluster.run_ms(5000, lambda: all(s.status()["pd"]["registered"] for s in stores))
+    status = control(cluster, "n1", "status")
     assert status["member"]["serves"]
     assert {"tso-batch-overlap", "local-leader-read"} <= status["probes"].keys()
-    assert control(world, "n1", "regions") != control(world, "n1", "pd-regions")
+    assert control(cluster, "n1", "regions") != control(cluster, "n1", "pd-regions")
 
 
-def test_what_is_sent_to_the_own_node_comes_in_a_later_turn(world: World) -> None:
-    transport, sent_before = world.stores["n1"].env.transport, world.sent
-    transport.send("n1", object())  # it has an unknown type, and the sender does not fail
+def test_message_to_the_same_node_is_delivered_in_a_later_turn(cluster: StoreCluster) -> None:
+    transport, sent_before = cluster.stores["n1"].env.transport, cluster.sent
+    transport.send("n1", object())  # an invalid message does not fail the sender
     with pytest.raises(Exception, match="object"):
-        world.run_ms(1)
-    assert world.sent == sent_before
+        cluster.run_ms(1)
+    assert cluster.sent == sent_before
 
 
-def test_where_no_member_is_requests_to_it_are_refused(world: World) -> None:
-    assert world.call("n2", Tso()) == TsoReply(error=PdNotLeader())
-    with pytest.raises(ValueError, match="no member"):
-        control(world, "n2", "pd-campaign")
+def test_node_without_a_pd_member_rejects_pd_requests(cluster: StoreCluster) -> None:
+    assert cluster.call("n2", Tso()) == TsoReply(error=PdNotLeader())
+    with pytest.raises(ValueError, match="not a member of the placement driver"):
+        control(cluster, "n2", "pd-campaign")
 
 
-def test_a_node_may_have_no_store() -> None:
-    world = World(("n1",))
+def test_node_can_run_without_a_store() -> None:
+    cluster = StoreCluster(("n1",))
     program = Program(name="pd", build=partial(build_node, None, MEMBER))
-    world.loop.run_until_complete(world.hosts["n1"].start(program))
-    world.run_ms(5000)
-    status = control(world, "n1", "status")
+    cluster.loop.run_until_complete(cluster.hosts["n1"].start(program))
+    cluster.run_ms(5000)
+    status = control(cluster, "n1", "status")
     assert (status["role"], status["leader"]) == ("pd", "n1")
-    assert control(world, "n1", "regions") == {"regions": []}
+    assert control(cluster, "n1", "regions") == {"regions": []}
     with pytest.raises(ValueError, match="no store"):
-        control(world, "n1", "campaign")
-    world.hosts["n1"]._pass_message("client-1", GetMembers())
-    world.run_ms(5)
-    assert world.replies["client-1"].leader == "n1"
-    world.hosts["n1"]._pass_message("client-2", RawGet(b"k"))
-    with pytest.raises(TypeError, match="n1 has no store for a RawGet"):
-        world.run_ms(5)
+        control(cluster, "n1", "campaign")
+    cluster.hosts["n1"]._pass_message("client-1", GetMembers())
+    cluster.run_ms(5)
+    assert cluster.replies["client-1"].leader == "n1"
+    cluster.hosts["n1"]._pass_message("client-2", RawGet(b"k"))
+    with pytest.raises(TypeError, match="n1 has no store to handle a RawGet"):
+        cluster.run_ms(5)

@@ -1,6 +1,7 @@
-"""After a kill of the leader the cluster serves again within a few election timeouts.
+"""After the leader is killed, the cluster serves requests again within a few election timeouts.
 
-Measured by ``benchmarks/failover.py`` in virtual time; the benchmark itself measures real machines.
+These tests run ``benchmarks/failover.py`` in virtual time. The benchmark itself measures real
+machines.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ def check_seeds(failover: ModuleType, store: Path, seeds: range, kills: int) -> 
     assert max(gaps) <= 5 * T_S
 
 
-def test_a_killed_leader_is_replaced_in_time(failover: ModuleType, tmp_path: Path) -> None:
+def test_killed_leader_is_replaced_in_time(failover: ModuleType, tmp_path: Path) -> None:
     check_seeds(failover, tmp_path, range(1, 2), kills=2)
 
 
 @pytest.mark.deep
-def test_a_killed_leader_is_replaced_in_time_by_every_seed(
+def test_killed_leader_is_replaced_in_time_for_many_seeds(
     failover: ModuleType, tmp_path: Path
 ) -> None:
     check_seeds(failover, tmp_path, range(1, 21), kills=10)
@@ -51,7 +52,7 @@ def test_a_killed_leader_is_replaced_in_time_by_every_seed(
 
 @pytest.mark.deep
 @pytest.mark.processes
-def test_killed_processes_are_replaced_too(failover: ModuleType, tmp_path: Path) -> None:
+def test_killed_leader_process_is_replaced(failover: ModuleType, tmp_path: Path) -> None:
     sentence, gaps = failover.measure(failover.spec_of("local", 1, 3), tmp_path)
     assert sentence.startswith("VALID"), sentence
     assert len(gaps) == 3
@@ -59,13 +60,14 @@ def test_killed_processes_are_replaced_too(failover: ModuleType, tmp_path: Path)
     assert max(gaps) < float("inf")
 
 
-def test_a_gap_ends_with_a_success_under_another_leader(failover: ModuleType) -> None:
+def test_gap_ends_at_the_first_success_under_a_new_leader(failover: ModuleType) -> None:
     second = 1_000_000_000
     value = {"id": "k", "targets": ["n1"], "parameters": {"leader": "n1"}}
     ops = [
         Op(time_ns=6 * second, process=NEMESIS, type="info", f="start-kill", value=value),
         Op(time_ns=6 * second + 1, process=0, type="invoke", f="read", key=0),
-        Op(time_ns=6 * second + 2, process=0, type="ok", f="read", key=0),  # the old leader's
+        # From the old leader
+        Op(time_ns=6 * second + 2, process=0, type="ok", f="read", key=0),
         Op(time_ns=6 * second + 3, process=NEMESIS, type="info", f="start-kill", value=value),
         Op(time_ns=8 * second - 1, process=0, type="invoke", f="read", key=0),
         Op(time_ns=8 * second, process=0, type="ok", f="read", key=0),

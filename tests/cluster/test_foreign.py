@@ -1,4 +1,4 @@
-"""The client against a cluster that is not minitikv; see ``rpc.stand_in``."""
+"""The client against a TiKV-compatible cluster that is not minitikv. See ``rpc.stand_in``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEWEST = 2**64 - 1
 
 
 @pytest.mark.parametrize("bounds", [(), (b"c", b"e")])
-def test_a_scan_downwards_from_the_open_end_gives_all(bounds: Sequence[bytes]) -> None:
+def test_unbounded_reverse_scan_returns_all_keys(bounds: Sequence[bytes]) -> None:
     keys = {letter.encode(): b"1" for letter in "abcdef"} | {b"\xff" * 20: b"1"}
 
     async def main() -> None:
@@ -42,19 +42,19 @@ def test_a_scan_downwards_from_the_open_end_gives_all(bounds: Sequence[bytes]) -
     asyncio.run(main())
 
 
-def test_a_swap_to_nothing_is_refused_before_it_stores_an_empty_value() -> None:
+def test_cas_delete_is_rejected_instead_of_storing_an_empty_value() -> None:
     async def main() -> None:
         stand_in = StandIn()
         async with served(stand_in) as address, connect([address]) as client:
             await client.raw.cas(b"k", None, b"v")
-            with pytest.raises(Definite, match="TiKV removes no key by compare-and-swap"):
+            with pytest.raises(Definite, match="TiKV cannot delete a key by compare-and-swap"):
                 await client.raw.cas(b"k", b"v", None)
             assert stand_in.raw == {b"k": b"v"}
 
     asyncio.run(main())
 
 
-def test_a_cluster_that_speaks_tls(tmp_path: Path) -> None:
+def test_client_connects_to_a_cluster_with_tls(tmp_path: Path) -> None:
     ca, ca_key = certificate(tmp_path, "server")
     cert, key = certificate(tmp_path, "client")
     credentials = grpc.ssl_server_credentials(
@@ -69,12 +69,15 @@ def test_a_cluster_that_speaks_tls(tmp_path: Path) -> None:
                 await client.raw.put(b"k", b"v")
             assert stand_in.raw == {b"k": b"v"}
             for tls, message in (
-                (None, "listens: if it wants TLS"),
-                (Tls(ca=str(cert), cert=str(cert), key=str(key)), "does its certificate fit"),
+                (None, "accepts TCP connections; if it requires TLS"),
+                (
+                    Tls(ca=str(cert), cert=str(cert), key=str(key)),
+                    "check that its certificate is signed by",
+                ),
             ):
                 with pytest.raises(HostError, match=message):
                     async with connect([address], tls=tls, timeout_s=0.2):
-                        raise AssertionError("it must not be reached")
+                        raise AssertionError("the connection should have failed")
 
     asyncio.run(main())
 
@@ -82,11 +85,13 @@ def test_a_cluster_that_speaks_tls(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("files", "message"),
     [
-        ({"ca": "none.pem"}, "ca 'none.pem' cannot be read"),
-        ({"ca": __file__}, "holds no PEM"),
-        ({"ca": __file__, "cert": __file__}, "cert is given without key"),
+        ({"ca": "none.pem"}, "cannot read the TLS ca file 'none.pem'"),
+        ({"ca": __file__}, "is not in PEM format"),
+        ({"ca": __file__, "cert": __file__}, "cert file is set, but the key file is not"),
     ],
 )
-def test_files_that_are_no_certificates_are_named(files: dict[str, str], message: str) -> None:
+def test_error_for_an_invalid_certificate_names_the_file(
+    files: dict[str, str], message: str
+) -> None:
     with pytest.raises(RequestError, match=message):
         Tls(**files).credentials()

@@ -106,7 +106,7 @@ class Shells:
         elif self._pd is not None:
             self._pd.on_message(sender, message)
         elif type(message) is not PdRaftBatch:
-            Waiting(self._transport, sender, message).refuse(PdNotLeader())
+            Waiting(self._transport, sender, message).reject(PdNotLeader())
 
     def status(self) -> Mapping[str, Any]:
         """Return the store's status, with the PD member's status under ``member``.

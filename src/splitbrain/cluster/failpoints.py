@@ -56,8 +56,7 @@ PD_POINTS: Mapping[str, str] = {
     "pd-after-apply": "a committed command has been applied and acknowledged",
     "pd-became-leader": "a member has become the leader but has not served any request yet",
     "pd-before-window": "the upper bound for timestamps is about to be appended to the log",
-    "pd-window-saved": "a new upper bound for timestamps is durable, but no timestamp above the previous bound "
-    "has been allocated",
+    "pd-window-saved": "a new upper bound for timestamps is durable, but has not been used yet",
     "pd-before-timestamp": "timestamps have been reserved but not yet returned to the client",
     "pd-before-step": "an operator's next step is about to be sent to a region's leader",
 }

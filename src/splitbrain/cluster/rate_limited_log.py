@@ -47,7 +47,7 @@ class RateLimitedLog:
             f"{text} (similar warnings suppressed: {suppressed})" if suppressed else text
         )
 
-    def warn_refused(self, request: Any, error: Any) -> None:
+    def warn_rejected(self, request: Any, error: Any) -> None:
         """Log a warning if a request was rejected with an ``error`` that the client caused."""
         name, context = type(request).__name__, request.context
         if isinstance(error, EntryTooLarge):

@@ -1,13 +1,13 @@
-"""The transactional state of one region without a store: requests are decided and applied at once.
+"""One region's transactional state without a store. Requests are decided and applied immediately.
 
-Its scenes may have these lines, and requests as in ``tests.cluster.scenes``:
+In addition to the requests of ``tests.cluster.scenes``, its scenes can use these commands:
 
-    write k,delete:l 10 12   a whole transaction, prewritten and committed
-    max_ts 70                there was a read at 70 in another region
-    hold REQUEST             the request is decided, and its writes are not applied yet
-    collect 41               garbage collection up to this safe point
-    once REQUEST             the request is not repeated, because its second reply would differ
-    lose k@21                this record is removed, as on a replica that has collected it
+    write k,delete:l 10 12   prewrite and commit a whole transaction
+    max_ts 70                simulate a read at timestamp 70 in another region
+    hold REQUEST             decide the request without applying its writes
+    collect 41               collect garbage up to this safe point
+    once REQUEST             do not repeat the request, because its second reply would differ
+    lose k@21                remove this record, as on a replica that has collected it
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from tests.cluster.scenes import number, parse, show
 
 
 class Bench:
-    """One region.  ``ask`` serves any request; the other methods are shorthands."""
+    """One region. ``ask`` serves any request, and the other methods are shorthands."""
 
     def __init__(self) -> None:
         self.mvcc, self.state, self.memory = Mvcc(), Columns(), ConcurrencyManager()
@@ -47,10 +47,10 @@ class Bench:
         return self.apply(request).reply
 
     def apply(self, request: Any, *, once: bool = False) -> Decision:
-        """Decide and apply a request; repeated, it must have the same reply and change nothing."""
+        """Decide and apply a request, and check that it is idempotent."""
         decision = self.decide(request)
         self.state.apply(decision.writes)
-        # CheckTxnStatus reports its own action, which it does not repeat.
+        # CheckTxnStatus reports the action that it took, which differs the second time.
         if not once and not isinstance(request, txn.CheckTxnStatus):
             max_ts = self.memory.max_ts
             second_decision = self.decide(request)
@@ -84,7 +84,7 @@ class Bench:
 
 
 def run(bench: Bench, line: str) -> list[str]:
-    """Carry out one line, and return its effects."""
+    """Execute one line, and return its effects."""
     verb, rest = line.split(maxsplit=1)
     if verb == "max_ts":
         bench.memory.raise_max_ts(number(rest))
@@ -109,7 +109,7 @@ def run(bench: Bench, line: str) -> list[str]:
 
 
 def effects(bench: Bench, request: Any, *, once: bool) -> list[str]:
-    """The reply, the writes, and the changes of the store's memory."""
+    """Return the reply, the writes, and the changes to the concurrency manager."""
     max_ts = bench.memory.max_ts
     if isinstance(request, READS):
         lines = [show(bench.ask(request))]

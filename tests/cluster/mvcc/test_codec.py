@@ -1,4 +1,4 @@
-"""Keys and records as stored."""
+"""The stored encoding of keys, locks and records."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ TIMES = st.integers(0, codec.TS_MAX)
 
 
 @given(KEYS, KEYS)
-def test_encoded_keys_keep_their_order_and_none_begins_another(a: bytes, b: bytes) -> None:
+def test_encoded_keys_preserve_order_and_are_prefix_free(a: bytes, b: bytes) -> None:
     first, second = codec.encode_key(a), codec.encode_key(b)
     assert (first < second) == (a < b)
     assert first == second or not second.startswith(first)
@@ -25,7 +25,9 @@ def test_encoded_keys_keep_their_order_and_none_begins_another(a: bytes, b: byte
 
 
 @given(KEYS, KEYS, TIMES, TIMES)
-def test_versions_stand_together_the_newest_first(a: bytes, b: bytes, s: int, t: int) -> None:
+def test_versions_of_a_key_are_adjacent_and_sorted_newest_first(
+    a: bytes, b: bytes, s: int, t: int
+) -> None:
     first, second = codec.encode_key(a), codec.encode_key(b)
     one, two = codec.versioned(first, s), codec.versioned(second, t)
     assert codec.split_version(one) == (first, s)
@@ -50,7 +52,7 @@ def test_the_format_is_memcomparable(key: bytes, encoded: str) -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"12345678", b"1234567\0\xff", b"abc\0\0\0\0\1\xfa"])
-def test_what_is_no_encoded_key_is_refused(data: bytes) -> None:
+def test_invalid_encoded_key_is_rejected(data: bytes) -> None:
     with pytest.raises(ValueError, match="not an encoded key"):
         codec.decode_key(data)
 
@@ -60,7 +62,7 @@ def test_an_unbounded_range_is_not_encoded() -> None:
     assert codec.encode_bound(b"a") == codec.encode_key(b"a")
 
 
-def test_locks_and_records_come_back() -> None:
+def test_locks_and_records_round_trip() -> None:
     lock = codec.Lock(
         LockKind.PUT, b"p", 2**64 - 2, 5, b"v", 6, 7, 8, True, (b"s",), (9, 10), False
     )

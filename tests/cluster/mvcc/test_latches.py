@@ -1,4 +1,4 @@
-"""Latches against a simple model; the wait-for graph against networkx."""
+"""Latches are tested against a simple model, and the wait-for graph against networkx."""
 
 from __future__ import annotations
 
@@ -15,13 +15,11 @@ KEY_SETS = st.sets(st.sampled_from([b"a", b"b", b"c", b"d"]))
 
 
 @given(st.lists(KEY_SETS | st.integers(0, 20), max_size=40))
-def test_a_request_runs_when_no_earlier_one_wants_a_key_of_its_own(
+def test_request_runs_when_no_earlier_request_shares_a_key(
     steps: list[set[bytes] | int],
 ) -> None:
     latches = Latches()
-    queue: list[
-        tuple[int, frozenset[bytes]]
-    ] = []  # all requests with or without their latches, in order
+    queue: list[tuple[int, frozenset[bytes]]] = []  # all running and waiting requests, in order
     running: set[int] = set()
 
     def may_run() -> set[int]:
@@ -52,7 +50,7 @@ def test_a_request_runs_when_no_earlier_one_wants_a_key_of_its_own(
         assert len(latches) == len(queue)
 
 
-def test_a_number_is_used_once_at_a_time() -> None:
+def test_request_id_cannot_acquire_latches_twice() -> None:
     latches = Latches()
     latches.acquire(1, (b"k",))
     with pytest.raises(AssertionError, match="request 1"):
@@ -63,7 +61,7 @@ EDGES = st.tuples(st.integers(1, 4), st.integers(1, 4)).filter(lambda edge: edge
 
 
 @given(st.lists(st.tuples(EDGES, st.integers(0, 3), st.booleans()), max_size=40))
-def test_a_circle_is_found_if_there_is_one(
+def test_cycle_is_detected_exactly_when_there_is_one(
     steps: list[tuple[tuple[int, int], int, bool]],
 ) -> None:
     graph, now_ms = WaitGraph(ttl_ms=10), 0
@@ -95,7 +93,7 @@ def test_a_circle_is_found_if_there_is_one(
     assert len(graph) == 0
 
 
-def test_a_wait_that_is_over_is_forgotten_and_another_at_another_key_is_not() -> None:
+def test_removing_a_wait_keeps_waits_on_other_keys() -> None:
     graph = WaitGraph()
     graph.detect(WaitForEntry(1, 2, b"a"), 0)
     graph.detect(WaitForEntry(1, 2, b"b"), 0)
@@ -107,7 +105,7 @@ def test_a_wait_that_is_over_is_forgotten_and_another_at_another_key_is_not() ->
     assert graph.detect(WaitForEntry(2, 1, b"c"), 0) is None
 
 
-def test_a_finished_transaction_waits_for_nobody() -> None:
+def test_removing_a_transaction_removes_all_its_waits() -> None:
     graph = WaitGraph()
     graph.detect(WaitForEntry(1, 2, b"a"), 0)
     graph.detect(WaitForEntry(1, 3, b"b"), 0)
@@ -116,5 +114,5 @@ def test_a_finished_transaction_waits_for_nobody() -> None:
     assert graph.detect(WaitForEntry(2, 1, b"c"), 0) is None
 
 
-def test_a_keys_hash_is_the_same_everywhere() -> None:
+def test_key_hash_is_stable() -> None:
     assert key_hash(b"k") == 0x820D1636F1631D02

@@ -1,4 +1,4 @@
-"""ListRecords: every lock and record of a region, of any kind, also where a value is missing."""
+"""ListRecords returns every lock and record of a region, even if a value is missing."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def state() -> Columns:
     return bench.state
 
 
-def test_everything_is_listed() -> None:
+def test_all_locks_and_records_are_listed() -> None:
     reply = listing(state(), b"", b"", 7)
     assert reply.applied == 7
     assert [(r.key, r.commit_ts, r.start_ts, r.kind, r.value) for r in reply.records] == [
@@ -35,7 +35,7 @@ def test_everything_is_listed() -> None:
     ]
 
 
-def test_bounds_are_keys_as_users_know_them() -> None:
+def test_bounds_are_returned_as_user_keys() -> None:
     reply = listing(state(), encode_key(b"b"), encode_key(b"c"), 1)
     assert (reply.start, reply.end, reply.locks) == (b"b", b"c", ())
     assert [record.key for record in reply.records] == [b"b"]

@@ -1,4 +1,4 @@
-"""Rules that scenes do not cover: scans against point reads, garbage collection, and the contract."""
+"""Rules that the scenes do not cover: scans, garbage collection, and the interface to a store."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ KINDS = {"delete": MutationKind.DELETE, "guard": MutationKind.LOCK}
 def transactions_of(
     keys: list[bytes], *outcomes: str
 ) -> st.SearchStrategy[list[tuple[bytes, str]]]:
-    """Transactions of one key each: the key, and what they write or how they end."""
+    """Generate single-key transactions as (key, kind of write or outcome) pairs."""
     kinds = st.sampled_from(["put", "long", "delete", "guard", "rolled back", *outcomes])
     return st.lists(st.tuples(st.sampled_from(keys), kinds), max_size=14)
 
@@ -62,7 +62,7 @@ def region(transactions: list[tuple[bytes, str]]) -> Bench:
     st.integers(1, 9),
     st.booleans(),
 )
-def test_scans_and_batches_are_many_gets(
+def test_scans_and_batch_gets_agree_with_point_reads(
     transactions: list[tuple[bytes, str]],
     read_ts: int,
     low: bytes,
@@ -98,7 +98,7 @@ def test_scans_and_batches_are_many_gets(
 @given(
     transactions_of([b"a", b"b"]), st.integers(0, 150), st.integers(0, 150), st.integers(1, 3)
 )
-def test_no_read_at_or_above_the_safe_point_changes(
+def test_gc_does_not_change_reads_at_or_above_the_safe_point(
     transactions: list[tuple[bytes, str]], earlier: int, safe_point: int, keys_max: int
 ) -> None:
     bench = region(transactions)
@@ -115,25 +115,25 @@ def test_no_read_at_or_above_the_safe_point_changes(
     assert bench.state.count(Column.DEFAULT) <= bench.state.count(Column.WRITE)
 
 
-def test_a_follower_reads_without_memory_and_the_leader_checks_it() -> None:
+def test_leader_checks_in_memory_locks_for_a_follower_read() -> None:
     bench, read = Bench(), Get(b"m", 20)
     bench.memory.hold(bench.decide(parse("Prewrite m 10 use_async_commit")).memory_locks)
     assert bench.mvcc.read(read, bench.state).error is None
     assert isinstance(bench.mvcc.observe(read, bench.memory), Locked)
 
 
-def test_a_region_does_not_decide_reads() -> None:
+def test_decide_rejects_read_requests() -> None:
     bench = Bench()
     with pytest.raises(TypeError, match="not a transactional write: Get"):
         bench.mvcc.decide(Get(b"k", 1), bench.state, bench.memory, ())  # type: ignore[arg-type]
 
 
-def test_a_lock_beside_the_transactions_commit_record_is_impossible() -> None:
+def test_lock_next_to_its_own_commit_record_fails_an_assertion() -> None:
     bench = Bench()
     bench.prewrite(10, b"k")
     bench.commit(10, 12, b"k")
     bench.ask(parse("Prewrite k 10 skip_constraint_check"))
-    with pytest.raises(AssertionError, match="10 is committed at b'k'"):
+    with pytest.raises(AssertionError, match="transaction 10: it is already committed at b'k'"):
         bench.ask(BatchRollback((b"k",), 10))
 
 
@@ -147,12 +147,12 @@ def test_resolving_touches_only_latched_keys() -> None:
     assert bench.mvcc.decide(resolve, bench.state, bench.memory, keys).writes == ()
 
 
-def test_which_reads_are_below_the_safe_point() -> None:
+def test_only_snapshot_reads_older_than_the_safe_point_are_below_it() -> None:
     reads = [Get(b"k", 9), Get(b"k", 10), Get(b"k", TS_MAX), Scan(b"", b"", 9), ScanLock(9)]
     assert [below_safe_point(read, 10) for read in reads] == [True, False, False, True, False]
 
 
-def test_which_requests_need_a_fresh_max_ts() -> None:
+def test_only_async_and_one_phase_prewrites_need_max_ts() -> None:
     paths: list[dict[str, bool]] = [{}, {"use_async_commit": True}, {"try_one_pc": True}]
     assert [needs_max_ts(Prewrite((), b"k", 1, **path)) for path in paths] == [
         False,
@@ -161,7 +161,7 @@ def test_which_requests_need_a_fresh_max_ts() -> None:
     ]
 
 
-def test_memory_releases_only_the_locks_it_is_given() -> None:
+def test_concurrency_manager_releases_only_the_given_locks() -> None:
     memory = ConcurrencyManager()
     first, second = (
         Bench().decide(parse(f"Prewrite k {start_ts} use_async_commit")).memory_locks

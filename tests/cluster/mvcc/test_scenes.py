@@ -1,4 +1,4 @@
-"""Every kind of transactional request, rule by rule, in ``scenes/``; ``bench`` has their syntax."""
+"""Runs the scenes in ``scenes/``, which cover each transaction rule. ``bench`` defines the syntax."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A PD cluster without stores, on the product's simulator."""
+"""A simulated PD cluster without stores."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import pytest
 
 from splitbrain.cluster.factory import build_pd
 from splitbrain.cluster.pd.config import PdConfig
-from tests.cluster.store.world import World
+from tests.cluster.store.cluster import StoreCluster
 
 
-class PdWorld(World):
-    """``stores`` holds the running members of PD; the options are those of PdConfig."""
+class PdCluster(StoreCluster):
+    """A cluster whose ``stores`` are the running PD members. The options are those of PdConfig."""
 
     def _build(self, env: Any) -> Any:
         config = PdConfig(node=env.node, nodes=self.nodes, **self.options)
@@ -21,32 +21,34 @@ class PdWorld(World):
         return member
 
     def jump(self, node: str, seconds: float) -> None:
-        """Step the node's wall clock forward, or back."""
+        """Move the node's wall clock forward or backward."""
         self.clocks[node].skew.jump(round(seconds * 1e9))
 
     def serving_members(self) -> list[str]:
         return [name for name, node in self.stores.items() if node.status().get("serves")]
 
     def leader(self, milliseconds: float = 20_000) -> str:
-        """Run until a member serves.  Two may do so for a while; then the one of the latest term."""
-        assert self.run_ms(milliseconds, lambda: bool(self.serving_members())), "nobody serves"
+        """Run until a member is serving. If two briefly are, return the one with the later term."""
+        assert self.run_ms(milliseconds, lambda: bool(self.serving_members())), (
+            "no member is serving"
+        )
         return max(self.serving_members(), key=lambda name: self.stores[name].status()["term"])
 
     def call_leader(self, request: Any, milliseconds: float = 10_000) -> Any:
         return self.call(self.leader(), request, milliseconds)
 
-    def cluster(self) -> Any:
-        """The cluster's status, as the leader reports it."""
+    def cluster_status(self) -> Any:
+        """Return the cluster status that the leader reports."""
         return self.stores[self.leader()].status()["cluster"]
 
     def run_verb(self, verb: str, **arguments: Any) -> bool:
-        """Run a control verb on the leader, and wait a second; returns whether it was started."""
+        """Run a control verb on the leader and wait one second. Return whether it was started."""
         started: bool = self.stores[self.leader()].control(verb, arguments)["started"]
         self.run_ms(1000)
         return started
 
 
 @pytest.fixture(scope="session")
-def pd_world() -> type[PdWorld]:
+def new_pd_cluster() -> type[PdCluster]:
     """The class of simulated PD clusters."""
-    return PdWorld
+    return PdCluster

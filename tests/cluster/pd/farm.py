@@ -1,7 +1,7 @@
-"""Stores and regions without keys: they send heartbeats to PD's core and execute its steps.
+"""Model stores and regions without data, which send heartbeats to PD's core and execute its steps.
 
-A region executes a step as TiKV does: only in the epoch that the step names, and only if TiKV would
-accept it.  Steps that TiKV would refuse are listed in ``refused``.
+As in TiKV, a region executes a step only if the step is valid and names the current epoch. Steps
+that TiKV would reject are collected in ``refused``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MB = 1 << 20
 
 
 def has_quorum(region: Region, alive: set[int]) -> bool:
-    """Is a majority of its voters alive?  A joint configuration needs two majorities."""
+    """Whether a majority of the voters is alive (of both halves, in a joint configuration)."""
     for roles in ((VOTER, INCOMING), (VOTER, DEMOTING)):
         voters = [peer.store_id in alive for peer in region.peers if peer.role in roles]
         if 2 * sum(voters) <= len(voters):
@@ -36,7 +36,7 @@ def has_quorum(region: Region, alive: set[int]) -> bool:
 
 
 class Farm:
-    """``regions`` of equal size; they all start on the first ``replicas`` stores, led by store 1."""
+    """Equally sized regions that start on the first ``replicas`` stores, led by store 1."""
 
     def __init__(self, stores, regions, *, dcs=0, seed=1, loss=0.0, start=None, **options):
         self.config = PdConfig(node="n1", nodes=("n1",), **options)
@@ -70,7 +70,7 @@ class Farm:
         self.replace_pd_leader()
 
     def replace_pd_leader(self) -> None:
-        """PD gets a new leader: it has the replicated state, but no heartbeats yet."""
+        """Give PD a new leader, which has the replicated state but no heartbeats yet."""
         self.cluster = Cluster(self.config, self.state, 1, self.now_ns)
 
     def allocate_ids(self, count: int) -> int:
@@ -86,7 +86,7 @@ class Farm:
     # -- time
 
     def run(self, seconds: int) -> None:
-        """One round of heartbeats per second."""
+        """Run one round of heartbeats per second."""
         for _ in range(seconds):
             self.now_ns += SECOND
             for store_id in self.silent_s:
@@ -109,7 +109,7 @@ class Farm:
             self.cluster.regions_to_save.clear()
 
     def settle(self, seconds_max: int = 400) -> None:
-        """Run until nothing has moved for a minute; fails if regions are moved in circles."""
+        """Run until nothing has moved for a minute. Fail if regions keep moving."""
         still_s = 0
         for _ in range(seconds_max):
             moves = self.moves
@@ -130,7 +130,7 @@ class Farm:
             step = self.send_heartbeat(region, leader)
             if step is None or self.random.random() < self.loss:
                 return
-            self.carry_out(region, leader, step)
+            self.execute(region, leader, step)
 
     def send_heartbeat(self, region, leader):
         lagging = self.lagging_peers[region.id]
@@ -171,23 +171,23 @@ class Farm:
 
     # -- steps
 
-    def carry_out(self, region, leader, step) -> None:
+    def execute(self, region, leader, step) -> None:
         if isinstance(step, pd_types.StepTransferLeader):
             peer = region.peer_on(step.peer.store_id)
             if peer is None or peer.role is not VOTER:
                 self.refused.append((region, step))
                 return
             if peer.store_id not in self.alive:
-                return  # it does not answer
+                return  # the target does not respond
             self.leaders[region.id] = peer.store_id
             self.terms[region.id] += 1
         elif isinstance(step, pd_types.StepSplit):
             self.split(region, step.keys[0])
         elif isinstance(step, pd_types.StepMerge):
-            return  # as if one peer lagged for ever
+            return  # as if one peer lagged forever
         else:
             if not has_quorum(region, self.alive):
-                return  # it is proposed, but never committed
+                return  # the change is proposed, but never committed
             peers = self.peers_after(region, leader, step.changes)
             if peers is None:
                 self.refused.append((region, step))
@@ -197,12 +197,14 @@ class Farm:
             )
             epoch = Epoch(region.epoch.conf_version + count, region.epoch.version)
             self.regions[region.id] = msgspec.structs.replace(region, epoch=epoch, peers=peers)
-            assert has_quorum(self.regions[region.id], self.alive), "a step took the majority"
+            assert has_quorum(self.regions[region.id], self.alive), (
+                "a step left the region without a majority"
+            )
         self.moves += 1
         self.done_steps.append((self.now_ns // SECOND, region.id, step))
 
     def peers_after(self, region, leader, changes):
-        """The peers after the changes; None if TiKV would refuse them."""
+        """Return the peers after the changes, or None if TiKV would reject them."""
         peers = {peer.store_id: peer for peer in region.peers}
         if not changes:
             if not is_joint(region) or leader.role is DEMOTING:
@@ -268,16 +270,16 @@ class Farm:
         return [store_ids.count(store_id) for store_id in sorted(self.silent_s)]
 
     def whole(self) -> bool:
-        """Does each region have exactly the configured number of voters, and no other peers?"""
+        """Whether every region has exactly the configured number of voters, and no other peers."""
         return all(
             [peer.role for peer in region.peers] == [VOTER] * self.config.replicas
             for region in self.regions.values()
         )
 
-    # -- what an administrator does
+    # -- administration
 
     def order(self, verb: str, **arguments) -> bool:
-        """Run a control verb; returns whether it was started."""
+        """Run a control verb, and return whether it was started."""
         result = run_verb(self.cluster, self.now_ns, 0, self.allocate_ids, verb, arguments)
         if isinstance(result, bool):
             return result

@@ -1,4 +1,4 @@
-"""The options of a member of PD, and the ones that it refuses."""
+"""The options of a PD member, and their validation."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ THREE = ("n1", "n2", "n3")
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"node": "n4"}, "no member"),
+        ({"node": "n4"}, "not one of the placement driver's members"),
         ({"scale": 0.0}, "scale"),
         ({"scale": 0.0001}, "scale"),
         ({"store_down_s": 1.0}, "disconnected"),
     ],
 )
-def test_impossible_options_are_refused(options, message):
+def test_invalid_options_are_rejected(options, message):
     with pytest.raises(RequestError, match=message):
         PdConfig(**{"node": "n1", "nodes": THREE, **options})
 
 
-def test_every_knob_is_a_field_and_can_be_set_from_text():
+def test_every_option_is_a_field_and_can_be_set_from_text():
     config = PdConfig(node="n1", nodes=THREE)
     values = {"location-labels": "dc,rack", "joint-changes": "false"}
     values |= {"balance-leaders": "false", "balance-regions": "false"}

@@ -1,4 +1,4 @@
-"""The region tree and the topology's history, each compared with a simple model."""
+"""The region tree and the topology history, each tested against a simple model."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.region import Epoch, Peer, Region
 from splitbrain.cluster.pd.cluster import Topology
-from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionTree
+from splitbrain.cluster.pd.regions import Accepted, RegionInfo, RegionTree, Rejected
 
 A, B = Peer(11, 1), Peer(12, 2)
 
@@ -24,11 +24,11 @@ def info(number, start=b"", end=b"", conf=1, version=1, leader=A, term=6):
     [
         (A, 7, Accepted(False, ())),
         (B, 8, Accepted(True, ())),
-        (B, 6, Refused("term 6 is behind 7")),
+        (B, 6, Rejected("term 6 is behind 7")),
         (A, 0, Accepted(False, ())),  # a heartbeat without a term
     ],
 )
-def test_heartbeats_of_earlier_terms_are_refused(leader, term, expected):
+def test_heartbeats_from_earlier_terms_are_rejected(leader, term, expected):
     tree = RegionTree()
     tree.put(info(1, term=7))
     assert tree.put(info(1, leader=leader, term=term)) == expected
@@ -51,8 +51,8 @@ def overlaps(one, other):
 
 
 @given(st.lists(infos, max_size=25), st.lists(keys, max_size=8))
-def test_the_tree_is_a_list_without_overlaps(stream, probes):
-    """The model is a dictionary that is searched from end to end."""
+def test_tree_behaves_like_a_list_of_non_overlapping_regions(stream, probes):
+    """The model is a dictionary with linear search."""
     tree, model = RegionTree(), {}
     for new_info in stream:
         region, old = new_info.region, model.get(new_info.region.id)
@@ -62,12 +62,12 @@ def test_the_tree_is_a_list_without_overlaps(stream, probes):
             region.epoch.version < old.region.epoch.version
             or region.epoch.conf_version < old.region.epoch.conf_version
         )
-        refused = stale or any(
+        rejected = stale or any(
             r.region.epoch.version > region.epoch.version for r in overlapping
         )
         result = tree.put(new_info)
-        assert isinstance(result, Refused) == refused
-        if not refused:
+        assert isinstance(result, Rejected) == rejected
+        if not rejected:
             assert result.changed == (old is None or old.region != region)
             assert sorted(result.removed) == sorted(
                 removed.region.id for removed in overlapping

@@ -1,4 +1,4 @@
-"""Schedulers and checkers on many regions: they balance and repair them, and then stop moving them."""
+"""Schedulers and checkers balance and repair many regions, and then stop moving them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_balancing_converges(stores, joint):
 
 
 def test_running_operators_are_taken_into_account():
-    """Replies are lost, so moves take long; still, no more of them are started than are needed."""
+    """Lost replies make moves slow, but no more moves are started than are needed."""
     farm = Farm(4, 12, loss=0.85, balance_leaders=False, region_operators=16)
     farm.settle()
     added = [
@@ -65,18 +65,18 @@ def test_running_operators_are_taken_into_account():
 
 
 def test_a_region_too_large_to_help_is_not_moved():
-    """A region that is most of the data would only carry the load from store to store."""
+    """Moving a region that holds most of the data would only shift the load between stores."""
     farm = Farm(4, 1)
     farm.size = 500 * MB
     farm.run(200)
     assert farm.moves == 0
 
 
-def test_a_short_silence_moves_nothing():
+def test_short_outage_moves_nothing():
     farm = Farm(5, 10, **NO_BALANCE)
     farm.run(5)
     farm.alive.discard(3)
-    farm.run(50)  # down only after 60 s
+    farm.run(50)  # a store is only down after 60 s
     farm.alive.add(3)
     farm.run(100)
     assert farm.moves == 0
@@ -118,12 +118,14 @@ def test_an_offline_store_is_emptied_and_becomes_a_tombstone():
 
 
 @pytest.mark.parametrize("joint", [True, False])
-def test_regions_of_one_replica_are_spread_and_leave_a_store(joint):
-    """The new peer must become leader before the old one is removed, as there is no other."""
+def test_single_replica_regions_are_balanced_and_drained(joint):
+    """With no other replica, the new peer must become the leader before the old one is removed."""
     farm = Farm(4, 12, replicas=1, joint_changes=joint, loss=0.2)
     farm.state.apply(Evict(2))
     farm.settle()
-    assert farm.peers_by_store()[1] == 0, "who is there must lead"
+    assert farm.peers_by_store()[1] == 0, (
+        "a single replica on an evicted store would have to lead"
+    )
     assert spread([farm.peers_by_store()[0], *farm.peers_by_store()[2:]]) <= 3
     farm.offline(1)
     farm.settle()
@@ -133,8 +135,8 @@ def test_regions_of_one_replica_are_spread_and_leave_a_store(joint):
     assert not farm.refused
 
 
-def test_a_new_leader_of_pd_does_not_rely_on_saved_region_leaders():
-    """According to the replicated state, store 1 leads most regions, which is out of date."""
+def test_new_pd_leader_does_not_rely_on_saved_region_leaders():
+    """The replicated state is out of date, and shows store 1 leading most regions."""
     farm = Farm(3, 12, balance_regions=False)
     farm.run(100)
     for region_id, leader in farm.leaders.items():
@@ -169,7 +171,7 @@ def test_a_joint_configuration_is_left_even_if_its_leader_is_demoted():
     assert not farm.refused
 
 
-def test_a_new_leader_of_pd_first_waits_for_heartbeats_of_stores():
+def test_new_pd_leader_waits_for_store_heartbeats():
     farm = Farm(5, 10, store_down_s=30.0, **NO_BALANCE)
     farm.run(100)
     for _ in range(4):
@@ -201,7 +203,7 @@ def test_three_data_centers_hold_one_replica_each(stores):
         assert locations() == {(0, 1, 2)}
 
 
-def test_leaders_are_evicted_and_stay_away():
+def test_evicted_store_gets_no_leaders_until_the_eviction_stops():
     farm = Farm(4, 12)
     farm.settle()
     farm.order("evict-leader", store=1)
@@ -250,7 +252,7 @@ def test_control_verbs():
     assert farm.leaders[101] == 2
     assert {peer.store_id for peer in farm.regions[102].peers} == {2, 3, 4}
     assert farm.regions[100].start == b"00005"
-    assert not farm.order("split-region", **split)  # it is done already
+    assert not farm.order("split-region", **split)  # the split has already happened
     assert len(farm.regions) == 4
     outcomes = farm.cluster.status(farm.now_ns)["ended"]
     assert outcomes == {
@@ -261,7 +263,7 @@ def test_control_verbs():
 
 
 def test_balancing_ignores_regions_that_wait_for_a_merge():
-    """Operators that run there are finished, but no new ones are started."""
+    """Running operators on those regions finish, but no new ones are started."""
     waited_s = 0
     for seed in range(8):
         farm = Farm(5, 24, seed=seed, loss=0.3)
@@ -279,8 +281,8 @@ def test_balancing_ignores_regions_that_wait_for_a_merge():
     assert waited_s > 10
 
 
-def test_a_merge_ends_if_its_target_is_no_longer_a_neighbour():
-    """The target was split while the region moved to its stores: the neighbour is another one now."""
+def test_merge_is_canceled_if_its_target_is_no_longer_adjacent():
+    """The target splits while the source is moving to its stores, so the neighbor changes."""
     farm = Farm(4, 3, **NO_BALANCE)
     farm.run(3)
     operators = farm.cluster.operators
@@ -294,7 +296,7 @@ def test_a_merge_ends_if_its_target_is_no_longer_a_neighbour():
 
 
 def run_with_faults(seed):
-    """Stores die and return, replies are lost, regions split, leaders of PD change; then faults end."""
+    """Inject store failures, lost replies, splits and PD failovers, and then heal everything."""
     random = Random(seed)
     farm = Farm(6, 10, dcs=3, location_labels=("dc",), loss=0.3, seed=seed, store_down_s=20.0)
     for _ in range(25):
@@ -315,7 +317,7 @@ def run_with_faults(seed):
     farm.loss = 0.0
     farm.settle()
     assert farm.whole()
-    assert not farm.refused, "told to do what TiKV refuses"
+    assert not farm.refused, "PD sent a step that TiKV would reject"
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -325,7 +327,7 @@ def test_regions_recover_after_faults(seed):
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(2, 30))
-def test_regions_recover_after_faults_of_many_seeds(seed):
+def test_regions_recover_after_faults_for_many_seeds(seed):
     run_with_faults(seed)
 
 
@@ -345,7 +347,8 @@ def test_the_best_leader_is_up_to_date_alive_and_not_evicted():
     assert view.best_leader(RegionInfo(region, third)) == 1
 
 
-# -- operators alone ---------------------------------------------------------------------------------
+# -- operators in isolation
+# -------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -360,7 +363,7 @@ def operator(farm, *goals, kind=Kind.REGION, region_id=100):
 
 
 def next_step(farm, region_id=100):
-    """The next step for the region in its current state, without executing it."""
+    """Return the next step for the region in its current state, without executing it."""
     region = farm.regions[region_id]
     leader = region.peer_on(farm.leaders[region_id])
     info = RegionInfo(region, leader, farm.terms[region_id])
@@ -382,14 +385,14 @@ def test_a_region_has_one_operator_and_urgent_ones_replace_others(farm):
     assert next_step(farm) == StepTransferLeader(farm.regions[100].peer_on(3))
 
 
-def test_an_operator_for_another_epoch_is_refused(farm):
+def test_operator_for_another_epoch_is_rejected(farm):
     stale = msgspec.structs.replace(operator(farm, TransferLeader(2)), epoch=Epoch(9, 9))
     info = farm.cluster.regions.get(100)
     assert not farm.cluster.operators.add(stale, info, farm.now_ns)
     assert not farm.cluster.operators.add(stale, None, farm.now_ns)
 
 
-def test_a_step_is_repeated_after_a_while_not_at_once(farm):
+def test_step_is_resent_only_after_the_resend_interval(farm):
     assert add_operator(farm, TransferLeader(2))
     assert next_step(farm) is not None
     assert next_step(farm) is None
@@ -397,7 +400,7 @@ def test_a_step_is_repeated_after_a_while_not_at_once(farm):
     assert next_step(farm) is not None
 
 
-def test_a_foreign_change_ends_an_operator(farm):
+def test_unrelated_membership_change_cancels_an_operator(farm):
     """``conf_version`` has grown by more than the operator's own changes explain."""
     new_peer = Peer(farm.allocate_ids(1), 4, PeerRole.LEARNER)
     assert add_operator(
@@ -414,7 +417,7 @@ def test_a_foreign_change_ends_an_operator(farm):
     assert farm.cluster.operators.outcome_counts == {"test:stale": 1}
 
 
-def test_an_impossible_step_ends_an_operator(farm):
+def test_impossible_step_cancels_an_operator(farm):
     assert add_operator(farm, TransferLeader(2))
     region = farm.regions[100]
     farm.regions[100] = msgspec.structs.replace(
@@ -424,7 +427,7 @@ def test_an_impossible_step_ends_an_operator(farm):
     assert farm.cluster.operators.outcome_counts == {"test:stale": 1}
 
 
-def test_the_death_of_its_target_ends_an_operator(farm):
+def test_operator_is_canceled_when_its_target_store_is_down(farm):
     new_peer = Peer(farm.allocate_ids(1), 4, PeerRole.LEARNER)
     farm.alive.discard(4)
     farm.run(55)
@@ -435,7 +438,7 @@ def test_the_death_of_its_target_ends_an_operator(farm):
 
 def test_operators_time_out(farm):
     assert add_operator(farm, TransferLeader(2))
-    farm.now_ns += 19 * SECOND  # three heartbeats of 6 s are missing
+    farm.now_ns += 19 * SECOND  # three heartbeats at 6 s intervals are missed
     farm.cluster.operators.expire(farm.now_ns)
     assert farm.cluster.operators.outcome_counts == {"test:timeout": 1}
     assert add_operator(farm, TransferLeader(2))
@@ -457,7 +460,7 @@ def test_the_number_of_operators_of_a_kind_is_limited():
 
 
 def test_ranges_are_placed_on_stores_with_their_label_if_there_are_enough():
-    """Keys 0002 to 0004 belong in dc1, which has 3 of 9 stores; 0006 to 0007 in one without stores."""
+    """Keys from 0002 belong in dc1, which has 3 of 9 stores. The rule for 0006 matches no store."""
     farm = Farm(9, 8, dcs=3, location_labels=("dc",), loss=0.1)
     farm.settle()
     rules = [(b"0002", b"000350", "dc", "dc1"), (b"0006", b"0007", "dc", "nowhere")]

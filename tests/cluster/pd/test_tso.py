@@ -1,8 +1,8 @@
-"""The timestamp oracle under any interleaving of clock jumps, leader changes, and writes of the bound
-that are late, lost, or survive their leader.
+"""The timestamp oracle under arbitrary clock jumps, leader changes, and late or lost bound writes.
 
-The replicated state is modelled by one number: the bound that a majority has stored.  Only the actual
-leader may raise it; a deposed one may not, and does not know that it was deposed.
+A write of the bound may also survive its leader. The replicated state is modeled as a single
+number: the bound that a majority has saved. Only the real leader can raise it. A deposed leader
+cannot, and does not find out that it was deposed.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ steps = st.one_of(
     st.tuples(st.just("stored"), node),
     st.tuples(st.just("jump"), node, st.integers(-90_000, 90_000)),
     st.tuples(st.just("wait"), st.integers(0, 2_500)),
-    st.tuples(st.just("ask"), node, st.sampled_from([1, 2, 64, MAX_LOGICAL])),
-    st.tuples(st.just("give"), node),
+    st.tuples(st.just("request"), node, st.sampled_from([1, 2, 64, MAX_LOGICAL])),
+    st.tuples(st.just("serve"), node),
 )
 
 
@@ -57,7 +57,7 @@ class Model:
         self.check()
 
     def do_elect(self, number, survives):
-        """``survives``: the new leader's log has the bound that the old one had proposed."""
+        """Elect a leader. With ``survives``, its log has the bound that the old leader proposed."""
         if (
             self.leader is not None
             and survives
@@ -78,7 +78,7 @@ class Model:
             self.proposed_bounds[number] = bound
 
     def do_stored(self, number):
-        """The bound is committed.  One that a deposed leader proposes is not, and it is not told."""
+        """Commit the proposed bound. A deposed leader's proposal silently fails to commit."""
         if number == self.leader and self.proposed_bounds[number] is not None:
             self.stored_bound = max(self.stored_bound, self.proposed_bounds[number])
             self.oracles[number].on_saved(self.proposed_bounds[number])
@@ -90,12 +90,12 @@ class Model:
     def do_wait(self, milliseconds):
         self.now_ns += milliseconds * MS
 
-    def do_ask(self, number, count):
-        """A request that is confirmed at once, but answered later, perhaps by a deposed leader."""
+    def do_request(self, number, count):
+        """Confirm a request now. It is served later, possibly by a deposed leader."""
         if number == self.leader:
             self.confirmed_requests[number].append((count, self.step_number))
 
-    def do_give(self, number):
+    def do_serve(self, number):
         requests, self.confirmed_requests[number] = self.confirmed_requests[number], []
         for count, request_step in requests:
             last = self.oracles[number].allocate(count, *self.clock(number))
@@ -110,9 +110,9 @@ class Model:
     def check(self):
         for position, (first, last, request_step, _) in enumerate(self.allocated):
             for other_first, other_last, _, reply_step in self.allocated[:position]:
-                assert last < other_first or other_last < first, "given twice"
+                assert last < other_first or other_last < first, "allocated twice"
                 assert reply_step >= request_step or other_last < first, (
-                    "smaller than one that had come"
+                    "smaller than a timestamp that had already been returned"
                 )
 
 
@@ -125,7 +125,7 @@ def test_timestamps_increase_in_every_interleaving(script):
 
 def test_the_bound_is_raised_once_and_early():
     tso = Tso(window_ms=1000)
-    assert tso.bound_to_save(5000, 0) is None  # it does not lead
+    assert tso.bound_to_save(5000, 0) is None  # not the leader yet
     tso.start(0, 5000, 0)
     assert tso.bound_to_save(5000, 0) == 6000
     tso.on_saved(6000)
@@ -139,7 +139,7 @@ def test_the_bound_is_raised_once_and_early():
 
 @given(st.lists(st.tuples(st.integers(1, 30), st.booleans()), max_size=40), st.integers(1, 20))
 def test_ids_are_allocated_once(requests, block):
-    """Compared with a set.  Now and then the leadership changes."""
+    """Check the ids against a set, with occasional leader changes."""
     ids, end, used_ids = IdAllocator(block), 100, set()
     for count, loses_leadership in requests:
         if loses_leadership:
@@ -174,6 +174,6 @@ def test_the_model_finds_broken_oracles(break_it):
         Broken.on_saved = lambda self, until_ms: super(Broken, self).on_saved(until_ms + 50_000)
     model = Model(Broken)
     script = [("elect", 0, False), ("save", 0), ("stored", 0), ("jump", 0, 20_000)]
-    script += [("ask", 0, 1), ("ask", 0, 1), ("give", 0)]
-    with pytest.raises(AssertionError, match=r"given twice|not below"):
+    script += [("request", 0, 1), ("request", 0, 1), ("serve", 0)]
+    with pytest.raises(AssertionError, match=r"allocated twice|not below"):
         model.play(script)

@@ -1,23 +1,23 @@
-"""A small language for scenes with Raft cores, and how their output is formatted.
+"""A small command language for scenes with Raft cores, and the formatting of their output.
 
-nodes a b c election_ticks=10    a cluster, with RaftConfig options; bug:b=NAME gives b that bug
-tick a 3 | tick all 3            ticks; the clock advances with them
-campaign a                       as if a's election timer had run out
-propose a x                      x is the entry's data
-conf a add_voter d               with several, or none: enter, or leave, a joint configuration
-read a r1 | lease a              ReadIndex with context r1 | is the lease valid?
-transfer a b                     a is asked to hand over to b
-ready a | persist a [n] | apply a  a's shell; ``ready`` writes, ``persist`` makes (n) durable
-deliver [a->b] [kind]            first message on the wire that matches; ``deliver all``
-drop [a->b] [kind]               lose all that match
-double a->b [kind]               put a copy of the first that matches at the end
-wire                             what is on the wire
-cut a b | cut a->b | heal        what is sent over a cut link is lost
-kill a | power a | start a       power: what is not fsynced is lost
-compact a 2                      snapshot, keep two entries
-status a | log a | state a
-stabilize [a b ...]              run shells and wire until nothing happens; ``stabilize silently``
-join d a b c                     a new node d that starts with the voters a b c
+nodes a b c election_ticks=10      create a cluster; bug:b=NAME gives b a seeded bug
+tick a 3 | tick all 3              tick, advancing the clock
+campaign a                         act as if a's election timer had expired
+propose a x                        propose an entry with the data x
+conf a add_voter d                 several changes enter a joint configuration, none leaves it
+read a r1 | lease a                start a ReadIndex with context r1 | check the lease
+transfer a b                       transfer leadership from a to b
+ready a | persist a [n] | apply a  write a's next Ready | make n Readys durable | apply entries
+deliver [a->b] [kind] [all]        deliver the first matching message in flight, or all of them
+drop [a->b] [kind]                 drop all matching messages
+double a->b [kind]                 queue a duplicate of the first matching message
+wire                               list the messages in flight
+cut a b | cut a->b | heal          cut links, so that messages on them are lost | restore them
+kill a | power a | start a         kill | lose power, and all unsynced data | restart
+compact a 2                        take a snapshot, and keep two entries
+status a | log a | state a         print a's status, log or state machine
+stabilize [a b ...] [silently]     process Readys and messages until nothing is left to do
+join d a b c                       add a node d that starts with the voters a, b and c
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from splitbrain.cluster.raft.types import (
     Ready,
 )
 
-from .world import TICK_NS, Member, World
+from .cluster import TICK_NS, Member, RaftCluster
 
 
 def show_entry(entry: Entry) -> str:
@@ -78,7 +78,7 @@ def show_message(message: Message) -> str:
 def show_ready(name: str, ready: Ready) -> list[str]:
     lines = [f"{name} ready {ready.number}"]
     if ready.soft_state is not None:
-        leader = ready.soft_state.leader or "nobody"
+        leader = ready.soft_state.leader or "unknown"
         lines.append(f"  {ready.soft_state.role.value}, leader {leader}")
     written = []
     if ready.snapshot is not None:
@@ -99,8 +99,8 @@ def show_ready(name: str, ready: Ready) -> list[str]:
     return lines
 
 
-class Scene(World):
-    """A world that reports a violated invariant and continues."""
+class Scene(RaftCluster):
+    """A cluster that reports a violated invariant and continues."""
 
     output: list[str]
 
@@ -109,15 +109,15 @@ class Scene(World):
 
 
 class Script:
-    """Runs commands; each returns the lines to be compared."""
+    """Runs commands, each of which returns the lines to compare."""
 
     def __init__(self) -> None:
-        self.world = Scene(())
+        self.cluster = Scene(())
         self.cuts: set[tuple[str, str]] = set()
         self.out: list[str] = []
 
     def run(self, line: str) -> list[str]:
-        self.out = self.world.output = []
+        self.out = self.cluster.output = []
         verb, *arguments = line.split()
         command: Callable[..., None] = getattr(self, "do_" + verb)
         try:
@@ -127,13 +127,13 @@ class Script:
         return self.out or ["ok"]
 
     def member(self, name: str) -> Member:
-        return self.world.members[name]
+        return self.cluster.members[name]
 
     def wire(self, message: Message) -> None:
         if (message.sender, message.to) in self.cuts:
             self.out.append(f"  lost {show_message(message)}")
         else:
-            self.world.wire.append(message)
+            self.cluster.wire.append(message)
 
     # -- commands --------------------------------------------------------------------------------
 
@@ -154,34 +154,34 @@ class Script:
                 options[key] = frozenset(value.split(","))
             else:
                 options[key] = int(value)
-        self.world = Scene(names, seed=1, options=options, cores=cores, send=self.wire)
+        self.cluster = Scene(names, seed=1, options=options, cores=cores, send=self.wire)
 
     def do_join(self, name: str, *members: str) -> None:
-        config = next(iter(self.world.members.values())).config
+        config = next(iter(self.cluster.members.values())).config
         config = RaftConfig(
             node=name,
             voters=members,
             election_ticks=config.election_ticks,
             heartbeat_ticks=config.heartbeat_ticks,
         )
-        core = type(next(iter(self.world.members.values())).raft)
-        self.world.members[name] = Member(self.world, name, config, core)
+        core = type(next(iter(self.cluster.members.values())).raft)
+        self.cluster.members[name] = Member(self.cluster, name, config, core)
 
     def do_tick(self, name_or_all: str, count: str = "1") -> None:
-        names = list(self.world.members) if name_or_all == "all" else [name_or_all]
+        names = list(self.cluster.members) if name_or_all == "all" else [name_or_all]
         for _ in range(int(count)):
-            self.world.round += 1
+            self.cluster.round += 1
             for name in names:
                 if self.member(name).up:
-                    self.member(name).raft.tick(self.world.round * TICK_NS)
+                    self.member(name).raft.tick(self.cluster.round * TICK_NS)
 
     def do_campaign(self, name: str) -> None:
         if not self.member(name).raft.campaign():
-            self.out.append("refused")
+            self.out.append("rejected")
 
     def do_propose(self, name: str, data: str) -> None:
-        position = self.world.propose(self.member(name), data.encode())
-        self.out.append("refused" if position is None else f"at {position[0]}/{position[1]}")
+        position = self.cluster.propose(self.member(name), data.encode())
+        self.out.append("rejected" if position is None else f"at {position[0]}/{position[1]}")
 
     def do_conf(self, name: str, *words: str) -> None:
         kinds, nodes = words[::2], words[1::2]
@@ -190,18 +190,18 @@ class Script:
             for kind, node in zip(kinds, nodes, strict=True)
         ]
         position = self.member(name).raft.propose_conf(*changes, joint=len(changes) != 1)
-        self.out.append("refused" if position is None else f"at {position[0]}/{position[1]}")
+        self.out.append("rejected" if position is None else f"at {position[0]}/{position[1]}")
 
     def do_read(self, name: str, context: str) -> None:
-        if not self.world.read(self.member(name), context.encode()):
-            self.out.append("refused")
+        if not self.cluster.read(self.member(name), context.encode()):
+            self.out.append("rejected")
 
     def do_lease(self, name: str) -> None:
-        self.out.append("valid" if self.world.lease_read(self.member(name)) else "not valid")
+        self.out.append("valid" if self.cluster.lease_read(self.member(name)) else "not valid")
 
     def do_transfer(self, name: str, to: str) -> None:
         if not self.member(name).raft.transfer_leader(to):
-            self.out.append("refused")
+            self.out.append("rejected")
 
     def do_ready(self, name: str) -> None:
         if not self.member(name).raft.has_ready():
@@ -224,7 +224,7 @@ class Script:
 
     def _matching(self, *words: str) -> list[Message]:
         messages = []
-        for message in self.world.wire:
+        for message in self.cluster.wire:
             link, kind = f"{message.sender}->{message.to}", message.kind.name.lower()
             names = {link, kind, "->" + message.to, message.sender + "->"}
             if all(word in names for word in words if word != "all"):
@@ -239,8 +239,8 @@ class Script:
             self.out.append("nothing")
 
     def _deliver(self, message: Message) -> None:
-        position = next(i for i, other in enumerate(self.world.wire) if other is message)
-        del self.world.wire[position]
+        position = next(i for i, other in enumerate(self.cluster.wire) if other is message)
+        del self.cluster.wire[position]
         receiver = self.member(message.to)
         self.out.append(f"{show_message(message)}{'' if receiver.up else '  (down)'}")
         if receiver.up:
@@ -248,14 +248,14 @@ class Script:
 
     def do_drop(self, *words: str) -> None:
         for message in self._matching(*words):
-            self.world.wire.remove(message)
+            self.cluster.wire.remove(message)
             self.out.append(f"lost {show_message(message)}")
 
     def do_double(self, *words: str) -> None:
-        self.world.wire.append(self._matching(*words)[0])
+        self.cluster.wire.append(self._matching(*words)[0])
 
     def do_wire(self) -> None:
-        self.out += [show_message(message) for message in self.world.wire] or ["empty"]
+        self.out += [show_message(message) for message in self.cluster.wire] or ["empty"]
 
     def do_cut(self, first: str, second: str = "") -> None:
         if second:
@@ -309,7 +309,7 @@ class Script:
 
     def do_stabilize(self, *words: str) -> None:
         silent = "silently" in words
-        names = [word for word in words if word != "silently"] or list(self.world.members)
+        names = [word for word in words if word != "silently"] or list(self.cluster.members)
         for _ in range(200):
             if not self._round(names):
                 break
@@ -328,7 +328,7 @@ class Script:
                 while member.unpersisted:
                     member.persist()
                 member.apply()
-        for message in [m for m in self.world.wire if m.to in names]:
+        for message in [m for m in self.cluster.wire if m.to in names]:
             has_worked = True
             self._deliver(message)
         return has_worked

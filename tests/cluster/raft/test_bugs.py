@@ -1,6 +1,7 @@
-"""Random storms find the seeded bugs that they can reach, and these have no effect without faults.
+"""Random storms detect the seeded bugs that they can reach, and those are harmless without faults.
 
-Each of the other bugs has a directed scene, ``golden/*_bug_*``.  ``test_storm`` has the correct core.
+Each of the other bugs has a directed scene in ``golden/*_bug_*``. ``test_storm`` tests the correct
+core.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ from splitbrain.cluster.bugs.base import RaftBug
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.types import ASSERTIONS, RaftPanic
 
+from .cluster import INTERNAL_VIOLATIONS, InvariantViolation
 from .storm import Storm
-from .world import INSIDE, Broken
 
 RAFT_BUGS = [one for bug in all_bugs().values() for one in bug if issubclass(one, RaftBug)]
 OFF: Mapping[str, object] = {"assertions_off": ASSERTIONS}
@@ -31,9 +32,9 @@ def outcomes(
     client_view: bool = False,
     **options: object,
 ) -> Counter[str]:
-    """How runs end: ``fine``, the violated invariant, or the assertion that stopped a node.
+    """Count how runs end: ``fine``, the violated invariant, or the assertion that stopped a node.
 
-    The first run that ends in one of the ``expected`` ways is the last one.
+    Stop after the first run that ends in one of the ``expected`` ways.
     """
     counts: Counter[str] = Counter()
     for seed in range(count):
@@ -41,14 +42,14 @@ def outcomes(
             break
         storm = Storm(seed, size=3 if seed % 2 else 5, core=with_bugs(Raft, (bug,)), **options)  # type: ignore[arg-type]
         if client_view:
-            storm.world.ignored_kinds = INSIDE
+            storm.cluster.ignored_kinds = INTERNAL_VIOLATIONS
         try:
             storm.run(rounds)
-        except (Broken, RaftPanic) as error:
-            counts[error.kind if isinstance(error, Broken) else error.reason] += 1
+        except (InvariantViolation, RaftPanic) as error:
+            counts[error.kind if isinstance(error, InvariantViolation) else error.reason] += 1
         else:
             counts["fine"] += 1
-        for member in storm.world.members.values():
+        for member in storm.cluster.members.values():
             counts["probe"] += member.probes + getattr(member.raft, "probe", 0)
     return counts
 
@@ -66,15 +67,15 @@ def outcomes(
         ("read-index-no-quorum", {"stale-read"}),
     ],
 )
-def test_a_storm_finds(bug: str, kinds: set[str]) -> None:
+def test_storm_detects_the_bug(bug: str, kinds: set[str]) -> None:
     counts = outcomes(bug, 40, expected=kinds)
     assert any(counts[kind] for kind in kinds), counts
     assert counts["probe"] > 0
 
 
 @pytest.mark.parametrize("core", RAFT_BUGS, ids=lambda core: core.id)
-def test_clients_see_nothing_without_faults(core: type[RaftBug]) -> None:
-    """Although the changed path usually runs."""
+def test_bug_is_invisible_to_clients_without_faults(core: type[RaftBug]) -> None:
+    """This holds even though the changed code usually runs."""
     counts = outcomes(core.name, 2, rounds=120, client_view=True, calm=True, options=OFF)
     assert counts["fine"] == 2, counts
     assert (counts["probe"] > 0) is not core.finding.needs_fault

@@ -1,7 +1,8 @@
-"""Scenes with a few nodes, command by command.
+"""Golden-file scenes that drive a few Raft nodes command by command.
 
-Each file in ``golden/`` is a scene: blocks of comments, a command, ``----``, and what happened.
-``pytest tests/cluster/raft --rewrite`` writes what happens now; a new scene needs the commands alone.
+Each file in ``golden/`` is a sequence of blocks. A block has optional comments, a command,
+``----``, and the expected output. ``pytest tests/cluster/raft --rewrite`` records the actual
+output, so a new scene only needs its commands.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def test_scene(path: Path, request: pytest.FixtureRequest) -> None:
 @pytest.mark.parametrize(
     "path", [one for one in SCENES if "_bug_" in one.name], ids=lambda path: path.stem
 )
-def test_a_bug_breaks_its_scene_and_a_correct_core_does_not(path: Path) -> None:
+def test_bug_scene_fails_with_the_bug_and_passes_without_it(path: Path) -> None:
     broken = re.compile("BROKEN|PANIC")
     text = path.read_text()
     assert broken.search(text)

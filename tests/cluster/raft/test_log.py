@@ -1,4 +1,4 @@
-"""The log's indexes, above all which entries are durable when writes end after a truncation."""
+"""The log's indexes, especially which entries are durable when writes complete after a truncation."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ def log_of(*terms: int, assertions_off: frozenset[str] = frozenset()) -> RaftLog
     )
 
 
-def test_what_is_given_at_the_start_is_durable() -> None:
+def test_restored_entries_are_durable() -> None:
     log = log_of(1, 1, 2)
     assert (log.last, log.stable, log.writing, log.last_term()) == (3, 3, 3, 2)
     assert log.take_unwritten(1) == ()
 
 
-def test_a_gap_in_the_stored_log_is_refused() -> None:
-    with pytest.raises(ValueError, match="entry 3 in the place of 2"):
+def test_gap_in_the_stored_log_is_rejected() -> None:
+    with pytest.raises(ValueError, match="entry 3 where 2 was expected"):
         RaftLog(SnapshotMeta(), [entry(1, 1), entry(3, 1)], frozenset())
 
 
-def test_a_write_that_was_overtaken_says_nothing_of_what_replaced_it() -> None:
+def test_write_of_a_truncated_entry_does_not_make_its_replacement_durable() -> None:
     log = log_of(1)
     log.extend([entry(2, 2), entry(3, 2)])
     assert log.take_unwritten(1) == (entry(2, 2), entry(3, 2))
@@ -44,7 +44,7 @@ def test_a_write_that_was_overtaken_says_nothing_of_what_replaced_it() -> None:
     assert log.stable == 3
 
 
-def test_not_even_if_the_same_entry_comes_back() -> None:
+def test_truncated_entry_is_not_durable_until_it_is_written_again() -> None:
     """A, B, A: while the writes of B and of the second A are in flight, a crash may leave B."""
     log = log_of(1)
     log.append(entry(2, 2))
@@ -79,7 +79,7 @@ def test_only_the_committed_prefix_outlives_a_snapshot() -> None:
     assert (log.stable, log.take_committed(10)) == (6, (entry(6, 3),))
 
 
-def test_commit_is_handed_out_only_where_durable() -> None:
+def test_committed_entries_are_applied_only_once_durable() -> None:
     log = log_of()
     log.extend([entry(1, 1), entry(2, 1)])
     log.commit_to(2)
@@ -114,36 +114,36 @@ def test_assertions_fire_and_can_be_turned_off(reason: str, break_it: object) ->
             assert caught.value.reason == reason
 
 
-def test_a_commit_beyond_the_end_stops_at_the_end_if_it_must_not_panic() -> None:
+def test_commit_beyond_the_end_is_clamped_if_the_assertion_is_off() -> None:
     log = log_of(1, 1, assertions_off=frozenset({"commit-beyond-last"}))
     log.commit_to(9)
     assert log.commit == 2
 
 
-def test_slices_keep_both_limits_and_one_entry_always_fits() -> None:
+def test_slice_respects_both_limits_but_returns_at_least_one_entry() -> None:
     log = log_of(1, 1, 1, 1)
     assert len(log.slice(2, 2, 1000)) == 2
     assert len(log.slice(1, 9, 7)) == 2  # three bytes each
     assert log.slice(3, 9, 0) == (entry(3, 1),)
 
 
-def test_compaction_keeps_the_term_at_the_edge() -> None:
+def test_compaction_keeps_the_term_of_the_last_compacted_entry() -> None:
     log = log_of(1, 1, 2, 3)
     log.commit_to(4)
     log.take_committed(9)
     log.note_applied(4)
     log.compact(3)
-    log.compact(2)  # a lower one later: nothing to do
+    log.compact(2)  # compacting to a lower index does nothing
     assert [log.term(i) for i in (2, 3, 4, 5)] == [-1, 2, 3, -1]
     assert log.slice(4, 9, 99) == (entry(4, 3),)
 
 
-def test_agreement_hints_against_a_dumb_twin() -> None:
-    draw = random.Random(5)
+def test_conflict_hints_match_a_naive_implementation() -> None:
+    rng = random.Random(5)
     for _ in range(300):
-        terms = sorted(draw.choices(range(1, 6), k=draw.randrange(1, 9)))
+        terms = sorted(rng.choices(range(1, 6), k=rng.randrange(1, 9)))
         log = log_of(*terms)
-        index, term = draw.randrange(1, 12), draw.randrange(0, 7)
+        index, term = rng.randrange(1, 12), rng.randrange(0, 7)
         candidates = [i for i, t in enumerate(terms, 1) if i <= index and t <= term]
         best = max(candidates, default=0)
         assert log.find_conflict_by_term(index, term) == (best, terms[best - 1] if best else 0)

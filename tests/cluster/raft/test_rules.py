@@ -1,4 +1,4 @@
-"""Rules of the core against simple models of them: votes, quorums, flow, lease, configuration."""
+"""The core's rules for votes, quorums, flow control, leases and configuration, against models."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from splitbrain.cluster.raft.types import (
     Snapshot,
 )
 
-from .world import World
+from .cluster import RaftCluster
 
 
 def raft_of(
     *terms: int, term: int = 0, vote: str = "", voters: str = "abc", **options: object
 ) -> Raft:
-    """Node a of a group, with a log of these terms."""
+    """Create node a of a group, with log entries of these terms."""
     log = tuple(Entry(i, t, EntryKind.NORMAL) for i, t in enumerate(terms, 1))
     config = RaftConfig(
         node="a", voters=tuple(voters), election_ticks=10, heartbeat_ticks=3, **options
@@ -55,7 +55,7 @@ def expected_vote(
     log: tuple[int, int],
     own_log: tuple[int, int],
 ) -> str:
-    """The outcome of a vote request of node b: ``drop``, ``no`` or ``yes``."""
+    """Return the expected outcome of a vote request from node b: ``drop``, ``no`` or ``yes``."""
     hears_leader = quiet_ticks < 10 and not transfer
     if term < own_term:
         return "no" if pre else "drop"
@@ -75,7 +75,7 @@ def expected_vote(
     return "yes" if can_vote and is_up_to_date else "no"
 
 
-def test_who_gets_a_vote() -> None:
+def test_vote_decisions_match_the_model() -> None:
     cases = itertools.product(
         (False, True),
         (2, 3, 4),
@@ -136,7 +136,7 @@ def test_who_gets_a_vote() -> None:
 
 
 def elect(raft: Raft) -> None:
-    """Make node a the leader, with all its writes done."""
+    """Make node a the leader, and complete all its writes."""
     raft.quiet_ticks = 99
     assert raft.campaign()
     for _ in range(3):
@@ -151,16 +151,16 @@ def elect(raft: Raft) -> None:
 
 
 def test_commit_is_the_index_that_a_majority_holds() -> None:
-    draw = random.Random(3)
+    rng = random.Random(3)
     for _ in range(200):
-        voters = "abcdefg"[: draw.randrange(2, 8)]
+        voters = "abcdefg"[: rng.randrange(2, 8)]
         raft = raft_of(term=1, voters=voters, learners=("x", "y"))
         elect(raft)
         for _ in range(6):
             raft.propose(b"")
         matches = {"a": 1}
         for peer in [*voters[1:], "x", "y"]:
-            matches[peer] = draw.randrange(8)
+            matches[peer] = rng.randrange(8)
             raft.step(
                 Message(
                     MessageKind.APPEND_REPLY, peer, "a", raft.term, log_index=matches[peer]
@@ -186,17 +186,17 @@ def test_a_leader_counts_itself_only_when_durable() -> None:
     assert raft.commit == index
 
 
-def test_reads_ask_no_more_members_than_must_answer() -> None:
-    """They go to the fastest ones; in a joint configuration to a majority of both halves."""
-    draw = random.Random(4)
+def test_read_rounds_go_to_a_minimal_majority() -> None:
+    """They go to the fastest members and, in a joint configuration, to a majority of both halves."""
+    rng = random.Random(4)
     for _ in range(200):
-        voters, outgoing = (("a", *draw.sample("bcdefg", draw.randrange(1, 7))) for _ in "12")
+        voters, outgoing = (("a", *rng.sample("bcdefg", rng.randrange(1, 7))) for _ in "12")
         raft = raft_of(term=1, voters=voters)
         elect(raft)
-        raft._set_membership(voters, (), draw.choice(((), outgoing)))
+        raft._set_membership(voters, (), rng.choice(((), outgoing)))
         raft.progress |= {name: Progress(1) for name in raft.peers}
         for progress in raft.progress.values():
-            progress.quick_round = draw.randrange(5)
+            progress.quick_round = rng.randrange(5)
         members = {"a", *raft._quickest_majority()}
         for half in filter(None, (voters, raft.outgoing)):
             assert len(members & {*half}) > len(half) / 2
@@ -208,7 +208,7 @@ def test_reads_ask_no_more_members_than_must_answer() -> None:
             )
 
 
-def test_an_answer_of_somebody_outside_does_not_count() -> None:
+def test_reply_from_a_non_member_does_not_count() -> None:
     raft = raft_of(term=1)
     elect(raft)
     for kind in (MessageKind.APPEND_REPLY, MessageKind.HEARTBEAT_REPLY):
@@ -220,8 +220,8 @@ def test_an_answer_of_somebody_outside_does_not_count() -> None:
     assert candidate.role == "pre_candidate"
 
 
-def test_a_late_refusal_changes_nothing() -> None:
-    """In REPLICATE one at or below ``match``; in PROBE all but that of the one append in flight."""
+def test_stale_rejection_changes_nothing() -> None:
+    """Stale means at or below ``match`` in REPLICATE, and not for the append in flight in PROBE."""
     progress = Progress(9)
     progress.update_match(5)
     progress.replicate()
@@ -237,7 +237,7 @@ def test_a_late_refusal_changes_nothing() -> None:
     assert progress.next == 4
 
 
-def test_proposals_are_refused_before_they_are_appended() -> None:
+def test_proposals_are_rejected_before_they_are_appended() -> None:
     raft = raft_of()
     assert raft.propose(b"x") is None
     raft = raft_of(term=1, max_uncommitted=2)
@@ -247,27 +247,27 @@ def test_proposals_are_refused_before_they_are_appended() -> None:
     assert raft.last_index == 2
 
 
-def test_a_refused_change_of_membership_does_nothing() -> None:
+def test_rejected_membership_change_has_no_effect() -> None:
     raft = raft_of(term=1, voters="a")
     elect(raft)
     raft.applied(raft.commit)
     index, _ = raft.propose_conf(ConfChange(ConfChangeKind.ADD_LEARNER, "b")) or (0, 0)
     raft.persisted(raft.ready().number)  # the entry
-    raft.persisted(raft.ready().number)  # that it is committed
+    raft.persisted(raft.ready().number)  # its commit index
     assert [entry.index for entry in raft.ready().committed] == [index]
     raft.refuse_conf(index)
     raft.applied(index)
     assert raft.learners == ()
 
 
-def test_compaction_refuses_what_is_not_applied() -> None:
+def test_compaction_of_unapplied_entries_is_rejected() -> None:
     raft = raft_of(1, 1)
     meta = raft.applied_meta()
-    with pytest.raises(ValueError, match="need index <= snapshot <= applied"):
+    with pytest.raises(ValueError, match="expected index <= snapshot <= applied"):
         raft.compact(1, Snapshot(meta, b""))
 
 
-def test_a_log_that_lost_committed_entries_is_noticed_at_the_start() -> None:
+def test_loss_of_committed_entries_is_detected_at_startup() -> None:
     with pytest.raises(Exception, match="commit-beyond-last"):
         Raft(
             RaftConfig(node="a", voters=("a",)),
@@ -279,26 +279,24 @@ def test_a_log_that_lost_committed_entries_is_noticed_at_the_start() -> None:
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        ({"heartbeat_ticks": 30}, "heartbeat_ticks 30 must be in"),
-        ({"election_timeout_ticks": 29}, "below election_ticks 30"),
+        ({"heartbeat_ticks": 30}, "heartbeat_ticks 30 must be from 1 to"),
+        ({"election_timeout_ticks": 29}, r"must be at least election_ticks \(30\)"),
         (
             {"assertions_off": frozenset({"nonsense"})},
-            "no assertion 'nonsense'; known: applied",
+            "unknown assertion 'nonsense': expected one of applied",
         ),
         ({"lease_reads": True, "lease_ns": 27, "tick_ns": 1}, "shorten the lease"),
         ({"lease_reads": True, "lease_ns": 0, "tick_ns": 1}, "must be positive"),
-        ({"lease_reads": True, "check_quorum": False}, "needs check_quorum"),
+        ({"lease_reads": True, "check_quorum": False}, "requires check_quorum"),
     ],
 )
-def test_a_configuration_that_cannot_work_is_refused(
-    options: dict[str, object], problem: str
-) -> None:
+def test_invalid_configuration_is_rejected(options: dict[str, object], problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         RaftConfig(node="a", voters=("a",), **options)  # type: ignore[arg-type]
 
 
-def test_with_leases_nobody_else_is_elected_for_e_minus_1_ticks_of_time() -> None:
-    """Whenever the ticks occur: after a pause, two may follow each other at once."""
+def test_lease_blocks_elections_for_the_duration_of_e_minus_1_ticks() -> None:
+    """This holds however the ticks are spaced. After a pause, two may fire back to back."""
     raft = raft_of(term=1, lease_reads=True, lease_ns=800, tick_ns=100)
     for tick in range(1, 12):
         raft.tick(tick * 100)
@@ -318,7 +316,7 @@ def test_with_leases_nobody_else_is_elected_for_e_minus_1_ticks_of_time() -> Non
     assert campaigned
 
 
-def test_timeouts_are_drawn_anew_from_e_to_2e() -> None:
+def test_election_timeout_is_redrawn_from_e_to_2e() -> None:
     raft = raft_of()
     timeouts = set()
     for _ in range(300):
@@ -327,33 +325,33 @@ def test_timeouts_are_drawn_anew_from_e_to_2e() -> None:
     assert timeouts == set(range(10, 20))
 
 
-def test_a_quick_node_with_an_old_log_does_not_prevent_elections_for_ever():
+def test_node_with_a_short_timeout_and_stale_log_cannot_block_elections_forever():
     """Without pre-votes, each of its attempts resets the election timeouts of the others."""
     options = {"election_ticks": 10, "heartbeat_ticks": 3, "pre_vote": False}
     per_node = {
         name: {"election_timeout_ticks": n} for name, n in (("a", 10), ("b", 40), ("c", 45))
     }
-    world = World(("a", "b", "c"), options=options, per_node=per_node)
+    cluster = RaftCluster(("a", "b", "c"), options=options, per_node=per_node)
 
     def run_until_stored(index: int, *names: str) -> None:
-        while any(len(world.members[name].durable.entries) < index for name in names):
-            world.round += 1
-            assert world.round < 2000, "no leader"
+        while any(len(cluster.members[name].durable.entries) < index for name in names):
+            cluster.round += 1
+            assert cluster.round < 2000, "no leader"
             for name in names:
-                member = world.members[name]
+                member = cluster.members[name]
                 member.raft.tick(member.now_ns())
                 while member.raft.has_ready():
                     member.take()
                     member.persist()
-            messages, world.wire[:] = list(world.wire), []
+            messages, cluster.wire[:] = list(cluster.wire), []
             for message in messages:
                 if {message.sender, message.to} <= set(names):
-                    member = world.members[message.to]
+                    member = cluster.members[message.to]
                     member.raft.step(message, member.now_ns())
 
     run_until_stored(1, "b", "c")
-    world.wire.clear()
-    for member in world.members.values():
+    cluster.wire.clear()
+    for member in cluster.members.values():
         member.stop()
         member.start()
     run_until_stored(2, "a", "b", "c")

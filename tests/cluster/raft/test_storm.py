@@ -1,9 +1,9 @@
-"""The correct core in random storms, after which all members must agree.
+"""The correct core under random storms of faults, after which all members must agree.
 
-Storms have partitions, one-way cuts, loss, duplication, reordering, kills, loss of power, pauses, slow
-disks, slow apply, transfers and compaction.
+Storms include partitions, one-way cuts, message loss, duplication and reordering, kills, power
+losses, pauses, slow disks, slow apply, leader transfers and compaction.
 
-To replay a seed: ``Storm(seed, size=3 or 5, ...).run(ROUNDS)`` as below.
+To replay a seed, call ``Storm(seed, size=3 or 5, ...).run(ROUNDS)`` as the tests below do.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ ROUNDS = 200
 
 
 def storm_of(seed: int) -> Storm:
-    """Odd seeds have three nodes, even ones five; every third reads on leases, with drifting clocks."""
+    """Odd seeds have three nodes and even seeds five. Every third uses leases and drifting clocks."""
     lease = seed % 3 == 0
     return Storm(
         seed,
@@ -33,15 +33,17 @@ def run(seeds: range) -> Counter[str]:
     for seed in seeds:
         storm = storm_of(seed)
         try:
-            world = storm.run(ROUNDS)
+            cluster = storm.run(ROUNDS)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
-        totals["acked"] += len(world.acked)
-        totals["reads"] += world.served
+        totals["acked"] += len(cluster.acked)
+        totals["reads"] += cluster.served
         totals["leases"] += storm.leases
         totals["restarts"] += storm.restarts
-        totals["terms"] += len(world.leaders)
-        totals["snapshots"] += sum(m.raft.snapshot is not None for m in world.members.values())
+        totals["terms"] += len(cluster.leaders)
+        totals["snapshots"] += sum(
+            m.raft.snapshot is not None for m in cluster.members.values()
+        )
     return totals
 
 
@@ -55,12 +57,12 @@ def test_correct_core_survives() -> None:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("chunk", range(40))
-def test_correct_core_survives_for_long(chunk: int) -> None:
+def test_correct_core_survives_many_seeds(chunk: int) -> None:
     run(range(100_000 + chunk * 100, 100_100 + chunk * 100))
 
 
 @pytest.mark.parametrize("joint", [False, True])
-def test_correct_core_survives_changes_of_membership(joint: bool) -> None:
+def test_correct_core_survives_membership_changes(joint: bool) -> None:
     changes = 0
     for seed in range(12):
         storm = Storm(seed, size=5, membership=True, joint=joint)
@@ -72,31 +74,31 @@ def test_correct_core_survives_changes_of_membership(joint: bool) -> None:
     assert changes > 30
 
 
-def test_those_who_stay_find_a_leader_without_those_who_left() -> None:
+def test_remaining_members_elect_a_leader_without_removed_members() -> None:
     alone = 0
     for seed in range(150):
         storm = Storm(seed, size=5 if seed % 2 else 3, shrinking=True)
         try:
-            world = storm.run(ROUNDS)
+            cluster = storm.run(ROUNDS)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
-        leader = world.leader()
+        leader = cluster.leader()
         alone += leader is not None and len(leader.raft.voters) == 1
     assert alone > 30
 
 
 @pytest.mark.deep
-def test_correct_core_survives_changes_of_membership_for_long() -> None:
+def test_correct_core_survives_membership_changes_for_many_seeds() -> None:
     for seed in range(100_000, 102_000):
         Storm(seed, size=5, membership=True, joint=seed % 2 == 0).run(ROUNDS)
         Storm(seed, size=3 + seed % 3, shrinking=True).run(ROUNDS)
 
 
-def test_a_seed_gives_one_run() -> None:
+def test_same_seed_produces_the_same_run() -> None:
     def trace(seed: int) -> list[object]:
         storm = storm_of(seed)
-        world = storm.run(60)
-        return [storm.sent, sorted(world.acked.items()), storm.describe()]
+        cluster = storm.run(60)
+        return [storm.sent, sorted(cluster.acked.items()), storm.describe()]
 
     assert trace(8) == trace(8)
     assert trace(8) != trace(9)

@@ -1,4 +1,4 @@
-"""Columns against plain dictionaries."""
+"""Columns, tested against plain dictionaries."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def columns_with(writes: list[Write]) -> Columns:
 
 
 @given(WRITES, KEYS, KEYS)
-def test_reads_are_those_of_dictionaries(writes: list[Write], start: bytes, end: bytes) -> None:
+def test_reads_match_a_dictionary(writes: list[Write], start: bytes, end: bytes) -> None:
     state, expected = columns_with(writes), model_of(writes)
     assert len(state) == sum(map(len, expected.values()))
     for column in Column:
@@ -71,7 +71,7 @@ def test_equal_states_have_equal_bytes(writes: list[Write], shuffle: object) -> 
     assert restored.digest() != state.digest()
 
 
-def test_no_bytes_are_the_empty_state() -> None:
+def test_empty_snapshot_restores_the_empty_state() -> None:
     state = columns_with([(Column.LOCK, b"k", b"v")])
     state.restore(b"")
     assert len(state) == 0
@@ -93,17 +93,17 @@ def test_a_split_moves_a_range_and_a_merge_brings_it_back(
     assert state.clear(start, end) == len(removed)
 
 
-def test_merging_what_overlaps_is_impossible() -> None:
+def test_merging_overlapping_states_fails() -> None:
     state = columns_with([(Column.WRITE, b"k", b"1")])
     with pytest.raises(AssertionError, match="two regions"):
         state.merge(columns_with([(Column.WRITE, b"k", b"2")]))
 
 
 @given(st.lists(st.tuples(KEYS, WRITES, KEYS), max_size=8))
-def test_the_size_is_that_of_all_keys_and_values(
+def test_size_is_the_total_of_all_keys_and_values(
     steps: list[tuple[bytes, list[Write], bytes]],
 ) -> None:
-    """After any changes: two neighbours are merged, split, written, cleared and restored."""
+    """Two neighbors are repeatedly merged, split, written, cleared and restored."""
 
     def check() -> None:
         for state in (left, right):

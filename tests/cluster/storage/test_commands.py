@@ -1,4 +1,4 @@
-"""What commands do to a state, against a dict."""
+"""The effect of commands on the state, tested against a dict."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def execute_on_dict(model: dict[bytes, bytes], command) -> Outcome:
 
 
 @given(st.lists(commands, max_size=40), keys, keys, st.integers(0, 4))
-def test_it_does_what_a_dict_does(script, start, end, limit):
+def test_commands_behave_like_a_dict(script, start, end, limit):
     state, model = Columns(), {}
     for command in script:
         assert decode_command(encode_command(command)) == command
@@ -79,7 +79,7 @@ def test_it_does_what_a_dict_does(script, start, end, limit):
 
 
 @given(commands, keys, keys)
-def test_a_command_is_inside_a_region_if_it_can_change_nothing_outside(command, start, end):
+def test_key_outside_detects_commands_that_reach_beyond_the_region(command, start, end):
     region = Region(1, start, end)
     old_model = dict.fromkeys(sorted([b"", b"a", b"b", b"bb", b"c\xff", b"\xff"]), b"old")
     if isinstance(command, DeleteRange):

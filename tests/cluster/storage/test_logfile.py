@@ -1,4 +1,4 @@
-"""The log file: crashes at any moment, damage at any byte, and the order of completions."""
+"""The log file under crashes at any point and damage at any byte, and the order of completions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GROUPS = (1, 2)
 
 
 class Disk:
-    """One file, with its written and its durable content; ``queue`` has the pending syncs."""
+    """One file with its written and durable content. ``queue`` holds the pending syncs."""
 
     def __init__(self):
         self.written = self.durable = b""
@@ -41,7 +41,7 @@ class Disk:
         done(None)
 
     def lose_power(self, torn_bytes=0, hole=slice(0)):
-        """Keep the durable content, and ``torn_bytes`` of the rest, in which ``hole`` is zeroed."""
+        """Keep the durable content and ``torn_bytes`` of the rest, with ``hole`` zeroed."""
         torn = bytearray()
         if self.written.startswith(self.durable):
             torn += self.written[len(self.durable) :][:torn_bytes]
@@ -50,7 +50,7 @@ class Disk:
 
 
 class Bench:
-    """A log file on such a disk; ``log`` is its first group."""
+    """A log file on a ``Disk``. ``log`` is its first group."""
 
     def __init__(self):
         self.disk = Disk()
@@ -101,7 +101,7 @@ def snapshot(index, term=1):
 
 
 def write_entries(bench):
-    """Write entries by three calls, all durable; the content of the file."""
+    """Durably write entries in three calls, and return the file's content."""
     bench.append("a", HardState(1, "n1", 0), (entry(1), entry(2)))
     bench.append("b", HardState(2, "n2", 1), (entry(2, 2), entry(3, 2, b"x" * 40)))
     bench.append("c", None, (entry(4, 2),))
@@ -112,7 +112,7 @@ def write_entries(bench):
 # -- completions -----------------------------------------------------------------------------------
 
 
-def test_one_sync_is_under_way_and_the_next_covers_all_that_came_meanwhile(bench):
+def test_writes_during_a_sync_share_the_next_sync(bench):
     syncs_before = bench.disk.syncs
     for number in range(6):
         bench.append(number, None, (entry(number // 3 + 1),), group=number % 3 + 1)
@@ -124,7 +124,7 @@ def test_one_sync_is_under_way_and_the_next_covers_all_that_came_meanwhile(bench
     assert not bench.file.busy
 
 
-def test_an_unsynced_write_completes_at_once_or_after_those_before_it(bench):
+def test_write_without_sync_waits_only_for_earlier_writes(bench):
     bench.append("commit", HardState(0, "", 1), sync=False)
     assert bench.completed == ["commit"]
     bench.append("a", None, (entry(1),))
@@ -134,7 +134,7 @@ def test_an_unsynced_write_completes_at_once_or_after_those_before_it(bench):
     assert bench.completed == ["commit", "a", "later", "settled"]
 
 
-def test_opening_makes_durable_what_a_kill_left_unsynced(bench):
+def test_open_syncs_data_that_a_kill_left_unsynced(bench):
     bench.append("a", None, (entry(1),))
     assert bench.open().entries == (entry(1),)  # a kill: written bytes are still there
     assert bench.completed == []
@@ -147,7 +147,7 @@ def test_opening_makes_durable_what_a_kill_left_unsynced(bench):
 # -- damage ----------------------------------------------------------------------------------------
 
 
-def test_a_cut_at_every_byte_finds_the_records_before_it(bench):
+def test_truncation_at_any_byte_recovers_the_preceding_records(bench):
     content = write_entries(bench)
     ends = [record.offset for record in scan(LOG_FILE, content)[0][1:]] + [len(content)]
     recovered_states = set()
@@ -158,7 +158,7 @@ def test_a_cut_at_every_byte_finds_the_records_before_it(bench):
             (end for end in ends if end <= cut), default=0
         )
         bench.finish()
-        # The cut is durable, and the log continues after it.
+        # The truncation is durable, and the log continues after it.
         next_entry = entry(len(stored.entries) + 1, 9)
         bench.append("next", None, (next_entry,))
         bench.finish()
@@ -173,8 +173,8 @@ def test_a_cut_at_every_byte_finds_the_records_before_it(bench):
 
 
 @pytest.mark.parametrize("replaced", [False, True])
-def test_damage_at_every_byte_refuses_to_start_or_loses_nothing(bench, replaced):
-    """Also damage to a snapshot at the end of the file, which is no torn tail."""
+def test_damage_at_any_byte_is_detected_or_loses_nothing(bench, replaced):
+    """This includes damage to a snapshot at the end of the file, which is not a torn tail."""
     write_entries(bench)
     if replaced:
         bench.log.install(snapshot(50, 7), HardState(7, "", 50), (), lambda: None)
@@ -189,36 +189,34 @@ def test_damage_at_every_byte_refuses_to_start_or_loses_nothing(bench, replaced)
         if damaged_record == starts[-1]:
             assert bench.open() == expected
         else:
-            with pytest.raises(CorruptLog, match="refuses to start") as error:
+            with pytest.raises(CorruptLog, match="will not start") as error:
                 bench.open()
             assert (error.value.file, error.value.offset) == (LOG_FILE, damaged_record)
 
 
-def test_a_log_stored_as_a_value_is_not_taken_for_records(bench):
+def test_log_stored_as_a_value_is_not_mistaken_for_records(bench):
     bench.append("d", None, (entry(5, 2, write_entries(bench)),))
     bench.finish()
     content = bench.content()
-    sync_record_offset = scan(LOG_FILE, content)[0][
-        -1
-    ].offset  # the record that says what is durable
+    sync_record_offset = scan(LOG_FILE, content)[0][-1].offset  # the last SYNCED record
     # The entry is torn, but its data looks like valid records.
     bench.replace(content[: sync_record_offset - 1])
     assert len(bench.open().entries) == 4
 
 
-def test_a_log_of_a_newer_version_is_told(bench):
+def test_newer_log_format_is_rejected(bench):
     bench.replace(pack(0, 1, msgspec.msgpack.encode(5)))
     with pytest.raises(NewerStore, match="format 5"):
         bench.open()
 
 
 @pytest.mark.parametrize("log_format", [2, 3])
-def test_a_log_of_an_older_version_is_read_as_strictly_and_written_anew(bench, log_format):
+def test_older_log_format_is_checked_strictly_and_rewritten(bench, log_format):
     content = pack(0, 1, msgspec.msgpack.encode(log_format))
     for index in (1, 2):
         content += pack(len(content), 4, payload(entry(index, data=b"data %d" % index)))
     bench.replace(content.replace(b"data 1", b"data 7"))
-    with pytest.raises(CorruptLog, match="refuses to start"):
+    with pytest.raises(CorruptLog, match="will not start"):
         bench.open()
     bench.replace(content)
     stored = bench.open()
@@ -236,14 +234,16 @@ def test_a_log_of_an_older_version_is_read_as_strictly_and_written_anew(bench, l
         (4, payload(entry(3)), "gap before entry 3"),
     ],
 )
-def test_a_sound_record_with_senseless_content_refuses_to_start(bench, type_, content, problem):
+def test_record_with_a_valid_checksum_but_invalid_content_is_corrupt(
+    bench, type_, content, problem
+):
     old_content = bench.content()
     bench.replace(old_content + pack(len(old_content), type_, content))
     with pytest.raises(CorruptLog, match=problem):
         bench.open()
 
 
-# -- any run of calls, power lost at any moment ----------------------------------------------------
+# -- arbitrary calls, with a power loss at any point ----------------------------------------------
 
 
 class Model:
@@ -259,7 +259,7 @@ class Model:
         self.current = self.current | {group: msgspec.structs.replace(stored, **changes)}
 
     def on_durable(self):
-        """A callback: once it is called, the current state must survive."""
+        """Return a callback after which the current state must survive a power loss."""
         self.states.append(self.current)
         state_index = len(self.states) - 1
         return lambda: setattr(self, "acknowledged", max(self.acknowledged, state_index))
@@ -281,7 +281,7 @@ class Model:
             self.on_durable()
         elif stored.is_tombstone:
             return
-        elif kind == "bury":
+        elif kind == "tombstone":
             self.set(group, Stored(metadata=b"gone", is_tombstone=True))
             log.write_tombstone(b"gone")
             self.on_durable()
@@ -318,7 +318,17 @@ class Model:
             log.install(new_snapshot, HardState(self.term), (), self.on_durable())
 
 
-kinds = ["append", "append", "append", "vote", "compact", "install", "begin", "bury", "finish"]
+kinds = [
+    "append",
+    "append",
+    "append",
+    "vote",
+    "compact",
+    "install",
+    "begin",
+    "tombstone",
+    "finish",
+]
 calls = st.tuples(st.sampled_from(kinds), st.sampled_from(GROUPS), st.integers(1, 4))
 
 
@@ -328,7 +338,9 @@ calls = st.tuples(st.sampled_from(kinds), st.sampled_from(GROUPS), st.integers(1
     torn=st.integers(0, 200) | st.just(10_000),
     hole=st.integers(0, 300).map(lambda start: slice(start, start + 30)),
 )
-def test_power_loss_finds_one_moment_of_all_groups_with_all_that_was_told(script, torn, hole):
+def test_power_loss_recovers_a_consistent_state_with_all_acknowledged_writes(
+    script, torn, hole
+):
     bench = Bench()
     model = Model(bench)
     for call in script:

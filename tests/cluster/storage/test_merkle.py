@@ -1,4 +1,4 @@
-"""Trees of hashes against plain comparison."""
+"""Merkle trees, tested against direct comparison."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def tree(items):
 
 
 def differences(left_tree, right_tree, path=""):
-    """The items that differ below a path, and the number of nodes read; equal nodes are skipped."""
+    """Return the items that differ below a path, and the number of nodes that were visited."""
     left_node, right_node = left_tree.node(path), right_tree.node(path)
     if left_node.hash == right_node.hash:
         return set(), 1
@@ -39,14 +39,14 @@ def differences(left_tree, right_tree, path=""):
 
 
 @given(ITEMS, ITEMS, st.integers(0, 200))
-def test_descending_finds_exactly_what_differs(base, other, share):
-    """``other`` has most of the base's items, and some of its own."""
-    other = {**other, **dict(list(base.items())[:share])}
+def test_descending_the_tree_finds_exactly_the_differences(base, other, shared_count):
+    """``other`` shares items with ``base``, and also has others."""
+    other = {**other, **dict(list(base.items())[:shared_count])}
     items, _ = differences(tree(base), tree(other))
     assert items == {(*key, value) for key, value in base.items() ^ other.items()}
 
 
-def test_one_difference_among_many_is_found_by_few_nodes():
+def test_single_difference_is_found_by_visiting_few_nodes():
     items = {(Column.WRITE, b"key %d" % number): b"value" for number in range(20_000)}
     for changed_item in (
         {(Column.WRITE, b"key 777"): b"valuf"},
@@ -57,7 +57,7 @@ def test_one_difference_among_many_is_found_by_few_nodes():
         assert node_count <= 6
 
 
-def test_columns_keys_and_values_do_not_run_into_each_other():
+def test_hash_separates_column_key_and_value():
     pairs = [
         ((Column.RAW, b"a"), b"bc"),
         ((Column.RAW, b"ab"), b"c"),
@@ -67,6 +67,6 @@ def test_columns_keys_and_values_do_not_run_into_each_other():
 
 
 @pytest.mark.parametrize("path", ["g", "A", "0" * 32])
-def test_a_path_that_is_none_is_refused(path):
-    with pytest.raises(ValueError, match="no path of a tree"):
+def test_invalid_path_is_rejected(path):
+    with pytest.raises(ValueError, match="invalid tree path"):
         tree({}).node(path)

@@ -1,13 +1,13 @@
-"""The fixture from which each test of a store gets its stores."""
+"""The fixture that creates a cluster for each store test."""
 
 from __future__ import annotations
 
 import pytest
 
-from .world import World
+from .cluster import StoreCluster
 
 
 @pytest.fixture(scope="session")
-def new_world() -> type[World]:
-    """Creates a world of stores."""
-    return World
+def new_cluster() -> type[StoreCluster]:
+    """A factory for simulated clusters of stores."""
+    return StoreCluster

@@ -1,19 +1,25 @@
-"""A small language for scenes with stores.
+"""A small command language for scenes with stores.
 
-stores n1 n2 n3 mode=txn     a cluster with options of StoreConfig; n1 leads, and n2 is the likely
-successor spare n4                     before ``stores``: a store that begins without a replica run 300
-milliseconds pass isolate n1 | cut n1->n2 | heal kill n1 | power n1 | start n1    power: what is not
-synced is lost transfer n1 n2 | compact n1 | split n1 m 7 | merge n1 7 1    n1 leads the region; 7 is
-the new one peers n1 add n4 14 [and ...] | peers n1 joint [...]    without a change: leave the joint
-configuration regions                      as each store knows them know-time n1                 n1 has
-a timestamp above those of all reads that earlier leaders have served safe-point 60 | safe-point n1 60
-all stores, or some, collect garbage up to the safe point 60 put n1 k 1 | get n1 k ...    requests, see
-``REQUESTS``; - is no value CheckTxnStatus n1 k 50 ...   any other one, in the language of
-``tests.cluster.scenes`` ask w put n1 k 1 | answer w  the same, without waiting for the answer
+    stores n1 n2 n3 mode=txn         create a cluster with StoreConfig options; n1 is the leader,
+                                     and n2 its likely successor
+    spare n4                         before ``stores``: add a store that starts without a replica
+    run 300                          let 300 milliseconds pass
+    isolate n1 | cut n1->n2 | heal   cut or restore links
+    kill n1 | power n1 | start n1    kill | lose power, and all unsynced data | restart
+    transfer n1 n2 | compact n1      run a control verb on n1, the region's leader
+    split n1 m 7 | merge n1 7 1      split off region 7 at key m | merge region 7 into region 1
+    peers n1 add n4 14 [and ...]     change the region's peers
+    peers n1 joint [...]             enter a joint configuration or, without changes, leave it
+    regions                          list each store's regions
+    sync-max-ts n1                   act as if n1 had fetched a fresh timestamp from PD
+    safe-point [n1 ...] 60           collect garbage up to safe point 60, on all or some stores
+    put n1 k 1 | get n1 k ...        send one of ``REQUESTS``; - stands for no value
+    CheckTxnStatus n1 k 50 ...       send any other request, written as in ``tests.cluster.scenes``
+    send w put n1 k 1 | reply w      send a request without waiting | print its reply
 
-A request is for region 1 as it is now; with ``n1@7`` it is for region 7, with ``n1@7.2`` for its
-version 2.  A read may end with ``+follower``, or another kind of replica read.  Below a reply are the
-events of the stores since the last command.
+A request addresses region 1 at its current version. ``n1@7`` addresses region 7, and ``n1@7.2`` its
+version 2. A read may end with ``+follower`` or another kind of replica read. The lines below a
+reply are the stores' events since the previous command.
 """
 
 from __future__ import annotations
@@ -31,7 +37,7 @@ from splitbrain.cluster.messages.region import Region, ReplicaRead
 from splitbrain.cluster.mvcc.codec import decode_key
 from tests.cluster.scenes import KINDS, parse
 
-from .world import World, prewrite
+from .cluster import StoreCluster, prewrite
 
 EVENTS = {
     *("leader", "split", "conf", "merge-prepared", "merge-rolled-back", "merged"),
@@ -74,7 +80,7 @@ REQUESTS: dict[str, Callable[..., Any]] = {
 
 
 def show(value: Any) -> str:
-    """A message as text: its name, and the fields that differ from their defaults."""
+    """Format a message as its name and the fields that differ from their defaults."""
     if isinstance(value, Region):
         start, end = show(value.start), show(value.end)
         peers = [
@@ -102,24 +108,24 @@ def show_fields(message: msgspec.Struct) -> list[str]:
 
 
 class Script:
-    """Runs commands; each returns the lines to be compared."""
+    """Runs commands, each of which returns the lines to compare."""
 
     def __init__(self) -> None:
-        self.world = World(())
+        self.cluster = StoreCluster(())
         self.spare: tuple[str, ...] = ()
         self.tokens: dict[str, str] = {}
 
     def run(self, line: str) -> list[str]:
         verb, *words = line.split()
-        event_count = len(self.world.events)
+        event_count = len(self.cluster.events)
         if verb in REQUESTS or verb in KINDS:
-            token = self._ask(verb, *words)
-            self.world.run_ms(2000, lambda: token in self.world.replies)
-            answer = self._answer(token)
+            token = self._send(verb, *words)
+            self.cluster.run_ms(2000, lambda: token in self.cluster.replies)
+            result = self._format_reply(token)
         else:
-            answer = getattr(self, "do_" + verb.replace("-", "_"))(*words)
+            result = getattr(self, "do_" + verb.replace("-", "_"))(*words)
         stores: dict[str, list[str]] = {}
-        for node, kind, fields in self.world.events[0 if verb == "stores" else event_count :]:
+        for node, kind, fields in self.cluster.events[0 if verb == "stores" else event_count :]:
             if kind in EVENTS:
                 shown_fields = {
                     name: content
@@ -131,21 +137,21 @@ class Script:
                     *(f"{name}={show(content)}" for name, content in shown_fields.items()),
                 ]
                 stores.setdefault(" ".join(words), []).append(node)
-        lines = answer if isinstance(answer, list) else [answer or "ok"]
+        lines = result if isinstance(result, list) else [result or "ok"]
         return lines + [
             f"  {' '.join(sorted(nodes))}: {event}" for event, nodes in stores.items()
         ]
 
     # -- requests ----------------------------------------------------------------------------------
 
-    def _ask(self, verb: str, node: str, *words: str) -> str:
+    def _send(self, verb: str, node: str, *words: str) -> str:
         replica = ReplicaRead.LEADER
         if words[-1].startswith("+"):
             replica = ReplicaRead[words[-1][1:].upper()]
             words = words[:-1]
         node, _, region = node.partition("@")
         region_id, _, version = (region or "1").partition(".")
-        peer = self.world.stores[node].peers.get(int(region_id))
+        peer = self.cluster.stores[node].peers.get(int(region_id))
         if not version and peer is not None and peer.region is not None:
             version = str(peer.region.epoch.version)
         context = m.Context(int(region_id), version=int(version or 1), replica_read=replica)
@@ -154,20 +160,20 @@ class Script:
         else:
             values = [None if word == "-" else word.encode() for word in words]
             request = REQUESTS[verb](context, *values)
-        return self.world.ask(node, request)
+        return self.cluster.send(node, request)
 
-    def _answer(self, token: str) -> str:
-        reply = self.world.replies.get(token)
+    def _format_reply(self, token: str) -> str:
+        reply = self.cluster.replies.get(token)
         if reply is None:
-            return "no answer"
+            return "no reply"
         return " ".join(show_fields(reply)) or ("no value" if hasattr(reply, "value") else "ok")
 
-    def do_ask(self, name: str, verb: str, *words: str) -> None:
-        self.tokens[name] = self._ask(verb, *words)
-        self.world.run_ms(1)
+    def do_send(self, name: str, verb: str, *words: str) -> None:
+        self.tokens[name] = self._send(verb, *words)
+        self.cluster.run_ms(1)
 
-    def do_answer(self, name: str) -> str:
-        return self._answer(self.tokens[name])
+    def do_reply(self, name: str) -> str:
+        return self._format_reply(self.tokens[name])
 
     # -- the cluster -------------------------------------------------------------------------------
 
@@ -181,53 +187,53 @@ class Script:
             for name, value in (word.split("=") for word in words[len(names) :])
         }
         timeouts = {name: 1.0 + position for position, name in enumerate(names)}
-        self.world = World(
+        self.cluster = StoreCluster(
             names + self.spare, first_stores=names, election_timeouts=timeouts, **options
         )
-        self.world.start()
-        assert self.world.leader() == names[0]
-        self.world.run_ms(500)
+        self.cluster.start()
+        assert self.cluster.leader() == names[0]
+        self.cluster.run_ms(500)
 
     def do_run(self, milliseconds: str) -> None:
-        self.world.run_ms(int(milliseconds))
+        self.cluster.run_ms(int(milliseconds))
 
     def do_isolate(self, node: str) -> None:
-        self.world.isolate(node)
+        self.cluster.isolate(node)
 
     def do_cut(self, *links: str) -> None:
         for link in links:
             start, end = link.split("->")
-            self.world.cut_links.add((start, end))
+            self.cluster.cut_links.add((start, end))
 
     def do_heal(self) -> None:
-        self.world.cut_links.clear()
-        self.world.run_ms(3000)
+        self.cluster.cut_links.clear()
+        self.cluster.run_ms(3000)
 
     def do_kill(self, *nodes: str) -> None:
-        self.world.kill(*nodes)
+        self.cluster.kill(*nodes)
 
     def do_power(self, *nodes: str) -> None:
-        self.world.power(*nodes)
+        self.cluster.power(*nodes)
 
     def do_start(self, *nodes: str) -> None:
-        self.world.start(*nodes)
-        self.world.run_ms(3000)
+        self.cluster.start(*nodes)
+        self.cluster.run_ms(3000)
 
-    def do_know_time(self, node: str) -> None:
-        for peer in self.world.stores[node].peers.values():
+    def do_sync_max_ts(self, node: str) -> None:
+        for peer in self.cluster.stores[node].peers.values():
             peer.transactions.max_ts_term = peer.raft.term
 
     def do_safe_point(self, *words: str) -> None:
-        for node in words[:-1] or self.world.nodes:
-            self.world.stores[node].collector.update_safe_point(int(words[-1]))
-        self.world.run_ms(1000)
+        for node in words[:-1] or self.cluster.nodes:
+            self.cluster.stores[node].collector.update_safe_point(int(words[-1]))
+        self.cluster.run_ms(1000)
 
     # -- administration ----------------------------------------------------------------------------
 
     def _control(self, node: str, verb: str, region: str = "1", **arguments: Any) -> str:
-        answer = self.world.stores[node].control(verb, {"region": region, **arguments})
-        self.world.run_ms(1500)
-        return str(answer.get("error", "")) or "ok"
+        result = self.cluster.stores[node].control(verb, {"region": region, **arguments})
+        self.cluster.run_ms(1500)
+        return str(result.get("error", "")) or "ok"
 
     def do_transfer(self, node: str, to: str, region: str = "1") -> str:
         return self._control(node, "transfer-leader", region, to=to)
@@ -236,7 +242,7 @@ class Script:
         return self._control(node, "compact", region)
 
     def do_split(self, node: str, key: str, new_id: str, region: str = "1") -> str:
-        peer = self.world.stores[node].peers[int(region)]
+        peer = self.cluster.stores[node].peers[int(region)]
         ids = [int(new_id) * 10 + position for position, _ in enumerate(peer.region.peers, 1)]
         return self._control(node, "split", region, key=key, id=new_id, peers=ids)
 
@@ -251,7 +257,7 @@ class Script:
 
     def do_regions(self) -> list[str]:
         lines: dict[str, list[str]] = {}
-        for name, store in sorted(self.world.stores.items()):
+        for name, store in sorted(self.cluster.stores.items()):
             for _, peer in sorted(store.peers.items()):
                 lines.setdefault(show(peer.region), []).append(name)
         return [f"{' '.join(names)}: {region}" for region, names in lines.items()]

@@ -1,4 +1,4 @@
-"""Deadlock detection: its messages, and waits that are not reported.  ``golden/3*`` has the cycles."""
+"""Deadlock detection: its messages, and waits that are not reported. ``golden/3*`` covers cycles."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 
 
-def test_the_messages_travel():
+def test_deadlock_messages_round_trip():
     wait = WaitForEntry(10, 11, b"k")
     for message in (m.WaitBegan(wait), m.WaitOver(wait)):
         assert m.decode(m.encode(message)) == message
@@ -15,31 +15,31 @@ def test_the_messages_travel():
     assert m.decode(m.encode(deadlock)) == deadlock
 
 
-def test_the_first_lock_of_a_transaction_is_not_reported(new_world):
+def test_the_first_lock_of_a_transaction_is_not_reported(new_cluster):
     """No other transaction waits for it, so its wait cannot close a cycle."""
-    world = new_world(mode="txn")
-    world.start()
-    leader = world.leader()
-    store = world.stores[leader]
+    cluster = new_cluster(mode="txn")
+    cluster.start()
+    leader = cluster.leader()
+    store = cluster.stores[leader]
     for first in (True, False):
         for start in (10, 11):
-            world.ask(
+            cluster.send(
                 leader,
                 txn.PessimisticLock(
                     ((b"k", False),), b"k", start, start, is_first_lock=first, wait_ms=1000
                 ),
             )
-            world.run_ms(20)
+            cluster.run_ms(20)
         assert len(store.deadlocks) == len(store.deadlocks._graph) == int(not first)
 
 
-def test_a_store_without_a_replica_of_the_first_region_asks_pd_who_leads_it(new_world):
+def test_store_without_the_first_region_finds_the_detector_through_pd(new_cluster):
     nodes = ("n1", "n2", "n3", "n4")
-    world = new_world(nodes, mode="txn", first_stores=nodes[:3], pd=("n1",))
-    world.start()
-    store = world.stores["n4"]
+    cluster = new_cluster(nodes, mode="txn", first_stores=nodes[:3], pd=("n1",))
+    cluster.start()
+    store = cluster.stores["n4"]
     assert store.find_detector().node == ""
-    world.run_ms(5000)
-    assert store.find_detector().node in ("", world.leader())
-    world.run_ms(1000)
-    assert store.find_detector().node == world.leader()
+    cluster.run_ms(5000)
+    assert store.find_detector().node in ("", cluster.leader())
+    cluster.run_ms(1000)
+    assert store.find_detector().node == cluster.leader()

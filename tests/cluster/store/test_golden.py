@@ -1,6 +1,7 @@
-"""Scenes with a few stores, command by command, like those of ``tests/cluster/raft``.
+"""Golden-file scenes that drive a few stores command by command, as in ``tests/cluster/raft``.
 
-``pytest tests/cluster/store --rewrite`` writes what happens now; a new scene needs the commands alone.
+``pytest tests/cluster/store --rewrite`` records the actual output, so a new scene only needs its
+commands.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A single peer: it processes events at given times, and emits effects."""
+"""A single peer, which processes events at given times and emits effects."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from splitbrain.cluster.store.views import RegionView, StoreView
 from splitbrain.env.random import Random
 
 
-def test_a_write_to_a_region_with_one_peer():
+def test_write_to_a_single_peer_region_emits_the_expected_effects():
     config = StoreConfig(node="n1", nodes=("n1",))
     store = StoreView(
         config,
@@ -28,7 +28,7 @@ def test_a_write_to_a_region_with_one_peer():
     peer.recover(Stored(metadata=pack_metadata(1, first_region([1]))), Raft)
 
     def take_effects():
-        """The emitted effects, without those that only report something."""
+        """Return the emitted effects, except those that only report something."""
         observed = effects.Event, effects.Log, effects.ReportRegion, effects.Wake
         actions = [effect for effect in emitted if not isinstance(effect, observed)]
         emitted.clear()

@@ -1,4 +1,4 @@
-"""Comparison of replicas at one log entry: they are equal after faults, and damage is reported."""
+"""Comparing replicas at one log entry: they are equal after faults, and damage is reported."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.systems.minitikv.checkers.replicas import ReplicaChecker, is_complete
 
-from .world import compare, split
+from .cluster import compare, split
 
 
 @pytest.fixture
-def world(new_world):
-    world = new_world(snapshot_every=20)
-    world.start()
-    leader = world.leader()
+def cluster(new_cluster):
+    cluster = new_cluster(snapshot_every=20)
+    cluster.start()
+    leader = cluster.leader()
     for number in range(60):
-        world.call(leader, m.RawPut(b"%03d" % number, b"value"))
-    world.run_ms(500)
-    return world
+        cluster.call(leader, m.RawPut(b"%03d" % number, b"value"))
+    cluster.run_ms(500)
+    return cluster
 
 
 def check_result(*values, waits_for_recovery=None):
@@ -46,7 +46,7 @@ def check_result(*values, waits_for_recovery=None):
     return result
 
 
-def test_who_is_always_on_the_move_has_recovered_unless_one_region_gets_nowhere():
+def test_cluster_with_moving_regions_has_recovered_unless_one_is_stuck():
     def regions(*moving):
         roots = {"n1": "a", "n2": "a"}
         return [
@@ -72,20 +72,20 @@ def test_who_is_always_on_the_move_has_recovered_unless_one_region_gets_nowhere(
     assert (stuck.reason, "region 2" in stuck.summary) == ("not-recovered", True)
 
 
-def change(world, node, *writes):
-    world.stores[node].peers[1].state.apply(writes)
+def change(cluster, node, *writes):
+    cluster.stores[node].peers[1].state.apply(writes)
 
 
-def test_replicas_are_equal_after_power_losses(world):
-    for victim in world.nodes:
-        world.power(victim)
-        leader = world.leader()
+def test_replicas_are_equal_after_power_losses(cluster):
+    for victim in cluster.nodes:
+        cluster.power(victim)
+        leader = cluster.leader()
         for number in range(25):
-            world.call(leader, m.RawPut(b"%03d" % number, victim.encode()))
-        world.start_and_heal()
-        world.run_ms(1000)
-    (check,) = compare(world)
-    assert set(check["roots"]) == set(world.nodes)
+            cluster.call(leader, m.RawPut(b"%03d" % number, victim.encode()))
+        cluster.start_and_heal()
+        cluster.run_ms(1000)
+    (check,) = compare(cluster)
+    assert set(check["roots"]) == set(cluster.nodes)
     assert len(set(check["roots"].values())) == 1
     assert (check["skipped"], check["keys"]) == ({}, 60)
     assert is_complete([check])
@@ -93,10 +93,10 @@ def test_replicas_are_equal_after_power_losses(world):
 
 
 @pytest.mark.parametrize(("key", "value"), [(b"017", b"valuE"), (b"017", None), (b"new", b"1")])
-def test_a_changed_a_missing_and_an_extra_key_are_named(world, key, value):
-    old = world.stores["n2"].peers[1].state.get(Column.RAW, key)
-    change(world, "n2", (Column.RAW, key, value))
-    (check,) = compare(world)
+def test_changed_missing_and_extra_keys_are_reported(cluster, key, value):
+    old = cluster.stores["n2"].peers[1].state.get(Column.RAW, key)
+    change(cluster, "n2", (Column.RAW, key, value))
+    (check,) = compare(cluster)
 
     def text(values):
         return None if values is None else values.decode()
@@ -112,17 +112,17 @@ def test_a_changed_a_missing_and_an_extra_key_are_named(world, key, value):
         "replica-divergence",
         key.decode(),
     )
-    assert f"raw {key.decode()}" in anomaly.explanation
-    assert "n2: " in anomaly.explanation
+    assert f"key {key.decode()} in column raw" in anomaly.explanation
+    assert f"{text(value) or 'absent'} on n2" in anomaly.explanation
 
 
-def test_of_many_differences_some_are_listed_and_the_rest_counted(world):
-    change(world, "n3", *((Column.RAW, b"x%d" % number, b"1") for number in range(200)))
-    (check,) = compare(world)
+def test_long_list_of_differences_is_truncated(cluster):
+    change(cluster, "n3", *((Column.RAW, b"x%d" % number, b"1") for number in range(200)))
+    (check,) = compare(cluster)
     assert (len(check["diff"]), check["more"] > 0) == (50, True)
 
 
-def test_an_extra_version_is_named_and_garbage_is_ignored(world):
+def test_extra_version_is_reported_and_garbage_is_ignored(cluster):
     def record(commit_ts, text):
         stored = versioned(encode_key(b"account 1"), commit_ts)
         return (
@@ -131,58 +131,58 @@ def test_an_extra_version_is_named_and_garbage_is_ignored(world):
             encode_record(WriteRecord(WriteKind.PUT, commit_ts - 1, text)),
         )
 
-    for node in world.nodes:
-        change(world, node, record(5, b"old"), record(9, b"new"))
-    change(world, "n1", record(7, b"between"))
-    (check,) = compare(world)
+    for node in cluster.nodes:
+        change(cluster, node, record(5, b"old"), record(9, b"new"))
+    change(cluster, "n1", record(7, b"between"))
+    (check,) = compare(cluster)
     (diff,) = check["diff"]
     assert (diff["column"], diff["key"], diff["version"]) == ("write", "account 1", 7)
     assert diff["held"] == {"n1": "put of 6: between", "n2": None, "n3": None}
-    # Older versions are garbage at the safe point 9: some replicas may have collected them.
-    leader = world.leader()
-    check_started = world.stores[leader].control("hash", {"safe_point": 9})
-    world.run_ms(500)
+    # Older versions are garbage at safe point 9, so some replicas may have collected them.
+    leader = cluster.leader()
+    check_started = cluster.stores[leader].control("hash", {"safe_point": 9})
+    cluster.run_ms(500)
     entry = {"index": check_started["index"], "term": check_started["term"]}
-    roots = [store.control("hash-node", entry) for store in world.stores.values()]
+    roots = [store.control("hash-node", entry) for store in cluster.stores.values()]
     assert len({root["hash"] for root in roots}) == 1
     assert roots[0]["below"] == 61
 
 
-def test_a_store_that_is_down_is_skipped_and_not_taken_for_equal(world):
-    leader = world.leader()
-    stopped = next(name for name in world.nodes if name != leader)
-    world.kill(stopped)
-    (check,) = compare(world)
+def test_stopped_store_is_skipped_and_not_counted_as_equal(cluster):
+    leader = cluster.leader()
+    stopped = next(name for name in cluster.nodes if name != leader)
+    cluster.kill(stopped)
+    (check,) = compare(cluster)
     assert (len(check["roots"]), check["skipped"]) == (2, {stopped: "no-answer"})
     assert not is_complete([check])
     assert check_result([check]).stats["skipped"] == 1
-    # It catches up by a snapshot that is newer than the check.
+    # The store catches up from a snapshot that is newer than the check.
     for number in range(60):
-        world.call(leader, m.RawPut(b"%03d" % number, b"later"))
-    world.stores[leader].control("compact", {})
-    world.start_and_heal()
-    world.run_ms(2000)
+        cluster.call(leader, m.RawPut(b"%03d" % number, b"later"))
+    cluster.stores[leader].control("compact", {})
+    cluster.start_and_heal()
+    cluster.run_ms(2000)
     entry = {"index": check["index"], "term": 99}
-    assert world.stores[stopped].control("hash-node", entry) == {"state": "skipped"}
+    assert cluster.stores[stopped].control("hash-node", entry) == {"state": "skipped"}
     entry = {"index": check["index"] + 1000, "term": 1}
-    assert world.stores[stopped].control("hash-node", entry) == {"state": "pending"}
+    assert cluster.stores[stopped].control("hash-node", entry) == {"state": "pending"}
 
 
-def test_a_single_replica_gives_no_verdict(world):
-    others = [name for name in world.nodes if name != world.leader()]
-    world.kill(*others)
-    checks = compare(world)
+def test_single_replica_yields_an_unknown_verdict(cluster):
+    others = [name for name in cluster.nodes if name != cluster.leader()]
+    cluster.kill(*others)
+    checks = compare(cluster)
     result = check_result(checks)
     assert (result.verdict, result.reason) == ("unknown", "not-compared")
     assert not is_complete(checks)
     assert check_result().verdict == check_result([]).verdict == "unknown"
 
 
-def test_each_region_is_compared_separately(world):
-    split(world, "030", 7)
-    world.stores["n3"].peers[7].state.apply([(Column.RAW, b"011", None)])
-    left, right = sorted(compare(world), key=lambda check: -check["region"])
+def test_each_region_is_compared_separately(cluster):
+    split(cluster, "030", 7)
+    cluster.stores["n3"].peers[7].state.apply([(Column.RAW, b"011", None)])
+    left, right = sorted(compare(cluster), key=lambda check: -check["region"])
     assert (left["region"], left["diff"][0]["key"], left["more"]) == (7, "011", 0)
     assert (right["region"], len(set(right["roots"].values())), right["keys"]) == (1, 1, 30)
     (anomaly,) = check_result([right, left]).anomalies
-    assert anomaly.explanation.startswith("replicas of region 7 differ")
+    assert anomaly.explanation.startswith("the replicas of region 7 differ")

@@ -1,4 +1,4 @@
-"""No request writes more to the log than its size; new kinds of requests are tested automatically."""
+"""No request logs more bytes than its computed size. New request types are tested automatically."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SAMPLES: dict[Any, tuple[Any, Any]] = {
         (Mutation(MutationKind.PUT, LARGE), Mutation(MutationKind.PUT, b"k", LARGE)),
     ),
 }
-"""By type of a field with keys or values: a small value, and one with a thousand bytes in each."""
+"""A small and a large (1,000-byte) sample for each type of field that holds keys or values."""
 LOGGED = sorted(
     set(REPLY) - ALL_READS - {UnsafeDestroyRange},
     key=lambda request: request.__name__,
@@ -41,8 +41,10 @@ def test_the_size_of_a_request_includes_all_its_keys_and_values(kind: Any) -> No
     unknown_fields = {name for name, hint in hints.items() if "bytes" in str(hint)} - set(
         samples
     )
-    assert samples, "a request without keys; if that is right, leave it out here"
-    assert not unknown_fields, f"fields of a type that SAMPLES does not know: {unknown_fields}"
+    assert samples, "the request has no keys; if that is intended, exclude it from LOGGED"
+    assert not unknown_fields, (
+        f"SAMPLES has no entry for the types of these fields: {unknown_fields}"
+    )
     needed = {f.name: 1 for f in msgspec.structs.fields(kind) if f.required}
     small = kind(**needed | {name: small_value for name, (small_value, _) in samples.items()})
     for name, (_, large_value) in samples.items():
@@ -50,8 +52,8 @@ def test_the_size_of_a_request_includes_all_its_keys_and_values(kind: Any) -> No
         assert size_of(large) >= str(large_value).count("x"), name
 
 
-def test_requests_with_large_keys_are_refused(new_world: Any) -> None:
-    """For each kind of request, one in which only the keys are large."""
+def test_requests_with_large_keys_are_rejected(new_cluster: Any) -> None:
+    """In each of these requests, only the keys are large."""
     context = m.Context()
     put = (Mutation(MutationKind.PUT, b"k"),)
     requests = {
@@ -68,12 +70,12 @@ def test_requests_with_large_keys_are_refused(new_world: Any) -> None:
         ],
     }
     for mode, requests_of_mode in requests.items():
-        world = new_world(mode=mode, max_entry_bytes=500)
-        world.start()
-        leader = world.leader()
-        last_index = world.stores[leader].status()["last"]
+        cluster = new_cluster(mode=mode, max_entry_bytes=500)
+        cluster.start()
+        leader = cluster.leader()
+        last_index = cluster.stores[leader].status()["last"]
         for request in requests_of_mode:
-            reply = world.call(leader, request)
+            reply = cluster.call(leader, request)
             error = reply.error if type(request) in RAW_REQUESTS else reply.region_error
             assert isinstance(error, m.EntryTooLarge), request
-        assert world.stores[leader].status()["last"] == last_index
+        assert cluster.stores[leader].status()["last"] == last_index

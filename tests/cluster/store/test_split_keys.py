@@ -1,4 +1,4 @@
-"""Split keys that halve a region, compared with all other split keys."""
+"""The split keys that halve a region, compared with all alternatives."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VERSIONS = st.tuples(
 
 
 @given(st.lists(VERSIONS, max_size=12))
-def test_no_other_split_key_gives_more_equal_halves(
+def test_no_other_split_key_produces_more_equal_halves(
     versions: list[tuple[bytes, Column, int, int]],
 ) -> None:
     state = Columns()
@@ -67,7 +67,7 @@ def test_neither_half_is_empty_whichever_key_has_the_versions() -> None:
         ) > sum(counts)
 
 
-def test_the_keys_that_entries_write() -> None:
+def test_written_keys_lists_the_user_keys_of_entries() -> None:
     a, b = encode_key(b"a"), encode_key(b"b")
     writes = ((Column.LOCK, b, None), (Column.WRITE, versioned(b, 7), b"x"))
     commands = (Batch(writes), Put(a, b"1"), CompactLog(1))

@@ -11,7 +11,7 @@ REGIONS = {"pd": "beside", "replicas": 3, "check": "replicas"}
 
 
 def event_counts(run):
-    """How often each kind of event has happened, on all stores together."""
+    """Count each kind of event, across all stores."""
     lines = (run.report.parent / "events.jsonl").read_bytes().splitlines()
     return Counter(msgspec.json.decode(line)["kind"] for line in lines)
 
@@ -24,7 +24,7 @@ def event_counts(run):
     nemesis="split,merge,move-peer,transfer,power",
     options={**REGIONS, "split-keys": 10, "slow-apply-ms": 30, "snapshot-every": 50},
 )
-def test_registers(splitbrain):
+def test_registers_stay_valid_during_region_changes(splitbrain):
     assert splitbrain.valid
     events = event_counts(splitbrain)
     assert min(events["split"], events["merged"], events["conf"], events["snapshot"]) > 0
@@ -38,7 +38,7 @@ def test_registers(splitbrain):
     nemesis="split,merge,transfer,kill,partition",
     options={**REGIONS, "commit-path": "async", "gc-life-s": 3},
 )
-def test_async_commits_during_garbage_collection(splitbrain):
+def test_async_commits_stay_valid_during_garbage_collection(splitbrain):
     assert splitbrain.valid
     events = event_counts(splitbrain)
     assert min(events["split"], events["merged"], events["collected"]) > 0
@@ -52,7 +52,7 @@ def test_async_commits_during_garbage_collection(splitbrain):
     nemesis="split,merge,transfer,power",
     options={**REGIONS, "read-from": "stale"},
 )
-def test_stale_reads(splitbrain):
+def test_stale_reads_stay_valid_during_region_changes(splitbrain):
     assert splitbrain.valid
     assert event_counts(splitbrain)["split"] > 5
 
@@ -90,5 +90,5 @@ def test_a_leader_that_applies_late_misses_nothing_that_followers_have_served(sp
     },
 )
 def test_a_deposed_leader_does_not_serve_waiting_reads(splitbrain):
-    """It does not know the locks in the new leader's memory, and that leader does not know the read."""
+    """It cannot see the new leader's in-memory locks, and the new leader has not seen the read."""
     assert not splitbrain.invalid

@@ -44,4 +44,4 @@ class DroppedProposalSaysNo(PeerBug):
     def _on_step_down(self) -> None:
         for waiter in self.proposals.drop_all():
             self._count()
-            waiter.refuse(self.view.not_leader_error(), self.emit)
+            waiter.reject(self.view.not_leader_error(), self.emit)

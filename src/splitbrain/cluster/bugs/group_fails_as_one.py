@@ -45,10 +45,10 @@ class _Coordinator(Coordinator):
         self._client = client
 
     def _group(self, members: Sequence[Member]) -> Group:
-        return _OneAnswer(self._client, members)
+        return _SharedOutcome(self._client, members)
 
 
-class _OneAnswer(Group):
+class _SharedOutcome(Group):
     def __init__(self, client: GroupFailsAsOne, members: Sequence[Member]) -> None:
         super().__init__(client.regions, client.resolver, members)
         self._client = client

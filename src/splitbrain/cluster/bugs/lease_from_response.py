@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from splitbrain.cluster.bugs.base import RaftBug, Reproduction, Step, at, heal, scenes, transfer
 
 
-def _slow_answers(begin_s: float) -> Sequence[Step]:
+def _slow_responses(begin_s: float) -> Sequence[Step]:
     """Delay the followers' responses to n1 by 950 ms, and then cut the links from n1 to them.
 
     The last heartbeat that reaches the followers is sent less than T/3 before the cut, and they
@@ -43,7 +43,7 @@ class LeaseFromResponse(RaftBug):
     anomalies = ("stale-read", "lost-write", "not-linearizable", "write-applied-twice")
     finding = Reproduction(
         harmless=("clock",),
-        schedule=scenes(_slow_answers, 6.0, 12.0, 18.0),
+        schedule=scenes(_slow_responses, 6.0, 12.0, 18.0),
         needs_fault=True,
         options={
             "lease-reads": True,
@@ -66,8 +66,8 @@ class LeaseFromResponse(RaftBug):
         wrong_until_ns, self._lease_until_ns = self._lease_until_ns, self._safe_until_ns
         super()._renew_lease(confirmed_round)
         self._safe_until_ns = self._lease_until_ns
-        answered_ns = 0 if self._lease_over else self._now + self.config.lease_ns
-        self._lease_until_ns = max(wrong_until_ns, answered_ns)
+        responded_ns = 0 if self._lease_over else self._now + self.config.lease_ns
+        self._lease_until_ns = max(wrong_until_ns, responded_ns)
 
     def lease_valid(self, now_ns: int) -> bool:
         """Return whether the leader considers its lease valid, and count it if that is wrong."""

@@ -28,4 +28,4 @@ class PlainFollowerRead(ReadsBug):
 
     def _forward_to_leader(self, waiter: Waiter, request: Request, now_ns: int) -> None:
         self._count()
-        self.answer(waiter.sender, request)
+        self.respond(waiter.sender, request)

@@ -25,13 +25,13 @@ class CachedStart(CountedBug, TxnClient):
 
     _last_ts = 0
 
-    _asked_ns = 0
+    _requested_ns = 0
 
     async def timestamp(self, *, reserve_below: int = 0) -> int:
         """Return the last timestamp plus one if it is recent, and a new timestamp otherwise."""
         now_ns = self.regions.pacer.monotonic_ns()
-        if not self._last_ts or now_ns - self._asked_ns > _FRESH_NS:
-            self._last_ts, self._asked_ns = (
+        if not self._last_ts or now_ns - self._requested_ns > _FRESH_NS:
+            self._last_ts, self._requested_ns = (
                 await super().timestamp(reserve_below=reserve_below),
                 now_ns,
             )

@@ -276,7 +276,7 @@ class GetMembers(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fals
 
 
 class GetMembersReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """All PD members. ``leader`` is empty if the responding member knows of no ready leader."""
+    """All PD members. ``leader`` is empty if the responding member has no known leader."""
 
     members: tuple[PdMember, ...] = ()
     leader: str = ""

@@ -32,7 +32,7 @@ UNLOCK_OUTDATED = CoveragePoint(
 LOCK_LOST = CoveragePoint(
     "txn-lock-lost",
     "a prewrite finds that its pessimistic lock was lost, and safely continues without it",
-    moment=True,
+    trigger=True,
 )
 LOCK_LOST_WRITTEN = CoveragePoint(
     "txn-lock-lost-written",
@@ -151,7 +151,9 @@ PRIMARY_LEFT_OVER = CoveragePoint(
     prevented="minitikv's client never changes a transaction's primary key, but TiDB may",
 )
 LOCK_EXPIRED = CoveragePoint(
-    "txn-lock-expired", "a transaction is rolled back because its lock has expired", moment=True
+    "txn-lock-expired",
+    "a transaction is rolled back because its lock has expired",
+    trigger=True,
 )
 LOCK_EXPIRED_PESSIMISTIC = CoveragePoint(
     "txn-lock-expired-pessimistic", "the pessimistic lock on a primary key has expired"
@@ -162,7 +164,7 @@ COMMIT_TS_PUSHED = CoveragePoint(
 PRIMARY_MISSING = CoveragePoint(
     "txn-primary-missing",
     "a transaction is permanently rolled back because its primary lock is missing",
-    moment=True,
+    trigger=True,
 )
 PRIMARY_NOT_YET = CoveragePoint(
     "txn-primary-not-yet",
@@ -171,7 +173,7 @@ PRIMARY_NOT_YET = CoveragePoint(
 SECONDARY_MISSING = CoveragePoint(
     "txn-secondary-missing",
     "an async commit is permanently rolled back because a secondary lock is missing",
-    moment=True,
+    trigger=True,
 )
 SECONDARY_COMMITTED = CoveragePoint(
     "txn-secondary-committed",

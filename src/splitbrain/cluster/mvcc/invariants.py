@@ -392,7 +392,7 @@ class Database:
                 decided = self._is_decided(lock, commits=bool(outcomes[start_ts]))
                 UNDECIDED_RESOLUTION.unless(decided, (start_ts,))
 
-    def answer_status(self, request: CheckTxnStatus, reply: CheckTxnStatusReply) -> None:
+    def check_status_reply(self, request: CheckTxnStatus, reply: CheckTxnStatusReply) -> None:
         """Check the transaction status that is returned to a client blocked by a lock."""
         start_ts, caller_ts = request.lock_ts, request.caller_start_ts
         key = encode_key(request.primary)
@@ -407,7 +407,7 @@ class Database:
         elif not reply.ttl_ms and reply.action not in _UNDECIDED and start_ts > self.safe_point:
             UNDECIDED_RESOLUTION.unless(key in self.rolled_back.get(start_ts, ()), (start_ts,))
 
-    def answer_secondaries(
+    def check_secondaries_reply(
         self, request: CheckSecondaryLocks, reply: CheckSecondaryLocksReply
     ) -> None:
         """Check the status that is returned for the secondary keys of an async commit."""
@@ -532,11 +532,11 @@ def note_status(request: object, reply: object) -> None:
     if database is None or getattr(reply, "error", None) is not None:
         return
     if isinstance(request, CheckTxnStatus) and isinstance(reply, CheckTxnStatusReply):
-        database.answer_status(request, reply)
+        database.check_status_reply(request, reply)
     elif isinstance(request, CheckSecondaryLocks) and isinstance(
         reply, CheckSecondaryLocksReply
     ):
-        database.answer_secondaries(request, reply)
+        database.check_secondaries_reply(request, reply)
 
 
 def note_safe_point(safe_point: int) -> None:

@@ -107,7 +107,7 @@ from splitbrain.cluster.mvcc.view import (
     Draft,
     Fate,
     Reader,
-    Refused,
+    Rejected,
     Version,
     View,
     Wait,
@@ -141,7 +141,7 @@ LOCK_KIND = {
     MutationKind.DELETE: LockKind.DELETE,
     MutationKind.LOCK: LockKind.LOCK,
 }
-CONFLICT_PLACES = {
+CONFLICT_POINTS = {
     ConflictReason.OPTIMISTIC: coverage.WRITE_CONFLICT,
     ConflictReason.PESSIMISTIC_RETRY: coverage.LOCK_CONFLICT,
     ConflictReason.SELF_ROLLED_BACK: coverage.PREWRITE_ROLLED_BACK,
@@ -179,7 +179,7 @@ class PrewriteState(msgspec.Struct, gc=False):
     locks: dict[bytes, Lock] = {}
     values: dict[bytes, bytes] = {}
     blocked: list[Locked] = []
-    assertion: Refused | None = None
+    assertion: Rejected | None = None
 
     def fall_back(self) -> None:
         """Switch to two-phase commit, including for the keys that were already processed."""
@@ -278,8 +278,8 @@ class Mvcc:
                     reply = self._resolve(request, draft, keys)
                 case _:
                     raise TypeError(f"not a transactional write: {request!r}")
-        except Refused as refused:
-            return Decision(error_reply(request, refused.error))
+        except Rejected as rejected:
+            return Decision(error_reply(request, rejected.error))
         return draft.decision(reply)
 
     # -- pessimistic locks -----------------------------------------------------------------------
@@ -352,9 +352,9 @@ class Mvcc:
         if lock is not None:
             if lock.kind is not LockKind.PESSIMISTIC:
                 coverage.LOCK_PREWRITTEN.reached()
-                raise Refused(Abort(f"LockTypeNotMatch: {decode_key(key)!r} is prewritten"))
+                raise Rejected(Abort(f"LockTypeNotMatch: {decode_key(key)!r} is prewritten"))
             if must_be_absent and exists:  # the earlier request may not have checked this
-                raise Refused(AlreadyExist(decode_key(key)))
+                raise Rejected(AlreadyExist(decode_key(key)))
             if lock.for_update_ts < request.for_update_ts:
                 coverage.LOCK_RAISED.reached()
                 draft.put_lock(key, new_lock)
@@ -365,14 +365,14 @@ class Mvcc:
         if newest_version is not None:
             if self._written_since(newest_version.commit_ts, request.for_update_ts):
                 reason = ConflictReason.PESSIMISTIC_RETRY
-                raise Refused(write_conflict(request, key, newest_version, reason))
+                raise Rejected(write_conflict(request, key, newest_version, reason))
             own_record = draft.newest_version(key, request.start_ts)
             if own_record is not None and own_record.rolls_back(request.start_ts):
                 coverage.LOCK_ROLLED_BACK.reached()
                 txn_at_key = f"{request.start_ts} at {decode_key(key)!r}"
-                raise Refused(Abort(f"PessimisticLockRolledBack: {txn_at_key}"))
+                raise Rejected(Abort(f"PessimisticLockRolledBack: {txn_at_key}"))
         if must_be_absent and exists:
-            raise Refused(AlreadyExist(decode_key(key)))
+            raise Rejected(AlreadyExist(decode_key(key)))
         if exists or not request.lock_only_if_exists:
             draft.put_lock(key, new_lock)
 
@@ -455,14 +455,14 @@ class Mvcc:
 
         Raises:
             AlreadyCommitted: the transaction has a commit record for this key.
-            Refused: the mutation failed. Another transaction's lock is not raised, but is added to
+            Rejected: the mutation failed. Another transaction's lock is not raised, but is added to
                 ``state.blocked``.
         """
         key = encode_key(mutation.key)
         try:
             self._prewrite_key(state, position, mutation, key)
-        except Refused as refused:
-            error = refused.error
+        except Rejected as rejected:
+            error = rejected.error
             if isinstance(error, WriteConflict):
                 may_be_late = error.conflict_commit_ts > state.request.start_ts
             else:
@@ -517,8 +517,8 @@ class Mvcc:
             return
         try:
             self._check_assertion(request, draft, key, mutation, was_read)
-        except Refused as refused:
-            state.assertion = state.assertion or refused
+        except Rejected as rejected:
+            state.assertion = state.assertion or rejected
         self._add_lock(state, mutation, key, lock)
 
     def _action(
@@ -530,9 +530,9 @@ class Mvcc:
         # Extra actions are accepted, as in TiKV. Its Rust client sends every region the actions for
         # all keys, which are all equal.
         if len(request.pessimistic_actions) < len(request.mutations):
-            raise Refused(Abort("a pessimistic prewrite needs one action for each mutation"))
+            raise Rejected(Abort("a pessimistic prewrite needs one action for each mutation"))
         if mutation.kind is CHECK_NOT_EXISTS:
-            raise Refused(Abort("CheckNotExists is only allowed in optimistic transactions"))
+            raise Rejected(Abort("CheckNotExists is only allowed in optimistic transactions"))
         return request.pessimistic_actions[position]
 
     def _check_lock(
@@ -546,14 +546,16 @@ class Mvcc:
         if lock.start_ts != request.start_ts:
             if action is MUST_BE_LOCKED:
                 coverage.LOCK_LOST_TAKEN.reached()
-                raise lock_not_found(key, "locked by another transaction")
+                raise lock_not_found(key, "held by a different txn")
             info = lock_info(key, lock)
             if request.for_update_ts:  # a TTL of 0 stops the client from waiting for the lock
                 info = msgspec.structs.replace(info, ttl_ms=0)
-            raise Refused(Locked(info))
+            raise Rejected(Locked(info))
         if lock.kind is LockKind.PESSIMISTIC:
             if not request.for_update_ts:
-                raise Refused(Abort(f"LockTypeNotMatch: {decode_key(key)!r} is not prewritten"))
+                raise Rejected(
+                    Abort(f"LockTypeNotMatch: {decode_key(key)!r} is not prewritten")
+                )
             required_ts = dict(request.for_update_ts_constraints).get(position)
             if required_ts is not None and required_ts != lock.for_update_ts:
                 raise lock_not_found(key, f"for_update_ts is {lock.for_update_ts}")
@@ -572,7 +574,7 @@ class Mvcc:
         rollback.
 
         Raises:
-            Refused: there is a conflict, or an inserted key already exists.
+            Rejected: there is a conflict, or an inserted key already exists.
         """
         if action is MUST_BE_LOCKED:
             return False  # the lock has excluded other writers
@@ -590,16 +592,16 @@ class Mvcc:
         if newest_version is None:
             return True
         if newest_version.rolls_back(request.start_ts):
-            raise Refused(
+            raise Rejected(
                 write_conflict(request, key, newest_version, ConflictReason.SELF_ROLLED_BACK)
             )
         if self._conflicts(draft, key, newest_version, request.start_ts):
             lazy = action is PessimisticAction.DO_CONSTRAINT_CHECK
             reason = ConflictReason.LAZY_UNIQUENESS_CHECK if lazy else ConflictReason.OPTIMISTIC
-            raise Refused(write_conflict(request, key, newest_version, reason))
+            raise Rejected(write_conflict(request, key, newest_version, reason))
         if mutation.kind in INSERT_KINDS and draft.visible_put(key) is not None:
             coverage.INSERT_EXISTS.reached()
-            raise Refused(AlreadyExist(decode_key(key)))
+            raise Rejected(AlreadyExist(decode_key(key)))
         return True
 
     def _conflicts(
@@ -621,7 +623,7 @@ class Mvcc:
         if (data is not None) is (mutation.assertion is Assertion.EXIST):
             return
         start_ts, commit_ts = (data.record.start_ts, data.commit_ts) if data else (0, 0)
-        raise Refused(AssertionFailed(mutation.key, request.start_ts, start_ts, commit_ts))
+        raise Rejected(AssertionFailed(mutation.key, request.start_ts, start_ts, commit_ts))
 
     def _add_lock(
         self,
@@ -720,7 +722,7 @@ class Mvcc:
         commit_ts = request.commit_ts
         if commit_ts <= request.start_ts:
             reason = f"commit_ts {commit_ts} is not above start_ts {request.start_ts}"
-            raise Refused(Abort(f"InvalidTxnTso: {reason}"))
+            raise Rejected(Abort(f"InvalidTxnTso: {reason}"))
         committed_ts = commit_ts
         for key in map(encode_key, request.keys):
             committed_ts = (
@@ -741,7 +743,7 @@ class Mvcc:
             return self._commit_without_lock(draft, key, start_ts)
         if self._too_early(lock, commit_ts):
             coverage.COMMIT_TOO_EARLY.reached()
-            raise Refused(
+            raise Rejected(
                 CommitTsExpired(decode_key(key), start_ts, commit_ts, lock.min_commit_ts)
             )
         draft.unlock(key)
@@ -765,7 +767,7 @@ class Mvcc:
         committed = draft.fate(key, start_ts).committed
         if committed is None:
             coverage.COMMIT_ROLLED_BACK.reached()
-            raise Refused(TxnLockNotFound(decode_key(key)))
+            raise Rejected(TxnLockNotFound(decode_key(key)))
         coverage.COMMIT_REPEATED.reached()
         return committed.commit_ts
 
@@ -786,7 +788,7 @@ class Mvcc:
         for key in map(encode_key, request.keys):
             committed = self._roll_back(draft, key, request.start_ts, protect=False)
             if committed:
-                raise Refused(Abort(f"Committed: {request.start_ts} at {committed}"))
+                raise Rejected(Abort(f"Committed: {request.start_ts} at {committed}"))
         return BatchRollbackReply()
 
     def _cleanup(
@@ -799,7 +801,7 @@ class Mvcc:
         if lock is not None and lock.start_ts == request.start_ts:
             is_alive = request.current_ts and not self._expired(lock, request.current_ts)
             if is_alive:
-                raise Refused(Locked(lock_info(key, lock)))
+                raise Rejected(Locked(lock_info(key, lock)))
         return CleanupReply(self._roll_back(draft, key, request.start_ts, protect=True))
 
     def _expired(self, lock: Lock, current_ts: int) -> bool:
@@ -911,7 +913,7 @@ class Mvcc:
         lock = draft.lock(key)
         if lock is None or lock.start_ts != request.start_ts:
             coverage.HEARTBEAT_LATE.reached()
-            raise Refused(TxnNotFound(request.start_ts, request.primary))
+            raise Rejected(TxnNotFound(request.start_ts, request.primary))
         if lock.ttl_ms < request.ttl_ms:
             lock = msgspec.structs.replace(lock, ttl_ms=request.ttl_ms)
             draft.put_lock(key, lock)
@@ -935,7 +937,7 @@ class Mvcc:
         if request.verify_is_primary and lock.primary != request.primary:
             if lock.kind is not LockKind.PESSIMISTIC or request.resolving_pessimistic_lock:
                 coverage.PRIMARY_MOVED.reached()
-                raise Refused(PrimaryMismatch(lock_info(key, lock)))
+                raise Rejected(PrimaryMismatch(lock_info(key, lock)))
             coverage.PRIMARY_LEFT_OVER.reached()
             draft.unlock(key)  # left over from before the primary key changed
             return self._status_without_lock(request, draft, key)
@@ -981,7 +983,7 @@ class Mvcc:
             return CheckTxnStatusReply()
         if not request.rollback_if_not_exist:
             coverage.PRIMARY_NOT_YET.reached()
-            raise Refused(TxnNotFound(request.lock_ts, request.primary))
+            raise Rejected(TxnNotFound(request.lock_ts, request.primary))
         if request.resolving_pessimistic_lock:
             return CheckTxnStatusReply(action=Action.LOCK_NOT_EXIST_DO_NOTHING)
         coverage.PRIMARY_MISSING.reached()
@@ -1263,7 +1265,7 @@ def write_conflict(
     foreign_rollback = not newest_version.record.is_commit and not newest_version.rolls_back(
         request.start_ts
     )
-    (coverage.ROLLBACK_CONFLICT if foreign_rollback else CONFLICT_PLACES[reason]).reached()
+    (coverage.ROLLBACK_CONFLICT if foreign_rollback else CONFLICT_POINTS[reason]).reached()
     return WriteConflict(
         decode_key(key),
         request.start_ts,
@@ -1274,8 +1276,8 @@ def write_conflict(
     )
 
 
-def lock_not_found(key: bytes, reason: str) -> Refused:
-    return Refused(Abort(f"PessimisticLockNotFound: {decode_key(key)!r}: {reason}"))
+def lock_not_found(key: bytes, reason: str) -> Rejected:
+    return Rejected(Abort(f"PessimisticLockNotFound: {decode_key(key)!r}: {reason}"))
 
 
 def live_items(columns: Columns, safe_point: int) -> Iterator[tuple[Column, bytes, bytes]]:

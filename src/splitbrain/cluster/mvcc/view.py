@@ -100,7 +100,7 @@ class Decision(msgspec.Struct, frozen=True):
     wait: Wait | None = None
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """Raised when a rule rejects the request. ``error`` is returned to the client."""
 
     def __init__(self, error: TxnError) -> None:

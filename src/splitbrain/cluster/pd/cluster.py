@@ -50,7 +50,7 @@ from splitbrain.cluster.pd.operator_builder import (
     Stores,
 )
 from splitbrain.cluster.pd.operators import Kind, Operator, Operators
-from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionTree
+from splitbrain.cluster.pd.regions import Accepted, RegionInfo, RegionTree, Rejected
 from splitbrain.cluster.pd.schedulers import (
     balance_leader,
     balance_region,
@@ -221,7 +221,7 @@ class Cluster:
         )
         previous = self.regions.get(region.id)
         result = self._put(info)
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             coverage.HEARTBEAT_STALE.reached()
             return RegionHeartbeatReply(region.id, error=PdInvalid(result.reason))
         if previous is None or previous.region.epoch.version != region.epoch.version:
@@ -247,9 +247,9 @@ class Cluster:
             return PdStoreNotFound(store_id)
         return PdStoreTombstone(store_id) if store.state is StoreState.TOMBSTONE else None
 
-    def _put(self, info: RegionInfo) -> Accepted | Refused:
+    def _put(self, info: RegionInfo) -> Accepted | Rejected:
         result = self.regions.put(info)
-        if isinstance(result, Refused):
+        if isinstance(result, Rejected):
             return result
         if result.removed:
             coverage.REGION_REPLACED.reached()
@@ -500,14 +500,14 @@ class Waiting(NamedTuple):
     latest_timestamp: Mark | None = None
     arrived_ns: int = 0
 
-    def answer(self, reply: Any) -> None:
+    def reply(self, reply: Any) -> None:
         self.transport.send(self.sender, reply)
 
-    def refuse(self, error: PdError) -> None:
-        self.answer(REPLY[type(self.request)](error=error))
+    def reject(self, error: PdError) -> None:
+        self.reply(REPLY[type(self.request)](error=error))
 
 
-def answer_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
+def serve_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
     """Return the reply to one of :data:`QUERIES`. ``now_ms`` is the oracle's physical time.
 
     Queries do not confirm the leadership with a majority, so a deposed leader may briefly return

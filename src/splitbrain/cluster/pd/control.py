@@ -46,11 +46,11 @@ class SetStore(msgspec.Struct, tag_field="verb", tag="set-store"):
     state: Literal["up", "offline"]
 
     def command(self, state: PdState, now_ms: int) -> Command:
-        state_wanted = StoreState[self.state.upper()]
-        error = state.state_change_error(self.store, state_wanted)
+        new_state = StoreState[self.state.upper()]
+        error = state.state_change_error(self.store, new_state)
         if error is not None:
             raise ValueError(str(getattr(error, "message", error)))
-        return Change(SetStoreState(self.store, state_wanted), now_ms)
+        return Change(SetStoreState(self.store, new_state), now_ms)
 
 
 class MoveLeader(msgspec.Struct, tag_field="verb", tag="move-leader"):

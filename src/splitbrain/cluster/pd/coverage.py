@@ -5,35 +5,35 @@ from __future__ import annotations
 from splitbrain.env.coverage import CoveragePoint
 
 # Timestamps.
-LEADS = CoveragePoint("pd-leads", "the placement driver has a new leader", moment=True)
+LEADS = CoveragePoint("pd-leads", "the placement driver has a new leader", trigger=True)
 CLOCK_BEHIND = CoveragePoint(
     "pd-clock-behind",
     "a new PD leader's clock is behind the previous leader's timestamps",
-    moment=True,
+    trigger=True,
 )
 CLOCK_SET_BACK = CoveragePoint("pd-clock-set-back", "the PD leader's wall clock is set back")
 WINDOW_USED_UP = CoveragePoint(
     "pd-window-used-up",
     "timestamp requests must wait until PD has saved the next timestamp window",
-    moment=True,
+    trigger=True,
 )
 WINDOW_NOT_SAVED = CoveragePoint(
-    "pd-window-not-saved", "PD fails to propose the next timestamp window"
+    "pd-window-not-saved", "the placement driver fails to propose the next timestamp window"
 )
 LOGICAL_FULL = CoveragePoint(
     "pd-logical-full",
-    "PD runs out of timestamps within one millisecond",
+    "the placement driver runs out of timestamps within one millisecond",
     prevented="this would take 262,144 timestamps in one millisecond",
 )
 DEPOSED_WAITING = CoveragePoint(
     "pd-deposed-waiting",
     "the PD leader is deposed while clients are waiting for timestamps",
-    moment=True,
+    trigger=True,
 )
 CONFIRMED_TOO_LATE = CoveragePoint(
     "pd-confirmed-too-late",
     "the PD leader is deposed between confirming its leadership and allocating a timestamp",
-    prevented="PD confirms its leadership and allocates the timestamp in the same step",
+    prevented="confirmation and allocation happen in the same step",
 )
 
 # Requests that change the state.
@@ -46,7 +46,9 @@ CHANGE_SKIPPED = CoveragePoint(
 )
 
 # Regions.
-HEARTBEAT_STALE = CoveragePoint("pd-heartbeat-stale", "PD rejects a stale region heartbeat")
+HEARTBEAT_STALE = CoveragePoint(
+    "pd-heartbeat-stale", "the placement driver rejects a stale region heartbeat"
+)
 REGION_REPLACED = CoveragePoint(
     "pd-region-replaced", "a region heartbeat replaces overlapping regions in PD's records"
 )
@@ -65,15 +67,16 @@ OPERATOR_STALE = CoveragePoint(
     halfway=True,
 )
 OPERATOR_REPEATED = CoveragePoint(
-    "pd-operator-repeated", "PD sends a step of an operator again"
+    "pd-operator-repeated", "the placement driver sends a step of an operator again"
 )
 JOINT_LEFT_BEHIND = CoveragePoint(
     "pd-joint-left-behind",
-    "PD finds a region in a joint configuration with no running operator",
+    "the placement driver finds a region in a joint configuration with no running operator",
     halfway=True,
 )
 PEER_REPLACED = CoveragePoint(
-    "pd-peer-replaced", "PD replaces a peer on a store that is down or offline"
+    "pd-peer-replaced",
+    "the placement driver replaces a peer on a store that is down or offline",
 )
 STORE_EMPTIED = CoveragePoint(
     "pd-store-emptied", "an offline store has been drained and becomes a tombstone"

@@ -31,7 +31,7 @@ from splitbrain.cluster.messages.pd_types import (
     StoreState,
 )
 from splitbrain.cluster.pd import coverage, invariants
-from splitbrain.cluster.pd.cluster import PD_MESSAGES, QUERIES, Cluster, Waiting, answer_query
+from splitbrain.cluster.pd.cluster import PD_MESSAGES, QUERIES, Cluster, Waiting, serve_query
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import LEADER_VERBS, run_verb
 from splitbrain.cluster.pd.group import Group
@@ -154,38 +154,36 @@ class PdNode:
                 f"PD member {self._env.node} cannot handle a {type(message).__name__} message"
             )
         call = Waiting(self._env.transport, sender, message)
-        error = self._refusal(message)
+        error = self._precheck(message)
         if error is not None:
-            call.refuse(error)
+            call.reject(error)
         elif type(message) is pd.GetMembers:
             members = tuple(
                 PdMember(name, id_) for id_, name in enumerate(self._config.nodes, 1)
             )
-            call.answer(
-                pd.GetMembersReply(members, self._group.leader, self._config.cluster_id)
-            )
+            call.reply(pd.GetMembersReply(members, self._group.leader, self._config.cluster_id))
         else:
             reply = self._handle_request(call)
             if reply is not None:
-                call.answer(reply)
+                call.reply(reply)
             self._arm_flush()
 
-    def _refusal(self, request: Any) -> PdError | None:
+    def _precheck(self, request: Any) -> PdError | None:
         """Return the error with which ``request`` must be rejected, if any."""
-        wanted_id, own_id = request.cluster_id, self._config.cluster_id
-        if wanted_id not in (0, own_id):
+        requested_id, own_id = request.cluster_id, self._config.cluster_id
+        if requested_id not in (0, own_id):
             text = (
-                f"pd: rejected a {type(request).__name__} for cluster {wanted_id} (this is "
+                f"pd: rejected a {type(request).__name__} for cluster {requested_id} (this is "
                 f"cluster {own_id})"
             )
             self._log.warn("wrong-cluster", text)
-            return ClusterMismatch(wanted_id, own_id)
+            return ClusterMismatch(requested_id, own_id)
         if type(request) is pd.GetMembers:
             return None
         if not self._group.can_serve():
             return self._group.not_leader_error()
         if self._pending_count() >= self._config.max_pending:
-            return PdBusy(f"{self._pending_count()} requests are pending")
+            return PdBusy(f"{self._pending_count()} open requests")
         return None
 
     def _pending_count(self) -> int:
@@ -197,7 +195,7 @@ class PdNode:
         request, cluster = call.request, self._cluster
         assert cluster is not None, "the leader has no cluster view"
         if type(request) in QUERIES:
-            return answer_query(cluster, request, self._oracle.now_ms())
+            return serve_query(cluster, request, self._oracle.now_ms())
         now_ns = self._env.clock.monotonic_ns()
         match request:
             case pd.RegionHeartbeat():
@@ -225,7 +223,7 @@ class PdNode:
 
     def _take_ids(self, call: Waiting, count: int) -> None:
         if not 1 <= call.request.count <= count <= MAX_IDS_PER_REQUEST:
-            call.refuse(
+            call.reject(
                 PdInvalid(
                     f"cannot allocate {count} ids in one request: expected 1 to "
                     f"{MAX_IDS_PER_REQUEST}"
@@ -251,10 +249,10 @@ class PdNode:
                 return
             self._ids_queue.popleft()
             if isinstance(call.request, pd.AllocId):
-                call.answer(pd.AllocIdReply(last, count))
+                call.reply(pd.AllocIdReply(last, count))
             else:
                 ids = _split_ids(range(last - count + 1, last + 1), call.request.count)
-                call.answer(pd.AskSplitReply(ids))
+                call.reply(pd.AskSplitReply(ids))
 
     # -- watchers --------------------------------------------------------------------------------
 
@@ -267,7 +265,7 @@ class PdNode:
         self._watchers.append((now_ns + int(request.wait_s * 1e9), call))
         return None
 
-    def _answer_watchers(self, now_ns: int = -1) -> None:
+    def _notify_watchers(self, now_ns: int = -1) -> None:
         """Reply to watchers if there are changes, or if their deadline has passed at ``now_ns``."""
         cluster = self._cluster
         if cluster is None or not self._watchers:
@@ -275,7 +273,7 @@ class PdNode:
         watchers, self._watchers = self._watchers, []
         for deadline_ns, call in watchers:
             if call.request.revision != cluster.topology.revision or deadline_ns <= now_ns:
-                call.answer(cluster.topology_changes(call.request))
+                call.reply(cluster.topology_changes(call.request))
             else:
                 self._watchers.append((deadline_ns, call))
 
@@ -284,7 +282,7 @@ class PdNode:
     def _propose_change(self, call: Waiting) -> None:
         request = call.request
         if isinstance(request, pd.SetStoreState) and request.state is StoreState.TOMBSTONE:
-            call.refuse(
+            call.reject(
                 PdInvalid(
                     "cannot make a store a tombstone directly. Set it offline, and wait until "
                     "it is empty."
@@ -293,7 +291,7 @@ class PdNode:
             return
         position = self._group.propose(Change(request, self._oracle.now_ms()))
         if position is None:
-            call.refuse(self._group.not_leader_error())
+            call.reject(self._group.not_leader_error())
         else:
             index, term = position
             self._pending_changes.setdefault(index, {})[term] = call
@@ -312,18 +310,18 @@ class PdNode:
         calls = self._pending_changes.pop(entry.index, {})
         call = calls.pop(entry.term, None)
         if call is not None:
-            call.answer(outcome)
+            call.reply(outcome)
         for overwritten_call in calls.values():
             coverage.CHANGE_OVERWRITTEN.reached()
-            overwritten_call.refuse(PdNotLeader(self._group.leader))
-        self._answer_watchers()
+            overwritten_call.reject(PdNotLeader(self._group.leader))
+        self._notify_watchers()
 
     def on_snapshot(self, index: int) -> None:
         """Fail the requests up to a snapshot's ``index`` with an unknown outcome."""
         for position in sorted(each for each in self._pending_changes if each <= index):
             for call in self._pending_changes.pop(position).values():
                 coverage.CHANGE_SKIPPED.reached()
-                call.refuse(PdUndetermined())
+                call.reject(PdUndetermined())
 
     # -- leadership ------------------------------------------------------------------------------
 
@@ -347,7 +345,7 @@ class PdNode:
         self._ids.drop()
         self._cluster = None
         for call in calls:
-            call.refuse(PdNotLeader(self._group.leader))
+            call.reject(PdNotLeader(self._group.leader))
 
     def on_confirmed(self, context: bytes) -> None:
         self._oracle.on_confirmed(context)
@@ -366,7 +364,7 @@ class PdNode:
         if self._cluster is not None and self._group.can_serve():
             self._oracle.end_turn()
             self._propose_reservations(self._cluster)
-            self._answer_watchers()
+            self._notify_watchers()
         self._group.work()
 
     def on_tick(self) -> None:
@@ -381,7 +379,7 @@ class PdNode:
                 self._group.propose(Change(change, self._oracle.now_ms()))
         self._oracle.serve()
         self._propose_reservations(cluster)
-        self._answer_watchers(now_ns)
+        self._notify_watchers(now_ns)
 
     def _propose_reservations(self, cluster: Cluster) -> None:
         """Propose the next timestamp window, more ids, and changed regions."""

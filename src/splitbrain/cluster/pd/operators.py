@@ -16,7 +16,7 @@ with one of these outcomes:
 Operators are not replicated. A new PD leader creates its own, and finishes any joint changes that
 it finds. TiKV's PD implements this in ``pkg/schedule/operator``.
 
-A goal is a condition on a region, together with the step that achieves it. Progress is judged only
+A goal is a condition on a region, together with the step that achieves it. Progress is determined only
 from the region's heartbeats. A lost step is therefore resent, a duplicate step is harmless, and it
 does not matter what caused a goal to be reached.
 """
@@ -254,7 +254,7 @@ class MergeInto(Goal, frozen=True):
 # -- operators ---------------------------------------------------------------------------------
 
 
-_OUTCOME_PLACES = {"timeout": coverage.OPERATOR_TIMEOUT, "stale": coverage.OPERATOR_STALE}
+_OUTCOME_POINTS = {"timeout": coverage.OPERATOR_TIMEOUT, "stale": coverage.OPERATOR_STALE}
 START_HEARTBEATS = 3
 """An operator times out if it has not started after this many heartbeat intervals."""
 
@@ -468,7 +468,7 @@ class Operators:
         return config.ns(seconds)
 
     def _end(self, running: _Running, outcome: str) -> None:
-        if outcome in _OUTCOME_PLACES:
-            _OUTCOME_PLACES[outcome].reached()
+        if outcome in _OUTCOME_POINTS:
+            _OUTCOME_POINTS[outcome].reached()
         del self._running[running.operator.region_id]
         self.outcome_counts[f"{running.operator.name}:{outcome}"] += 1

@@ -250,7 +250,7 @@ class Oracle:
         if calls:
             coverage.DEPOSED_WAITING.reached()
         for call in calls:
-            call.refuse(PdNotLeader(self._group.leader))
+            call.reject(PdNotLeader(self._group.leader))
 
     # -- requests --------------------------------------------------------------------------------
 
@@ -268,7 +268,7 @@ class Oracle:
                 )
             )
         else:
-            call.refuse(
+            call.reject(
                 PdInvalid(
                     f"cannot allocate {count} timestamps in one request: expected 1 to "
                     f"{MAX_LOGICAL}"
@@ -289,7 +289,7 @@ class Oracle:
 
     def on_unconfirmed(self, context: bytes) -> None:
         for call in self._open_rounds.pop(context, ()):
-            call.refuse(self._group.not_leader_error())
+            call.reject(self._group.not_leader_error())
 
     def on_confirmed(self, context: bytes) -> None:
         self._confirmed_calls.extend(self._open_rounds.pop(context, ()))
@@ -316,11 +316,11 @@ class Oracle:
                 self._group.member.on_answer(call.request_number)
                 invariants.TIMESTAMP.rely_since(call.latest_timestamp, (), first)
                 invariants.TIMESTAMP.reach((), (physical, logical + 1))
-                call.answer(TsoReply(*last, count, number=call.request.number))
+                call.reply(TsoReply(*last, count, number=call.request.number))
                 self._report(call, physical, *clocks)
             else:
                 coverage.CONFIRMED_TOO_LATE.reached()
-                call.refuse(self._group.not_leader_error())
+                call.reject(self._group.not_leader_error())
 
     def _report(self, call: Waiting, physical_ms: int, wall_ms: int, now_ns: int) -> None:
         """Periodically emit an event with a timestamp that this member has allocated.

@@ -16,7 +16,7 @@ An accepted region replaces all other regions that it overlaps.
     >>> tree.put(RegionInfo(Region(2, b"", b"m", Epoch(1, 2))))   # split off from 1
     Accepted(changed=True, removed=(1,))
     >>> tree.put(RegionInfo(Region(1)))                    # late
-    Refused(reason='overlaps region 2 of version 2')
+    Rejected(reason='overlaps region 2 of version 2')
     >>> tree.find(b"a").region.id, tree.find(b"z")
     (2, None)
 """
@@ -82,7 +82,7 @@ class Accepted(NamedTuple):
     removed: tuple[int, ...]
 
 
-class Refused(NamedTuple):
+class Rejected(NamedTuple):
     """The result of rejecting a stale region."""
 
     reason: str
@@ -102,18 +102,18 @@ class RegionTree:
         for region_id in self._starts.values():
             yield self._by_id[region_id]
 
-    def put(self, info: RegionInfo) -> Accepted | Refused:
+    def put(self, info: RegionInfo) -> Accepted | Rejected:
         """Insert a region unless it is stale. Takes O(log n) time, plus time per replaced region."""
         region = info.region
         old_info = self._by_id.get(region.id)
         if old_info is not None:
             reason = self._stale_reason(info, old_info)
             if reason:
-                return Refused(reason)
+                return Rejected(reason)
         overlapping = [info.region for info in self.scan(region.start, region.end)]
         for other in overlapping:
             if other.id != region.id and other.epoch.version > region.epoch.version:
-                return Refused(f"overlaps region {other.id} of version {other.epoch.version}")
+                return Rejected(f"overlaps region {other.id} of version {other.epoch.version}")
         removed = tuple(other.id for other in overlapping if other.id != region.id)
         for region_id in removed:
             self.remove(region_id)

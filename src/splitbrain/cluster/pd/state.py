@@ -257,8 +257,7 @@ class PdState:
             remaining = sum(store.state is StoreState.UP for store in self.stores.values()) - 1
             if remaining < self._replicas:
                 return PdInvalid(
-                    f"cannot take store {store_id} offline: only {remaining} stores would be "
-                    f"left for {self._replicas} replicas"
+                    f"{remaining} stores would be left for {self._replicas} replicas"
                 )
         elif state is StoreState.TOMBSTONE and store.state is not StoreState.OFFLINE:
             return PdInvalid(

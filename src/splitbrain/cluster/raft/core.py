@@ -251,7 +251,7 @@ class Raft:
         """
         kind = message.kind
         if message.term < self.term:
-            self._answer_lower_term(message)
+            self._reply_to_lower_term(message)
             return False
         if kind is VOTE or kind is PRE_VOTE:
             if not message.transfer and self.in_lease():
@@ -269,7 +269,7 @@ class Raft:
         self._become_follower(message.term, message.sender if is_from_leader else "")
         return True
 
-    def _answer_lower_term(self, message: Message) -> None:
+    def _reply_to_lower_term(self, message: Message) -> None:
         """Send the current term to a stale leader or pre-candidate.
 
         Without the reply to a stale leader, a node whose term increased while it was isolated could
@@ -282,7 +282,7 @@ class Raft:
             if self.config.check_quorum or self.config.pre_vote:
                 self._send(APPEND_REPLY, message.sender)
         elif kind is PRE_VOTE:
-            self._refuse_vote(message)
+            self._reject_vote(message)
 
     def tick(self, now_ns: int) -> None:
         """Advance the timers by one tick. ``now_ns`` is the node's monotonic clock."""
@@ -389,7 +389,7 @@ class Raft:
                     coverage.VOTED_BEFORE_RESTART.reached()
             elif not up_to_date:
                 coverage.VOTE_LOG_BEHIND.reached()
-            self._refuse_vote(message)
+            self._reject_vote(message)
         elif is_pre_vote:
             self._messages.append(Message(PRE_VOTE_REPLY, self.node, sender, message.term))
         else:
@@ -426,7 +426,7 @@ class Raft:
         """Grant a vote. The vote must be durable *before* the candidate receives it."""
         self._after_persist.append(Message(VOTE_REPLY, self.node, message.sender, message.term))
 
-    def _refuse_vote(self, message: Message) -> None:
+    def _reject_vote(self, message: Message) -> None:
         kind = PRE_VOTE_REPLY if message.kind is PRE_VOTE else VOTE_REPLY
         self._messages.append(Message(kind, self.node, message.sender, self.term, reject=True))
 
@@ -516,7 +516,7 @@ class Raft:
             return False
         if to == self.transferee:
             return True
-        coverage.TRANSFER_ASKED.reached()
+        coverage.TRANSFER_STARTED.reached()
         self.transferee = to
         self._transfer_sent = False
         self.election_elapsed = 0
@@ -524,10 +524,10 @@ class Raft:
             coverage.TRANSFER_LAGS.reached()
             self._send_append(to, progress, send_if_empty=False)
         else:
-            self._hand_over(progress)
+            self._maybe_send_timeout_now(progress)
         return True
 
-    def _hand_over(self, progress: Progress) -> None:
+    def _maybe_send_timeout_now(self, progress: Progress) -> None:
         """Send TIMEOUT_NOW once the target has the whole log. This ends the lease."""
         if progress.match == self.log.last and not self._transfer_sent:
             self._transfer_sent = self._lease_over = True
@@ -541,7 +541,7 @@ class Raft:
             coverage.TRANSFER_RECEIVED.reached()
             self._start_election(transfer=True)
         else:
-            coverage.TRANSFER_IN_VAIN.reached()
+            coverage.TRANSFER_IGNORED.reached()
 
     # -- the log, on a leader: the paper, 5.3 and 5.4 --------------------------------------------
 
@@ -565,12 +565,12 @@ class Raft:
             or log.last - log.commit >= self.config.max_uncommitted
         ):
             if self.role is LEADER:
-                refusal = (
-                    coverage.TRANSFER_REFUSES
+                point = (
+                    coverage.TRANSFER_REJECTS_WRITE
                     if self.transferee
                     else coverage.TOO_MUCH_UNCOMMITTED
                 )
-                refusal.reached()
+                point.reached()
             return None
         index = self._append(EntryKind.NORMAL, data)
         if urgent:
@@ -649,7 +649,7 @@ class Raft:
             return
         progress.active = True
         if message.reject:
-            self._on_append_refused(message, progress)
+            self._on_append_rejected(message, progress)
             return
         index = message.log_index
         was_paused = progress.paused or progress.flow is Flow.SNAPSHOT
@@ -663,14 +663,14 @@ class Raft:
         if index > self.log.commit:
             self._advance_commit()
         # A paused peer has missed the broadcast of an urgent commit, unless that is still pending.
-        lacks_urgent_commit = progress.commit_sent < self._urgent_index <= self.log.commit
-        send_if_empty = was_paused and lacks_urgent_commit and not self._broadcast_commit
+        missed_urgent_commit = progress.commit_sent < self._urgent_index <= self.log.commit
+        send_if_empty = was_paused and missed_urgent_commit and not self._broadcast_commit
         if send_if_empty or progress.next <= self.log.last:
             self._send_append(message.sender, progress, send_if_empty=send_if_empty)
         if message.sender == self.transferee:
-            self._hand_over(progress)
+            self._maybe_send_timeout_now(progress)
 
-    def _on_append_refused(self, message: Message, progress: Progress) -> None:
+    def _on_append_rejected(self, message: Message, progress: Progress) -> None:
         """Move ``next`` back to where the logs may match, skipping whole terms, and resend."""
         hint = message.hint_index
         if message.hint_term > 0:
@@ -1045,7 +1045,7 @@ class Raft:
     # one change is pending at a time. No member can be two changes behind, because the append that
     # carries a change also marks the previous one as committed.
     #
-    # A joint change can swap several voters at once. While the configuration is joint, elections,
+    # A joint change can swap several voters together. While the configuration is joint, elections,
     # commits and quorum checks need a majority of *both* the old and the new voters.
     #
     # A joint change does not remove members. It demotes voters, which become learners when the

@@ -8,21 +8,21 @@ from splitbrain.env.coverage import CoveragePoint
 PRE_VOTE = CoveragePoint(
     "raft-pre-vote",
     "a voter times out waiting for a leader and requests pre-votes",
-    moment=True,
+    trigger=True,
 )
 CANDIDATE = CoveragePoint(
-    "raft-candidate", "a candidate increments the term and starts an election", moment=True
+    "raft-candidate", "a candidate increments the term and starts an election", trigger=True
 )
 CANDIDATE_AGAIN = CoveragePoint(
     "raft-candidate-again", "an election ends without a leader, and a candidate campaigns again"
 )
 VOTED = CoveragePoint(
-    "raft-voted", "a voter has granted a vote that is not yet durable", moment=True
+    "raft-voted", "a voter has granted a vote that is not yet durable", trigger=True
 )
 VOTED_BEFORE_RESTART = CoveragePoint(
     "raft-voted-before-restart",
     "a restarted voter receives a vote request for a term in which it has already voted",
-    moment=True,
+    trigger=True,
 )
 VOTE_TAKEN = CoveragePoint(
     "raft-vote-taken",
@@ -38,7 +38,7 @@ VOTE_IN_LEASE = CoveragePoint(
 )
 VOTE_LATE = CoveragePoint("raft-vote-late", "a vote arrives after the election is over")
 ELECTION_LOST = CoveragePoint("raft-election-lost", "a majority rejects a candidate")
-ELECTED = CoveragePoint("raft-elected", "a candidate has become the leader", moment=True)
+ELECTED = CoveragePoint("raft-elected", "a candidate has become the leader", trigger=True)
 CANNOT_CAMPAIGN = CoveragePoint(
     "raft-cannot-campaign",
     "a voter cannot campaign because it has not yet applied a committed membership change",
@@ -48,19 +48,19 @@ CANNOT_CAMPAIGN = CoveragePoint(
 QUORUM_LOST = CoveragePoint(
     "raft-quorum-lost",
     "a leader steps down because it has not heard from a majority",
-    moment=True,
+    trigger=True,
 )
-DEPOSED = CoveragePoint("raft-deposed", "a leader learns of a higher term", moment=True)
+DEPOSED = CoveragePoint("raft-deposed", "a leader learns of a higher term", trigger=True)
 DEPOSED_UNCOMMITTED = CoveragePoint(
     "raft-deposed-uncommitted", "a deposed leader has uncommitted entries"
 )
 OLD_LEADER = CoveragePoint(
-    "raft-old-leader", "a message arrives from the leader of an earlier term", moment=True
+    "raft-old-leader", "a message arrives from the leader of an earlier term", trigger=True
 )
 
 # Leader transfer.
-TRANSFER_ASKED = CoveragePoint(
-    "raft-transfer-asked", "a leader starts a leader transfer", moment=True
+TRANSFER_STARTED = CoveragePoint(
+    "raft-transfer-asked", "a leader starts a leader transfer", trigger=True
 )
 TRANSFER_LAGS = CoveragePoint(
     "raft-transfer-lags", "the target of a leader transfer is missing entries"
@@ -75,7 +75,7 @@ TRANSFER_RECEIVED = CoveragePoint(
     "the target of a leader transfer campaigns without a pre-vote",
     halfway=True,
 )
-TRANSFER_IN_VAIN = CoveragePoint(
+TRANSFER_IGNORED = CoveragePoint(
     "raft-transfer-in-vain", "a node receives TimeoutNow but is not able to campaign"
 )
 TRANSFER_IN_LEASE = CoveragePoint(
@@ -83,7 +83,7 @@ TRANSFER_IN_LEASE = CoveragePoint(
     "a voter votes for the target of a leader transfer during the old leader's lease",
 )
 TRANSFER_CANCELLED = CoveragePoint("raft-transfer-cancelled", "a leader transfer times out")
-TRANSFER_REFUSES = CoveragePoint(
+TRANSFER_REJECTS_WRITE = CoveragePoint(
     "raft-transfer-refuses", "a leader rejects a write during a leader transfer"
 )
 
@@ -91,7 +91,7 @@ TRANSFER_REFUSES = CoveragePoint(
 TRUNCATED = CoveragePoint(
     "raft-truncated",
     "a follower truncates entries that conflict with the leader's log",
-    moment=True,
+    trigger=True,
 )
 TRUNCATED_DURABLE = CoveragePoint(
     "raft-truncated-durable", "a follower truncates entries that were already durable"
@@ -113,7 +113,7 @@ LOGS_DIFFER = CoveragePoint(
 OLD_TERM_ON_MAJORITY = CoveragePoint(
     "raft-old-term-on-majority",
     "an entry from an earlier term reaches a majority, which is not enough to commit it",
-    moment=True,
+    trigger=True,
 )
 TOO_MUCH_UNCOMMITTED = CoveragePoint(
     "raft-too-much-uncommitted",
@@ -145,7 +145,7 @@ SNAPSHOT_OVER_TAIL = CoveragePoint(
 SNAPSHOT_JOINT = CoveragePoint(
     "raft-snapshot-joint",
     "a follower installs a snapshot that contains a joint configuration",
-    moment=True,
+    trigger=True,
 )
 SNAPSHOT_LOST = CoveragePoint(
     "raft-snapshot-lost", "a leader abandons a snapshot that was never acknowledged"
@@ -186,7 +186,7 @@ READ_TOO_EARLY = CoveragePoint(
 READS_DROPPED = CoveragePoint(
     "raft-reads-dropped",
     "a leader steps down while reads are waiting for a heartbeat round",
-    moment=True,
+    trigger=True,
 )
 LEASE_LAPSED = CoveragePoint(
     "raft-lease-lapsed", "a read arrives after the leader's lease has expired"

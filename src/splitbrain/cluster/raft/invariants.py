@@ -200,7 +200,7 @@ class Member:
         "_member_on",
         "_now_ns",
         "_open_requests",
-        "_positions_when_asked",
+        "_positions_at_vote_request",
         "_promises_until_check",
         "_roster",
         "_transfer_term",
@@ -231,7 +231,7 @@ class Member:
         """Leader only: the last index that each (node, member) has acknowledged."""
         self._votes: set[str] = set()
         """Candidate only: the nodes whose votes have arrived."""
-        self._positions_when_asked: dict[tuple[str, int], tuple[int, int]] = {}
+        self._positions_at_vote_request: dict[tuple[str, int], tuple[int, int]] = {}
         """Voter only: its last entry when it received each (candidate, term) request.
 
         The oldest position is kept if there were several requests. While its vote is being
@@ -355,7 +355,7 @@ class Member:
                         is_same, (*self._member_key, term), message.to
                     )
         elif role in (Role.CANDIDATE, Role.LEADER):  # its log can only have grown since
-            position = self._positions_when_asked.get(
+            position = self._positions_at_vote_request.get(
                 (message.to, term), _last_position(own_log)
             )
             is_older = _last_position(receiver_log) < position
@@ -549,8 +549,8 @@ class Member:
         elif not message.reject:
             if message.kind is VOTE:
                 position = _last_position(self._core.log)
-                earlier = self._positions_when_asked.get((sender, term), position)
-                self._positions_when_asked[sender, term] = min(earlier, position)
+                earlier = self._positions_at_vote_request.get((sender, term), position)
+                self._positions_at_vote_request[sender, term] = min(earlier, position)
             self._on_reply(message)
             self._check_commit()
 

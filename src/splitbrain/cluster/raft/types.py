@@ -50,7 +50,7 @@ class EntryKind(enum.IntEnum):
 
     NORMAL = 0
     EMPTY = 1
-    """The no-op that a new leader appends, so that an entry of its own term can commit."""
+    """The no-op that a new leader appends, so that an entry of the new term can commit."""
     CONF = 2
     """A :class:`ConfEntry`, which takes effect when it is applied."""
 

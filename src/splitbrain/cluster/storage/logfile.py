@@ -102,7 +102,7 @@ class GroupLog:
         "_file",
         "_hard_state",
         "_is_tombstone",
-        "_note",
+        "_metadata",
         "_prefix",
         "_snapshot",
     )
@@ -117,7 +117,7 @@ class GroupLog:
         self._hard_state = HardState()
         self._snapshot = Snapshot()
         self._entries: list[Entry] = []
-        self._note = b""
+        self._metadata = b""
         self._is_tombstone = False
 
     def stored(self) -> Stored:
@@ -126,7 +126,7 @@ class GroupLog:
             self._hard_state,
             self._snapshot,
             tuple(self._entries),
-            self._note,
+            self._metadata,
             self._is_tombstone,
         )
 
@@ -176,7 +176,7 @@ class GroupLog:
         The record becomes durable with the next sync, and before anything that is written later.
         """
         self._reset()
-        self._note, self._snapshot, self._hard_state = note, snapshot, hard_state
+        self._metadata, self._snapshot, self._hard_state = note, snapshot, hard_state
         if not self._file.rewrite_pending:
             group_record = _Group(note, hard_state, snapshot)
             self._file.write((_GROUP, self._prefix + _encode(group_record)))
@@ -188,7 +188,7 @@ class GroupLog:
         requests for another group. Until then, the group still exists in the file.
         """
         self._reset()
-        self._note, self._is_tombstone = note, True
+        self._metadata, self._is_tombstone = note, True
         if not with_rewrite and not self._file.rewrite_pending:
             self._file.write((_TOMBSTONE, self._prefix + _encode(note)))
 
@@ -207,10 +207,10 @@ class GroupLog:
         """Apply one record that was read from the file."""
         if isinstance(content, bytes):
             self._reset()
-            self._note, self._is_tombstone = content, True
+            self._metadata, self._is_tombstone = content, True
         elif isinstance(content, _Group):
             self._reset()
-            self._note, self._hard_state = content.metadata, content.hard_state
+            self._metadata, self._hard_state = content.metadata, content.hard_state
             self._snapshot = content.snapshot
         elif isinstance(content, HardState):
             self._add(content, ())
@@ -222,9 +222,9 @@ class GroupLog:
         """Yield the (type, payload) records that represent the current content."""
         prefix = self._prefix
         if self._is_tombstone:
-            yield _TOMBSTONE, prefix + _encode(self._note)
+            yield _TOMBSTONE, prefix + _encode(self._metadata)
             return
-        yield _GROUP, prefix + _encode(_Group(self._note, self._hard_state, self._snapshot))
+        yield _GROUP, prefix + _encode(_Group(self._metadata, self._hard_state, self._snapshot))
         for entry in self._entries:
             yield _ENTRY, prefix + _encode(entry)
 

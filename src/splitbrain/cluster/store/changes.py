@@ -1,41 +1,42 @@
-"""Changes of a region: splits, changes of its peers, and merges into a neighbour.
+"""Region changes: splits, membership changes and merges.
 
-The leader proposes a change with the region epoch for which it was requested.  Every store checks the
-epoch again when it applies the change: for a split or a merge both counters, for a change of peers
-``conf_version``.  Changes do not overlap: while one is proposed and not applied, the next is refused.
-A new leader refuses all changes until it has applied an entry of its own term, because it does not know
-the current region before that.
+The leader proposes a change together with the region epoch for which it was requested. Every store
+checks the epoch again when it applies the change: both counters for a split or merge, and only
+``conf_version`` for a membership change. Only one change can be pending at a time, so the next is
+rejected until the previous one is applied. A new leader rejects all changes until it has applied an
+entry of the new term, because its view of the region may be out of date until then.
 
-**Merging.**  A region, the source, is merged into its neighbour, the target, which has its peers on the
-same stores.  As in TiKV this takes three commands in two logs:
+**Merging.** A source region is merged into an adjacent target region whose peers are on the same
+stores. As in TiKV, this involves three commands in two logs:
 
-    source  PrepareMerge    from here on the source accepts nothing but a rollback, and serves nothing
-    target  CommitMerge     proposed by the target's leader once its store has applied PrepareMerge.  A
-                            peer of the target applies it once the source's peer on its store has
-                            applied PrepareMerge; it takes over that peer's state, and that peer
-                            ends
-    source  RollbackMerge   instead, if the target has changed in the meantime: the source serves again
+    source  PrepareMerge    the source stops serving requests, and accepts only a rollback
+    target  CommitMerge     proposed by the target's leader once its store has applied PrepareMerge;
+                            each target peer waits until the source peer on its store has applied
+                            PrepareMerge, then takes over that peer's state and destroys it
+    source  RollbackMerge   replaces CommitMerge if the target has changed; the source resumes
 
-**Catching up.**  PrepareMerge contains the few entries that some peer of the source may lack, and
-CommitMerge contains PrepareMerge.  So the target can bring a peer of the source up to date, even if
-most of the source's peers have already ended.
+**Catching up.** PrepareMerge contains the few entries that some source peer may be missing, and
+CommitMerge contains PrepareMerge. The target can therefore bring a source peer up to date even
+after most other source peers have been destroyed.
 
-**Commit or rollback.**  A target applies CommitMerge only at the epoch in PrepareMerge.  So a target
-that has a later epoch and has not applied the merge never will.  Any of its peers can tell that from
-``absorbed_regions``, which every region inherits by splits and merges.  The source's leader asks all
-stores.
+**Commit or rollback.** The target applies CommitMerge only at the epoch recorded in PrepareMerge. A
+target that has reached a later epoch without applying the merge will never apply it. Any target
+peer can detect this from ``absorbed_regions``, which regions inherit through splits and merges. The
+source's leader queries all stores to find out.
 
-**Crashes.**  One replacement of the log file stores the target's new state and the end of the source's
-peer.  A restart before that finds both as they were, and replays the merge from their logs.
+**Crashes.** A single atomic replace of the log file stores both the target's new state and the
+source peer's tombstone. A store that restarts before then finds both peers unchanged, and replays
+the merge from their logs.
 
-**Snapshots.**  A peer of the target that was away may receive a snapshot from after the merge while the
-source's peer on its store still exists.  That peer then ends by the same replacement of the file.  A
-snapshot of another region that now has the source's keys must wait as long as the target's peer on this
-store may still need the source's state.
+**Snapshots.** A target peer that was offline may receive a snapshot from after the merge while the
+source peer on its store still exists. The same atomic replace then destroys the source peer. A
+snapshot of any other region that now covers the source's keys must wait for as long as the local
+target peer may still need the source's state.
 
-**Reads.**  A prepared source refuses all reads, and neither its lease nor its ReadIndex rounds are
-valid: the target may already serve its range elsewhere.  The target's leader requests a new timestamp,
-above those of all reads that the source's leader has served, before it allows async commits.
+**Reads.** A prepared source rejects all reads, and its lease and ReadIndex rounds are invalid,
+because the target may already be serving its range on another store. Before the target's leader
+allows async commits, it fetches a new timestamp that is above all reads that the source's leader
+served.
 """
 
 from __future__ import annotations
@@ -82,15 +83,15 @@ from splitbrain.cluster.store.views import RegionView
 ChangeCommand: TypeAlias = Split | MergeCommand
 GAP_ENTRIES = 10
 GAP_BYTES = 1 << 20
-"""A peer that lacks more than this of the source's log must catch up before a merge."""
+"""A peer that is missing more than this of the source's log must catch up before a merge."""
 PUSH_TICKS = 5
-"""Ticks between two attempts to finish a prepared merge."""
+"""The number of ticks between attempts to finish a prepared merge."""
 NON_ADMIN_COMMANDS = (*get_args(DataCommand), ComputeHash)
-"""Commands that do not change the region's description."""
+"""The commands that do not change the region's metadata."""
 
 
 class ConfChangeContext(msgspec.Struct, frozen=True, array_like=True):
-    """A change of peers as the region sees it; the context of a Raft membership change."""
+    """A membership change in terms of peers, carried as the context of a Raft membership change."""
 
     changes: tuple[PeerChange, ...]
     conf_version: int
@@ -102,12 +103,12 @@ _peers_changed = msgspec.msgpack.Decoder(ConfChangeContext)
 
 
 class Changes:
-    """The changes of one peer's region.
+    """Proposes and applies the changes to one peer's region.
 
     Attributes:
-        needs_snapshot: the region has changed since the last snapshot.
-        is_removed: this peer is no longer a member of the region.
-        replay_end: the last index of the log at the start.  Entries up to it may have been applied
+        needs_snapshot: whether the region has changed since the last snapshot.
+        is_removed: whether this peer has been removed from the region.
+        replay_end: the last log index at startup. Entries up to it may already have been applied
             before the restart.
     """
 
@@ -133,11 +134,11 @@ class Changes:
         *,
         epoch: Epoch | None = None,
     ) -> m.RegionError | None:
-        """Propose to split the region at ``keys``, ascending; all parts but the last get new ``ids``.
+        """Propose a split at the ascending ``keys``. All parts except the last get new ``ids``.
 
-        ``callback`` is called with the outcome, unless an error is returned here.
+        Unless this method returns an error, ``callback`` is later called with the outcome.
         """
-        error, region = self._refusal(epoch), self._view.region
+        error, region = self._precheck(epoch), self._view.region
         if error is not None or region is None:
             return error
         are_inside = all(region.covers(key) and key != region.start for key in keys)
@@ -145,7 +146,10 @@ class Changes:
         if not keys or not are_inside or not are_ascending or len(keys) != len(ids):
             return m.OtherError(f"cannot split region {region.id} at {list(keys)}")
         if any(len(split_ids.peer_ids) != len(region.peers) for split_ids in ids):
-            return m.OtherError(f"region {region.id} has {len(region.peers)} peers")
+            return m.OtherError(
+                f"cannot split region {region.id}: each new region needs {len(region.peers)} "
+                "peer ids"
+            )
         command = Split(
             tuple(keys), tuple(ids), region.epoch.version, region.epoch.conf_version
         )
@@ -154,9 +158,9 @@ class Changes:
     def change_peers(
         self, changes: Sequence[PeerChange], *, joint: bool = False, epoch: Epoch | None = None
     ) -> m.RegionError | None:
-        """Propose one change of peers; or ``joint`` with several, or with none to leave."""
+        """Propose one membership change or, with ``joint``, several (or none, to leave it)."""
         nodes = self._store.config.nodes
-        error, region = self._refusal(epoch), self._view.region
+        error, region = self._precheck(epoch), self._view.region
         if error is not None or region is None:
             return error
         problem = change_problem(region, changes)
@@ -172,8 +176,8 @@ class Changes:
             self._view.member.on_conf_proposed()
         return self._on_proposed(position)
 
-    def _refusal(self, epoch: Epoch | None) -> m.RegionError | None:
-        """Why a change for the region at ``epoch`` is refused now; None if it is not."""
+    def _precheck(self, epoch: Epoch | None) -> m.RegionError | None:
+        """Return the error with which a change at ``epoch`` must be rejected, if any."""
         view = self._view
         if view.raft.role is not Role.LEADER or view.region is None:
             return view.not_leader_error()
@@ -184,13 +188,13 @@ class Changes:
         return None if view.merging is None else m.ProposalInMergingMode(view.region_id)
 
     def _overlaps(self) -> bool:
-        """Is another change proposed, but not applied yet?"""
+        """Whether another change has been proposed but not yet applied."""
         return self._view.has_pending_change
 
     def _propose(
         self, command: Command, callback: Callback | None = None
     ) -> m.RegionError | None:
-        """Propose an urgent entry: after a split or merge, all replicas should apply it soon."""
+        """Propose an urgent entry, so that all replicas apply a split or merge promptly."""
         position = self._view.raft.propose(encode_command(command), urgent=True)
         return self._on_proposed(position, callback)
 
@@ -198,7 +202,7 @@ class Changes:
         self, position: tuple[int, int] | None, callback: Callback | None = None
     ) -> m.RegionError | None:
         if position is None:
-            return m.ServerIsBusy("the Raft core refuses this change, for now or for good")
+            return m.ServerIsBusy("the change is invalid, or cannot be proposed right now")
         self._view.change_index = position[0]
         if callback is not None:
             self._proposals.add(*position, Waiter("", None, callback))
@@ -206,13 +210,13 @@ class Changes:
         return None
 
     def on_elected(self) -> None:
-        """This peer was elected; a change that it had proposed before may have been overwritten."""
+        """Called on election. A change that this peer proposed earlier may have been overwritten."""
         self._view.change_index = min(self._view.change_index, self._view.raft.last_index)
 
     # -- applying ----------------------------------------------------------------------------------
 
     def apply(self, command: ChangeCommand, entry: Entry) -> bool:
-        """Apply the change if the region is still at its epoch; False: it has no effect."""
+        """Apply the change if the region's epoch still matches. Return whether it took effect."""
         match command:
             case Split():
                 is_applied = self._apply_split(command, entry.index)
@@ -257,7 +261,7 @@ class Changes:
         return True
 
     def apply_peers(self, entry: Entry) -> bool:
-        """Change the peers if the region still has the ``conf_version`` of the proposal."""
+        """Apply a membership change if the region's ``conf_version`` still matches the proposal's."""
         conf = _conf_entry.decode(entry.data)
         change = _peers_changed.decode(conf.context)
         view, config, old_region = self._view, self._store.config, self._view.region
@@ -285,7 +289,7 @@ class Changes:
         return change.conf_version != region.epoch.conf_version
 
     def _notify_removed(self, changes: tuple[PeerChange, ...], region: Region) -> None:
-        """Notify removed peers, which may lack the entry that removes them, and get no more appends."""
+        """Notify removed peers, which receive no more appends and may have missed their removal."""
         for change in changes:
             if change.kind is PeerChangeKind.REMOVE:
                 peer = change.peer
@@ -295,23 +299,24 @@ class Changes:
     # -- merging: the source -----------------------------------------------------------------------
 
     def merge_into(self, target_id: int, *, epoch: Epoch | None = None) -> m.RegionError | None:
-        """Propose to merge this region into its neighbour ``target_id``; an error if refused."""
-        error = self._refusal(epoch)
+        """Propose merging this region into its neighbor ``target_id``. Return an error if rejected."""
+        error = self._precheck(epoch)
         if error is not None:
             return error
         region, target = self._view.region, self._store.regions.get(target_id)
         assert region is not None
         if target is None or target.region is None:
-            return m.OtherError(f"region {target_id} has no peer here")
+            return m.OtherError(f"region {target_id} has no peer on this store")
         problem = merge_problem(region, target.region)
         if problem or target.merging is not None:
             return m.OtherError(
-                f"region {region.id} cannot be merged into {target_id}: {problem}"
+                f"region {region.id} cannot be merged into {target_id}: "
+                f"{problem or 'the target is being merged itself'}"
             )
         missing_entries = self._missing_entries()
         if missing_entries is None:
             coverage.MERGE_LAGS.reached()
-            return m.ServerIsBusy("a peer lags, or the region has just changed")
+            return m.ServerIsBusy("a peer is lagging, or the region has just changed")
         epoch = region.epoch
         command = PrepareMerge(
             target.region, *missing_entries, epoch.version, epoch.conf_version
@@ -319,10 +324,10 @@ class Changes:
         return self._propose(command)
 
     def _missing_entries(self) -> tuple[tuple[int, int], tuple[Entry, ...]] | None:
-        """The (index, term) up to which all peers have the log, and the entries after it.
+        """Return the (index, term) up to which all peers have the log, and the entries after it.
 
-        None if there are too many entries, or if one of them changes the region: a peer that receives
-        them from the target must already be a member, and know its range.
+        Return None if there are too many entries, or if one of them changes the region. A peer that
+        receives them from the target must already be a member, with the correct range.
         """
         raft, log = self._view.raft, self._view.raft.log
         min_match = min(progress.match for progress in raft.progress.values())
@@ -339,7 +344,7 @@ class Changes:
     # -- merging: commit or rollback ---------------------------------------------------------------
 
     def push_merge(self) -> None:
-        """At each tick; every few ticks, try to finish a prepared merge."""
+        """Try to finish a prepared merge. This is called on every tick, and acts every few ticks."""
         view, store = self._view, self._store
         merging = view.merging
         self._ticks_until_push -= 1
@@ -360,7 +365,7 @@ class Changes:
                 )
 
     def propose_rollback(self, index: int) -> None:
-        """The merge prepared at ``index`` can never be committed: roll it back, if this peer leads."""
+        """Roll back the merge prepared at ``index``, which cannot commit, if this is the leader."""
         merging = self._view.merging
         if (
             merging is None
@@ -373,7 +378,7 @@ class Changes:
             self._propose(RollbackMerge(index))
 
     def catch_up(self, prepare: Entry) -> None:
-        """Catch up to ``prepare``, which the target's log contains, so it is committed."""
+        """Catch up to ``prepare``, which must be committed because the target's log contains it."""
         command = decode_command(prepare.data)
         assert isinstance(command, PrepareMerge)
         prev_index, prev_term = command.before
@@ -384,20 +389,20 @@ class Changes:
     # -- merging: the target -----------------------------------------------------------------------
 
     def propose_commit_merge(self, source_id: int, merging: Merging) -> None:
-        """Propose CommitMerge, if this peer leads the target at the epoch in PrepareMerge."""
+        """Propose CommitMerge if this peer leads the target and the epoch matches PrepareMerge."""
         epoch = merging.target.epoch
-        if self._refusal(epoch) is None:
+        if self._precheck(epoch) is None:
             self._propose(
                 CommitMerge(source_id, merging.prepare, epoch.version, epoch.conf_version)
             )
 
     def must_wait_for_source(self, entry: Entry) -> bool:
-        """Is this a CommitMerge whose source has not applied PrepareMerge on this store?"""
+        """Whether this is a CommitMerge whose local source peer has not applied PrepareMerge yet."""
         command = decode_command(entry.data) if entry.kind is EntryKind.NORMAL else None
         if not isinstance(command, CommitMerge) or self._is_stale(command):
             return False
         source = self._store.regions.get(command.source_id)
-        assert source is not None, f"region {command.source_id} is gone before its merge"
+        assert source is not None, f"region {command.source_id} was destroyed before its merge"
         if source.raft.applied_index >= command.prepare.index:
             return False
         coverage.MERGE_WAITS.reached()
@@ -439,7 +444,7 @@ class Changes:
         assert source.region is not None
         assert source.merging is not None, "the source of a merge is not prepared"
         assert source.merging.prepare.index == command.prepare.index, (
-            "a source prepared for another"
+            "the source is prepared for a different merge"
         )
         view.region = merge_regions(region, source.region)
         invariants.note_parts((region, source.region), (view.region,))
@@ -447,7 +452,7 @@ class Changes:
         view.raise_safe_point(source.safe_point)
         view.collected_safe_point = min(view.collected_safe_point, source.collected_safe_point)
         view.gc_progress = None
-        # The source comes after all regions that were merged into it.
+        # The source is listed after all regions that were merged into it.
         view.absorbed_regions = {
             **view.absorbed_regions,
             **source.absorbed_regions,
@@ -461,7 +466,7 @@ class Changes:
 
 
 def _keeps_region(entry: Entry) -> bool:
-    """Does the entry leave the region's description as it is?"""
+    """Whether the entry leaves the region's metadata unchanged."""
     if entry.kind is EntryKind.CONF:
         return False
     if entry.kind is EntryKind.EMPTY:

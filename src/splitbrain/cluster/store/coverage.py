@@ -1,4 +1,4 @@
-"""Rare states of a store and its regions; see :mod:`splitbrain.env.coverage`."""
+"""Coverage points for a store and its regions. See :mod:`splitbrain.env.coverage`."""
 
 from __future__ import annotations
 
@@ -7,127 +7,143 @@ from splitbrain.env.coverage import CoveragePoint
 # Requests and proposals.
 EPOCH_AT_APPLY = CoveragePoint(
     "store-epoch-at-apply",
-    "a write is refused as it is applied: its region was split meanwhile",
+    "a write is rejected at apply time because its region has split since it was proposed",
 )
 OVERWRITTEN = CoveragePoint(
-    "store-write-overwritten", "a waiting write learns that another leader overwrote its entry"
+    "store-write-overwritten",
+    "a pending write fails because another leader has overwritten its log entry",
 )
 SKIPPED = CoveragePoint(
     "store-write-skipped",
-    "a snapshot covers a waiting write, whose outcome nobody here can know",
+    "a snapshot replaces the log entry of a pending write, so its outcome is unknown",
 )
-ANSWERED_LATE = CoveragePoint(
-    "store-answered-late", "a former leader answers a write that committed under another one"
+ACKNOWLEDGED_LATE = CoveragePoint(
+    "store-answered-late",
+    "a former leader acknowledges a write that was committed by a later leader",
 )
 HELD_BACK = CoveragePoint(
-    "store-write-held-back", "writes wait until a change of the region is applied"
+    "store-write-held-back", "writes are delayed until a pending region change has been applied"
 )
 LOCK_WOKEN = CoveragePoint(
-    "store-lock-woken", "a lock is gone, and several transactions wait for it"
+    "store-lock-woken", "a lock is released while several transactions are waiting for it"
 )
 MAX_TS_UNKNOWN = CoveragePoint(
     "store-max-ts-unknown",
-    "a new leader refuses an async or one-phase prewrite: it does not know its predecessor's reads",
-    moment=True,
+    "a new leader rejects an async or one-phase prewrite because it has not synced max_ts yet",
+    trigger=True,
 )
 DECIDED_LOST = CoveragePoint(
     "store-decided-lost",
-    "a leader steps down with decided transactions in its log",
-    moment=True,
+    "a leader steps down while transactional writes are pending in its log",
+    trigger=True,
 )
 
 # Splits.
 SPLIT = CoveragePoint("store-split", "a store applies a split", halfway=True)
 SPLIT_STALE = CoveragePoint(
     "store-split-stale",
-    "a split is applied at another epoch, and does nothing",
-    prevented="changes of a region wait for each other",
+    "a split has no effect because the region's epoch has changed",
+    prevented="only one change per region can be pending at a time",
 )
-SPLIT_REPLAYED = CoveragePoint(
-    "store-split-replayed", "a restarted store applies a split again"
-)
+SPLIT_REPLAYED = CoveragePoint("store-split-replayed", "a restarted store replays a split")
 SPLIT_PEER_EXISTS = CoveragePoint(
-    "store-split-peer-exists", "a split meets a peer of the new region that a message created"
+    "store-split-peer-exists",
+    "a split finds that the new region already has a peer on this store",
 )
-SPLIT_PEER_BURIED = CoveragePoint(
-    "store-split-peer-buried", "a split meets the tombstone of the new region's peer"
+SPLIT_PEER_TOMBSTONE = CoveragePoint(
+    "store-split-peer-buried", "a split finds a tombstone for the new region's peer"
 )
 EARLY_VOTE = CoveragePoint(
-    "store-early-vote", "a region that was split off holds an election before this store has it"
+    "store-early-vote",
+    "a store receives a vote request for a new region before it has applied the split",
 )
 
-# Changes of peers.
+# Membership changes.
 PEERS_STALE = CoveragePoint(
     "store-peers-stale",
-    "a change of peers is applied at another epoch",
-    prevented="changes of a region wait for each other",
+    "a membership change has no effect because the region's epoch has changed",
+    prevented="only one change per region can be pending at a time",
 )
 PEER_CREATED = CoveragePoint(
-    "store-peer-created", "a message creates an empty peer", halfway=True
+    "store-peer-created", "a Raft message creates an uninitialized peer", halfway=True
 )
 PEER_REPLACED = CoveragePoint(
-    "store-peer-replaced", "a message for a newer peer of the same region ends the older one"
+    "store-peer-replaced",
+    "a message for a newer peer of the same region destroys the older peer",
 )
 PEER_REMOVED = CoveragePoint(
     "store-peer-removed", "a peer applies its own removal", halfway=True
 )
 REMOVED_UNAWARE = CoveragePoint(
-    "store-removed-unaware", "a peer learns from others that it was removed"
+    "store-removed-unaware", "a peer learns from another store that it has been removed"
 )
 REMOVED_CANDIDATE = CoveragePoint(
-    "store-removed-candidate", "a removed peer asks for votes, and is told of its removal"
+    "store-removed-candidate", "a removed peer requests votes, and is notified of its removal"
 )
-TOMBSTONE = CoveragePoint("store-tombstone", "a message for a removed peer meets its tombstone")
+TOMBSTONE = CoveragePoint(
+    "store-tombstone", "a message for a removed peer is dropped because of its tombstone"
+)
 RANGE_OCCUPIED = CoveragePoint(
-    "store-range-occupied", "a new peer has to wait: another region's peer has its range here"
+    "store-range-occupied",
+    "a peer cannot be created yet because another region on the store overlaps its range",
 )
 SNAPSHOT_OCCUPIED = CoveragePoint(
-    "store-snapshot-occupied", "a snapshot has to wait: it overlaps another region's peer here"
+    "store-snapshot-occupied",
+    "a snapshot cannot be installed yet because another region on the store overlaps its range",
 )
 
 # Merges.
 MERGE_PREPARED = CoveragePoint(
-    "store-merge-prepared", "a region is ready to be merged, and serves nothing", halfway=True
+    "store-merge-prepared",
+    "a region applies PrepareMerge and stops serving requests",
+    halfway=True,
 )
-MERGE_LAGS = CoveragePoint("store-merge-lags", "a merge is refused: a peer of the source lags")
+MERGE_LAGS = CoveragePoint(
+    "store-merge-lags", "a merge is rejected because a peer of the source region is lagging"
+)
 MERGE_WAITS = CoveragePoint(
     "store-merge-waits",
-    "a merge waits for the source's slow replica on this store",
+    "a merge waits for the source region's local replica to catch up",
     halfway=True,
 )
 MERGE_COMMITTED = CoveragePoint(
-    "store-merge-committed", "a region takes in its neighbour", halfway=True
+    "store-merge-committed", "a region absorbs its neighbor in a merge", halfway=True
 )
 MERGE_STALE = CoveragePoint(
     "store-merge-stale",
-    "a merge is applied at another epoch of the target, and does nothing",
-    prevented="changes of a region wait for each other",
+    "a merge has no effect because the target region's epoch has changed",
+    prevented="only one change per region can be pending at a time",
 )
 MERGE_LOST = CoveragePoint(
-    "store-merge-lost", "a prepared merge can never be committed", halfway=True
+    "store-merge-lost", "a prepared merge can no longer be committed", halfway=True
 )
 MERGE_ROLLED_BACK = CoveragePoint("store-merge-rolled-back", "a prepared merge is rolled back")
 MERGED_ELSEWHERE = CoveragePoint(
     "store-merged-elsewhere",
-    "a peer learns that its region was merged, while the target has no peer on its store yet",
+    "a peer learns that its region was merged, but its store has no peer of the target "
+    "region yet",
 )
 SNAPSHOT_SUPERSEDES = CoveragePoint(
     "store-snapshot-supersedes",
-    "a snapshot contains a merged region that still has a peer here",
+    "a snapshot contains a merged region that still has a peer on the receiving store",
 )
 
-# Starts, the log and snapshots.
+# Restarts, the log and snapshots.
 RESTARTED = CoveragePoint(
-    "store-restarted", "a store has read its log, and takes part again", moment=True
+    "store-restarted",
+    "a restarted store has recovered its log and rejoins the cluster",
+    trigger=True,
 )
-TORN_TAIL = CoveragePoint("store-torn-tail", "a restarted store cuts a torn write off its log")
+TORN_TAIL = CoveragePoint(
+    "store-torn-tail", "a restarted store removes a torn write from the end of its log"
+)
 COMPACTED = CoveragePoint(
-    "store-compacted", "a store replaces its log by a snapshot", moment=True
+    "store-compacted", "a store replaces its log with a snapshot", trigger=True
 )
 SNAPSHOT_INSTALLED = CoveragePoint(
-    "store-snapshot-installed", "a store installs a leader's snapshot", moment=True
+    "store-snapshot-installed", "a store installs a leader's snapshot", trigger=True
 )
 SNAPSHOT_OVER_WAITING = CoveragePoint(
     "store-snapshot-over-waiting",
-    "a snapshot overtakes committed entries that are applied late",
+    "a snapshot is installed while committed entries are still waiting to be applied",
 )

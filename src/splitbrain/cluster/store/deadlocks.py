@@ -1,19 +1,18 @@
-"""Deadlock detection on one store: it reports its lock waits, and may be the detector.
+"""Deadlock detection. Every store reports its lock waits, and one store acts as the detector.
 
-The detector is the store that leads the region with the EMPTY key; a store without a replica of that
-region asks PD for its leader.  A wait for a lock begins at once and is reported to the detector, which
-replies only if the wait closes a cycle.  Then this wait is refused: the victim is the transaction that
-closed the cycle.
+The detector is the store that leads the region containing the *empty* key. A store without a
+replica of that region looks up its leader in PD. A lock wait starts immediately and is reported to
+the detector, which replies only if the wait closes a cycle. That wait is then rejected, so the
+victim is the transaction that closed the cycle.
 
     n2 --WaitBegan 1 -> 2--> n1                     n1 leads the region of the empty key
     n3 --WaitBegan 2 -> 1--> n1
-    n3 <--DeadlockFound----- n1                     2 is refused
+    n3 <--DeadlockFound----- n1                     transaction 2 is rejected
     n3 --WaitOver 2 -> 1---> n1
 
-The wait-for graph is in the leader's memory and belongs to one term: the next leader starts with an
-empty one, and a store that does not lead ignores reports.  So a cycle can be missed when reports
-are lost.  Its waits then time out, and a transaction that requests the lock again reports its wait
-again.
+The wait-for graph is kept in the leader's memory, for one term only. The next leader starts with an
+empty graph, and a store that is not the leader ignores reports. A cycle can therefore be missed if
+reports are lost. Its waits then time out, and are reported again when the transactions retry.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ from splitbrain.env import Env
 
 
 TTL_MS = WAIT_LIMIT_MS
-"""How long an edge counts after its last report: no wait is longer."""
+"""How long an edge is valid after its last report. No wait lasts longer than this."""
 
 
 def key_hash(key: bytes) -> int:
-    """A hash of a key, the same in every process (FNV-1a, 64 bits, of the encoded key)."""
+    """Return a hash of the encoded key that is stable across processes (64-bit FNV-1a)."""
     value = 0xCBF29CE484222325
     for byte in encode_key(key):
         value = (value ^ byte) * 0x100000001B3 % 2**64
@@ -44,11 +43,10 @@ def key_hash(key: bytes) -> int:
 
 
 class WaitGraph:
-    """Edges between transactions, each with the key of the lock and the time at which it expires.
+    """A wait-for graph of transactions. Each edge has the key of the lock and an expiry time.
 
-    ``now_ms`` is the time by any clock that does not go back, the same clock in all calls.
-
-    Edges expire, because the message that a wait is over may be lost.
+    Edges expire because the message that ends a wait may be lost. ``now_ms`` can come from any
+    monotonic clock, as long as all calls use the same one.
 
     >>> graph = WaitGraph(ttl_ms=1000)
     >>> graph.detect(WaitForEntry(1, 2, b"b"), now_ms=0)
@@ -67,11 +65,11 @@ class WaitGraph:
         return sum(len(edges) for edges in self._edges.values())
 
     def detect(self, wait: WaitForEntry, now_ms: int) -> Deadlock | None:
-        """Add ``wait``; if it would close a cycle, refuse it, and return the cycle.
+        """Add ``wait`` to the graph or, if it would close a cycle, return the cycle instead.
 
-        ``wait_chain`` begins at the transaction that holds the lock, and ends with ``wait``.
-        ``deadlock_key_hash`` belongs to the key for which the last but one edge waits: the victim has
-        locked it.  The time is linear in the number of edges that are reached.
+        ``wait_chain`` starts at the transaction that holds the lock, and ends with ``wait``.
+        ``deadlock_key_hash`` is the hash of the second-to-last edge's key, which the victim has
+        locked. The running time is linear in the number of reachable edges.
         """
         chain = self._path(wait.wait_for_txn, wait.txn, now_ms)
         if chain is not None:
@@ -87,7 +85,7 @@ class WaitGraph:
         return None
 
     def _path(self, start: int, goal: int, now_ms: int) -> list[WaitForEntry] | None:
-        """The shortest path of live edges from ``start`` to ``goal``; None: there is none."""
+        """Return the shortest path of unexpired edges from ``start`` to ``goal``, if any."""
         edge_to: dict[int, WaitForEntry | None] = {start: None}
         frontier = [start]
         while frontier and goal not in edge_to:
@@ -108,7 +106,7 @@ class WaitGraph:
         return chain
 
     def _live_edges(self, txn: int, now_ms: int) -> list[tuple[int, bytes]]:
-        """The transactions and keys that ``txn`` waits for; expired edges are removed."""
+        """Return the (transaction, key) pairs that ``txn`` waits for, removing expired edges."""
         edges = self._edges.get(txn)
         if edges is None:
             return []
@@ -119,7 +117,7 @@ class WaitGraph:
         return list(edges)
 
     def remove_wait(self, wait: WaitForEntry) -> None:
-        """Remove a wait that was granted, refused or has timed out."""
+        """Remove a wait that was granted, was rejected or timed out."""
         edges = self._edges.get(wait.txn, {})
         edges.pop((wait.wait_for_txn, wait.key), None)
         if not edges:
@@ -140,13 +138,13 @@ class WaitGraph:
 
 WAIT_MESSAGES = (WaitBegan, WaitOver, DeadlockFound)
 
-Refuse = Callable[[Deadlock], None]
+Reject = Callable[[Deadlock], None]
 
 
 class Detector(NamedTuple):
-    """The store that detects deadlocks: ``node``, or empty if it is unknown.
+    """The store that detects deadlocks. ``node`` is empty if it is unknown.
 
-    ``term``: the region and its term, if the detector is this store.
+    ``term`` is the (region id, term) if this store is the detector, and None otherwise.
     """
 
     node: str = ""
@@ -154,28 +152,28 @@ class Detector(NamedTuple):
 
 
 class Deadlocks:
-    """The lock waits of one store's peers, and the wait-for graph if it is the detector.
+    """The lock waits of one store's peers and, on the detector, the wait-for graph.
 
-    ``find_detector`` returns the detector, as far as this store knows it.
+    ``find_detector`` returns the last known detector.
     """
 
     def __init__(self, env: Env, find_detector: Callable[[], Detector]) -> None:
         self._clock = env.clock
         self._send = env.transport.send
         self._find_detector = find_detector
-        self._waits: dict[WaitForEntry, list[Refuse]] = {}
+        self._waits: dict[WaitForEntry, list[Reject]] = {}
         self._graph = WaitGraph()
         self._term: tuple[int, int] | None = None
 
     def __len__(self) -> int:
         return len(self._waits)
 
-    # -- waits of this store -----------------------------------------------------------------------
+    # -- local waits -------------------------------------------------------------------------------
 
-    def begin(self, wait: WaitForEntry, refuse: Refuse) -> None:
-        """A wait begins; ``refuse`` is called, perhaps at once, if it closes a cycle.
+    def begin(self, wait: WaitForEntry, refuse: Reject) -> None:
+        """Register a wait. If it closes a cycle, the callback is called, possibly immediately.
 
-        When the wait ends, ``end`` must be called, also by ``refuse``.
+        ``end`` must be called when the wait ends, including from the callback.
         """
         self._waits.setdefault(wait, []).append(refuse)
         detector = self._detector()
@@ -186,12 +184,12 @@ class Deadlocks:
         elif detector.node:
             self._send(detector.node, WaitBegan(wait))
 
-    def end(self, wait: WaitForEntry, refuse: Refuse) -> None:
-        """A wait that began is over."""
+    def end(self, wait: WaitForEntry, refuse: Reject) -> None:
+        """Unregister a wait."""
         callbacks = self._waits[wait]
         callbacks.remove(refuse)
         if callbacks:
-            return  # a duplicate of the request still waits
+            return  # a duplicate of the request is still waiting
         del self._waits[wait]
         detector = self._detector()
         if detector.term is not None:
@@ -207,7 +205,7 @@ class Deadlocks:
             for refuse in list(self._waits.get(last_wait, ())):
                 refuse(message.deadlock)
         elif self._detector().term is None:
-            return  # this store is not the detector, or no longer
+            return  # this store is not the current detector
         elif isinstance(message, WaitOver):
             self._graph.remove_wait(message.wait)
         else:
@@ -216,7 +214,7 @@ class Deadlocks:
                 self._send(sender, DeadlockFound(deadlock))
 
     def _detector(self) -> Detector:
-        """The detector; in a new term the graph is empty."""
+        """Return the detector, and reset the graph if the term has changed."""
         detector = self._find_detector()
         if detector.term != self._term:
             self._term, self._graph = detector.term, WaitGraph()

@@ -1,14 +1,15 @@
-"""The effects that a peer emits; only ``store`` carries them out.
+"""The effects that a peer emits. Only ``store`` executes them.
 
-A peer processes an event at a given time.  It reads no clock and no file, sends nothing and sets no
-timer.  Instead it emits effects:
+A peer processes each event at a time that is passed to it. It does not read clocks or files, send
+messages or set timers. Instead, it emits effects:
 
     a write arrives     Flush
-    the turn ends       WriteLog, Post(append)      its entry goes to the disk and to the followers
+    the turn ends       WriteLog, Post(append)      the entry is written and sent to the followers
     it is committed     Send(reply)
 
-The store carries out each effect before the peer continues, because the next step may rely on it: the
-next entry may merge a region back that was just split off.  A test may simply collect them in a list.
+The store executes each effect before the peer continues, because the next step may depend on it.
+For example, the next entry may merge a region that was just split off. A test can simply collect
+the effects in a list.
 """
 
 from __future__ import annotations
@@ -38,14 +39,14 @@ Emit: TypeAlias = Callable[[Effect], None]
 
 
 class Send(Effect, frozen=True):
-    """Send a message to a client or a store, at once."""
+    """Send a message to a client or a store immediately."""
 
     to: str
     message: Any
 
 
-class Refuse(Effect, frozen=True):
-    """Answer a client's request with an error."""
+class Reject(Effect, frozen=True):
+    """Reply to a client's request with an error."""
 
     to: str
     request: Request | RegionalRequest
@@ -53,7 +54,7 @@ class Refuse(Effect, frozen=True):
 
 
 class Post(Effect, frozen=True):
-    """Send a message to a peer on another store, batched with all others at the end of the turn."""
+    """Send a message to a peer on another store, as part of a batch at the end of the turn."""
 
     to: str
     message: RegionMessage | SafeTs
@@ -63,13 +64,13 @@ class Post(Effect, frozen=True):
 
 
 class WriteLog(Effect, frozen=True):
-    """Write what the Raft core has to store; then call the peer's ``on_persisted``."""
+    """Persist a Ready, and then call the peer's ``on_persisted``."""
 
     ready: Ready
 
 
 class SaveSnapshot(Effect, frozen=True):
-    """Store the snapshot in place of the entries that it covers; then call ``done``."""
+    """Replace the entries that a snapshot covers with the snapshot, and then call ``done``."""
 
     snapshot: Snapshot
     done: Done
@@ -79,13 +80,13 @@ class SaveSnapshot(Effect, frozen=True):
 
 
 class Wake(Effect, frozen=True):
-    """Let the peer of a region work before the turn ends: its Raft core may have something ready."""
+    """Run a region's peer before the turn ends, because its Raft core may have pending work."""
 
     region_id: int
 
 
 class Flush(Effect, frozen=True):
-    """When the turn ends, let this peer pass its queued requests to the Raft core."""
+    """At the end of the turn, let this peer pass its queued requests to the Raft core."""
 
 
 class CallLater(Effect, frozen=True):
@@ -99,10 +100,10 @@ class CallLater(Effect, frozen=True):
 
 
 class SplitOff(Effect, frozen=True):
-    """A part of this region has become a region of its own: create its peer.
+    """Create the peer of a region that has been split from this one.
 
-    ``is_new_group``: the split is applied for the first time, not replayed after a restart.
-    ``campaign``: this peer leads, so the new one should campaign.
+    ``is_new_group`` is true unless the split is being replayed after a restart. ``campaign`` is
+    true if this peer is the leader, in which case the new peer should campaign.
     """
 
     snapshot: RegionSnapshot
@@ -111,27 +112,27 @@ class SplitOff(Effect, frozen=True):
 
 
 class EndSource(Effect, frozen=True):
-    """This region has been merged with its neighbour ``source_id``, whose peer here ends."""
+    """Destroy the local peer of ``source_id``, which has been merged into this region."""
 
     source_id: int
 
 
 class EndPeer(Effect, frozen=True):
-    """This peer is no longer a member of its region, and ends."""
+    """Destroy this peer, which is no longer a member of its region."""
 
 
 class ReportRegion(Effect, frozen=True):
-    """Tell the placement driver that the region's description or leadership has changed."""
+    """Notify the placement driver that the region's metadata or leadership has changed."""
 
 
 class OfferMerge(Effect, frozen=True):
-    """This region is prepared for its merge: let the peer of ``target_id`` propose CommitMerge."""
+    """Let the peer of ``target_id`` propose CommitMerge, now that this region is prepared."""
 
     target_id: int
 
 
 class CatchUp(Effect, frozen=True):
-    """A merge waits for the peer of ``source_id``: send it the log up to its PrepareMerge."""
+    """Give the peer of ``source_id`` its log up to PrepareMerge, because a merge is waiting."""
 
     source_id: int
     prepare: Entry
@@ -141,14 +142,14 @@ class CatchUp(Effect, frozen=True):
 
 
 class LockWait(Effect, frozen=True):
-    """A transaction waits for another's lock; call ``refuse`` if that closes a cycle."""
+    """Register a lock wait. The callback is called if the wait closes a cycle."""
 
     edge: WaitForEntry
     refuse: Callable[[Deadlock], None]
 
 
 class LockWaitOver(Effect, frozen=True):
-    """That wait has ended."""
+    """Unregister a lock wait."""
 
     edge: WaitForEntry
     refuse: Callable[[Deadlock], None]
@@ -158,7 +159,7 @@ class LockWaitOver(Effect, frozen=True):
 
 
 class Event(Effect, frozen=True):
-    """Report a change of this peer's state, for the run's ``events.jsonl``; :func:`event` makes it."""
+    """Record a change of this peer's state in ``events.jsonl``. Created by :func:`event`."""
 
     kind: str
     fields: Mapping[str, object]

@@ -1,13 +1,15 @@
-"""Consistency checks: do the replicas of a region have the same state?
+"""Consistency checks, which verify that the replicas of a region have the same state.
 
-The leader proposes ``ComputeHash``.  Every replica that applies it builds a hash tree of its state
-at that entry, and keeps the trees of the last few checks.  A replica that has skipped the entry by a
-snapshot, or has restarted since, has no tree and *skips* the check.  So does a replica that may have
-collected more garbage than the check's safe point allows, because garbage that others still have is not
-a difference.  (In TiKV, ComputeHash and VerifyHash make replicas panic; here the caller compares the
-trees, and learns which keys differ.)
+The leader proposes ``ComputeHash``. Every replica that applies it builds a Merkle tree of its state
+at that entry, and keeps the trees of the last few checks. A replica that skipped the entry by
+installing a snapshot, or that has since restarted, has no tree and *skips* the check. A replica
+also skips it if it may have collected garbage beyond the check's safe point, because garbage that
+other replicas still hold is not a real difference.
 
-The tree is built in the turn that applies the entry, in time linear in the number of the region's keys.
+In TiKV, a mismatch in ComputeHash and VerifyHash makes the replica panic. In minitikv, the caller
+compares the trees and can find out which keys differ.
+
+The tree is built while the entry is applied, in time linear in the number of keys in the region.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from splitbrain.cluster.store.views import RegionView
 
 FAN_OUT = 16
 ITEMS_MAX = 16
-"""A node with more items does not have them."""
+"""A node with more items than this does not list them."""
 
 Item = tuple[Column, bytes, bytes]
 """Column, stored key, value."""
@@ -43,13 +45,13 @@ _AFTER_DIGITS = "g"
 
 
 class Node(NamedTuple):
-    """One node.
+    """A node of the tree.
 
     Attributes:
-        hash: the hash of all items below it.
-        item_count: the number of items below it.
-        branches: the hashes of its sixteen branches, by digit; "" for an empty one.
-        items: the items below it, if there are few.
+        hash: the hash of all items below the node.
+        item_count: the number of items below the node.
+        branches: the hashes of its 16 branches, indexed by digit. An empty branch has "".
+        items: the items below the node, if there are at most ``ITEMS_MAX``.
     """
 
     hash: str
@@ -59,13 +61,13 @@ class Node(NamedTuple):
 
 
 class Tree:
-    """The tree of some items, built in n log n; a node is hashed when it is first requested.
+    """A Merkle tree of items, built in O(n log n) time. Nodes are hashed on first use.
 
-    A hash of column and key is the path of a stored key in the tree, with sixteen branches at each
-    level.  So a key that is missing on one replica does not move other keys.  A node is identified by
-    its path in hex digits, and its hash covers all items below it, values included.  Every node has the
-    hashes of its sixteen branches; a node with few items also has the items.  So trees with different
-    numbers of items can be compared.
+    The tree has 16 branches per level, and an item's path is the hash of its column and key. A key
+    that is missing on one replica therefore does not move any other key. A node is identified by
+    its path in hex digits, and its hash covers all items below it, including their values. Every
+    node lists the hashes of its branches, and a node with few items also lists the items, so trees
+    of different sizes can be compared.
 
     >>> one = Tree([(Column.RAW, b"a", b"1"), (Column.RAW, b"b", b"2")])
     >>> two = Tree([(Column.RAW, b"a", b"1"), (Column.RAW, b"b", b"3")])
@@ -90,13 +92,13 @@ class Tree:
         return len(self._items)
 
     def node(self, path: str = "") -> Node:
-        """The node at ``path``, hex digits from the root down.
+        """Return the node at ``path``, a string of hex digits that starts at the root.
 
         Raises:
-            ValueError: ``path`` has other characters than hex digits, or too many.
+            ValueError: ``path`` is too long, or contains a character that is not a hex digit.
         """
         if not set(path) <= set(_DIGITS) or len(path) >= 2 * _HASH_BYTES:
-            raise ValueError(f"{path!r} is no path of a tree: up to 31 hex digits")
+            raise ValueError(f"invalid tree path {path!r}: expected up to 31 hex digits")
         low, high = self._range(path)
         is_small = high - low <= ITEMS_MAX
         return Node(
@@ -138,7 +140,7 @@ def _leaf_path(column: Column, key: bytes) -> str:
 
 
 TREES_MAX = 4
-"""Maximum number of trees; those of older checks are dropped."""
+"""The maximum number of trees to keep. Those of older checks are discarded."""
 
 
 class Hashes:
@@ -150,12 +152,12 @@ class Hashes:
         self._trees: dict[tuple[int, int], Tree] = {}
 
     def start(self, safe_point: int = 0) -> tuple[int, int] | RegionError:
-        """Propose a check; returns index and term of its entry, or an error if that is refused."""
+        """Propose a check. Return its entry's (index, term), or an error if it is rejected."""
         view = self._view
         if view.raft.role is not Role.LEADER or view.region is None:
             return view.not_leader_error()
         position = view.raft.propose(encode_command(ComputeHash(safe_point)), urgent=True)
-        return ServerIsBusy("the core takes no entry now") if position is None else position
+        return ServerIsBusy("Raft is not accepting proposals") if position is None else position
 
     def apply(self, command: ComputeHash, entry: Entry) -> None:
         """Build the tree of the current state."""
@@ -170,9 +172,10 @@ class Hashes:
         self._emit(effects.event("hash", index=index, hash=tree.node().hash))
 
     def node(self, index: int, term: int, path: str = "") -> dict[str, Any]:
-        """A node of the tree of an entry; JSON-able, keys and values in hexadecimal.
+        """Return a node of an entry's tree as JSON-compatible data, with keys and values in hex.
 
-        ``state`` is hashed, pending (the entry is not applied yet) or skipped (there is no tree here).
+        ``state`` is ``hashed``, ``pending`` if the entry has not been applied yet, or ``skipped``
+        if this replica has no tree for it.
 
         Raises:
             ValueError: ``path`` is invalid.

@@ -1,13 +1,13 @@
-"""Invariants of a region's replicas; see :mod:`splitbrain.env.coverage`.
+"""Invariants of a region's replicas. See :mod:`splitbrain.env.coverage`.
 
-Replicas need not have the same state at the same index, because each one collects garbage and deletes
-ranges independently.
+Replicas do not always have identical state at the same index, because each one collects garbage and
+destroys ranges independently.
 
-The simulator keeps all keys in one table, and applies each write to it as soon as any replica has
-applied it.  States are compared at entries that are not writes, such as those that change a region or
-compact its log: the first replica that applies such an entry is compared with the table, the others
-with the first.  So a snapshot, split or merge that loses a key is noticed at once, even if no client
-reads it.
+The simulator keeps a reference table of all keys, and applies each write to it as soon as any
+replica has applied that write. States are compared at entries that are not writes, such as region
+changes and log compactions. The first replica to apply such an entry is compared with the table,
+and the other replicas with the first. A snapshot, split or merge that loses a key is therefore
+detected immediately, even if no client reads the key.
 """
 
 from __future__ import annotations
@@ -30,56 +30,59 @@ from splitbrain.env.coverage import Agreement, Condition, Frontier, Mark, watche
 RAFT = GroupInvariants("", "region {}")
 ACKNOWLEDGED = Frontier(
     "read-below-write",
-    "region {} serves a read without a write that was acknowledged before it",
+    "region {} serves a read that misses a previously acknowledged write",
 )
-LEASE = Frontier("lease-overrun", "region {} is read on a lease that a newer leader has ended")
+LEASE = Frontier(
+    "lease-overrun", "region {} serves a lease read after a newer leader has been elected"
+)
 ENTRY = Agreement(
     "different-entries", "replicas of region {} apply different entries at index {}"
 )
 RESULT = Agreement(
-    "different-results", "region {}: the entry at index {} has different results"
+    "different-results", "region {}: replicas get different results from the entry at index {}"
 )
 REGION = Agreement(
     "different-regions",
-    "region {} has two descriptions with configuration version {}, version {}",
+    "replicas of region {} have different metadata at configuration version {}, version {}",
 )
-"""Values include the merge for which the region is prepared, and the regions merged into it."""
+"""The compared values include the region's prepared merge, and the regions merged into it."""
 OLD_REGION_VERSION = Condition(
     "old-region-version",
-    "region {} takes over a range without a later version than region {} had, which held it before",
+    "region {} takes over a range from region {} without having a higher version",
 )
 READ_WHILE_MERGING = Condition(
     "read-while-merging",
-    "region {} answers a read, though its neighbour may already serve its range",
+    "region {} serves a read during a merge, although its neighbor may already serve its range",
 )
 WRITER_VERSION = Frontier(
     "outdated-region",
-    "region {} writes to a range that it has given away by a split or a merge",
+    "region {} writes to a range that it no longer owns after a split or merge",
 )
 DIFFERENT_MEMBERS = Condition(
     "different-members",
-    "region {}: a replica counts on other voters or learners than the region has",
+    "region {}: a replica's Raft membership differs from the region's peers",
 )
 WRONG_ANSWER = Condition(
     "wrong-answer",
-    "region {}: a client is told that its write has succeeded, which was overwritten",
+    "region {}: a write is acknowledged although its log entry was overwritten",
 )
 DENIED = Agreement(
     "denied-write",
-    "region {}: a client is told that its write had no effect, but entry {} of term {} is applied",
+    "region {}: a write is reported as failed, but its entry {} of term {} is applied",
 )
 WRONG_ENTRY_TERM = Condition(
     "wrong-entry-term",
-    "region {}: a replica remembers a wrong term for entry {}, the last before its log",
+    "region {}: a replica has the wrong term for entry {}, the last entry that it compacted",
 )
 
 
 class Arrival(NamedTuple):
-    """What had happened when a read arrived.
+    """The state of a region when a read arrived.
 
     Attributes:
-        request_number: see ``Member.on_request``; 0: the read needs no confirmation of the leader.
-        acknowledged: the last write of the region that was acknowledged to a client.
+        request_number: the result of ``Member.on_request``, or 0 if the read does not require a
+            confirmed leader.
+        acknowledged: the region's last write that had been acknowledged to a client.
     """
 
     request_number: int
@@ -87,7 +90,7 @@ class Arrival(NamedTuple):
 
 
 def arrival(region_id: int, member: Member, *, needs_confirmation: bool) -> Arrival | None:
-    """What has happened when a read arrives, which is now; None outside simulation."""
+    """Capture the current state for a read that has just arrived. None outside simulation."""
     if watched() is None:
         return None
     return Arrival(
@@ -96,14 +99,14 @@ def arrival(region_id: int, member: Member, *, needs_confirmation: bool) -> Arri
 
 
 def note_read(region_id: int, member: Member, arrival: Arrival | None, applied: int) -> None:
-    """A replica answers a read from its state as of the index ``applied``."""
+    """Check a read that a replica serves from its state as of index ``applied``."""
     if arrival is not None:
         member.on_answer(arrival.request_number)
         ACKNOWLEDGED.rely_since(arrival.acknowledged, (region_id,), applied)
 
 
 def note_members(raft: Raft, region: Region, nodes: Sequence[str]) -> None:
-    """A replica's region has changed: its Raft core must have the same members."""
+    """Check that a replica's Raft core has the same members as its changed region."""
     if watched() is not None:
         raft_members = raft.voters, raft.learners, raft.outgoing
         are_equal = list(map(set, raft_members)) == list(map(set, members(region, nodes)))
@@ -111,7 +114,7 @@ def note_members(raft: Raft, region: Region, nodes: Sequence[str]) -> None:
 
 
 def note_range(region_id: int, command: DataCommand) -> None:
-    """A replica is the first that applies a command: no later region version may have had its keys."""
+    """Check, on first application of a command, that no later region version owns its keys."""
     if watched() is None or isinstance(command, DeleteRange):
         return
     keys = (
@@ -124,42 +127,42 @@ def note_range(region_id: int, command: DataCommand) -> None:
 
 
 def note_parts(old_regions: Sequence[Region], new_regions: Iterable[Region]) -> None:
-    """A split or merge changes the ranges of regions: the new descriptions need later versions."""
+    """Check that a split or merge gives the new regions higher versions than the old ones."""
     for new in new_regions:
         for old in old_regions:
             OLD_REGION_VERSION.unless(new.epoch.version > old.epoch.version, (new.id, old.id))
 
 
 def note_compaction(region_id: int, index: int, term: int) -> None:
-    """A replica's log now begins after this entry."""
+    """Check the term of the last entry that a replica has compacted."""
     stated_entry = ENTRY.stated((region_id, index))
     WRONG_ENTRY_TERM.unless(stated_entry is None or stated_entry[0] == term, (region_id, index))
 
 
 def note_answer(
-    region_id: int, answered_waiter: object, term: int, proposed: Iterable[tuple[int, object]]
+    region_id: int, notified_waiter: object, term: int, proposed: Iterable[tuple[int, object]]
 ) -> None:
-    """A client gets the result of an entry of this term.
+    """Check that a client receives the result of the entry that it proposed in this term.
 
-    ``proposed``: the clients that wait for an entry at its index, each with the entry's term.
+    ``proposed`` lists the (term, waiter) of every proposal at the entry's index.
     """
     is_own_write = any(
-        waiter is answered_waiter and entry_term == term for entry_term, waiter in proposed
+        waiter is notified_waiter and entry_term == term for entry_term, waiter in proposed
     )
     WRONG_ANSWER.unless(is_own_write, (region_id,))
 
 
-# -- the state of replicas ---------------------------------------------------------------------
+# -- replica state -----------------------------------------------------------------------------
 
 
 STATE = Agreement(
     "different-states",
-    "region {}: after entry {} a replica lacks writes, or has others than were made",
+    "region {}: after entry {}, a replica is missing writes or contains unexpected ones",
 )
 
 
 class _Table:
-    """The keys of all regions; ``is_partial``: some replicas have dropped ranges, others not yet."""
+    """The keys of all regions. ``is_partial`` is set once any replica has destroyed a range."""
 
     __slots__ = ("is_partial", "keys")
 
@@ -169,7 +172,7 @@ class _Table:
 
 
 def _table() -> _Table | None:
-    """The table of the current simulation; None outside simulation, and when replicas may differ."""
+    """Return the simulation's table, or None outside simulation or if replicas may differ."""
     visits = watched()
     if visits is None:
         return None
@@ -178,7 +181,7 @@ def _table() -> _Table | None:
 
 
 def note_command(view: RegionView, command: DataCommand) -> None:
-    """Apply a command to the table, as a replica is the first that has applied it."""
+    """Apply a command to the table when the first replica has applied it."""
     table, region = _table(), view.region
     if table is None or region is None:
         return
@@ -188,7 +191,7 @@ def note_command(view: RegionView, command: DataCommand) -> None:
 
 
 def compare_state(view: RegionView, index: int, *, is_first: bool) -> None:
-    """Compare a replica that has applied everything up to ``index``; ``is_first``: as the first."""
+    """Compare a replica's state at ``index``. ``is_first`` marks the first replica to reach it."""
     table, region, visits = _table(), view.region, watched()
     if table is None or region is None or visits is None or visits.node in visits.damaged:
         return
@@ -196,13 +199,14 @@ def compare_state(view: RegionView, index: int, *, is_first: bool) -> None:
     key = region.id, index, safe_point
     merging = view.merging
     if is_first and (merging is None or merging.prepare.index == index):
-        # Later, it may have been merged on another store, and the target may have written to its range.
+        # After PrepareMerge, another store may have completed the merge, and the target may have
+        # written to this range.
         STATE.state(key, _digest(table.keys, safe_point, region.start, region.end))
     STATE.state(key, _digest(view.state, safe_point))
 
 
 def _digest(keys: Columns, safe_point: int, start: bytes = b"", end: bytes = b"") -> int:
-    """A hash of all keys in [start, end) without garbage, which each replica collects by itself."""
+    """Hash all keys in [start, end), excluding garbage, which replicas collect independently."""
     if safe_point:
         return hash(
             tuple(
@@ -215,7 +219,7 @@ def _digest(keys: Columns, safe_point: int, start: bytes = b"", end: bytes = b""
 
 
 def forget_states() -> None:
-    """Stop comparing: a replica deletes a range without the others."""
+    """Stop comparing states, because a replica is deleting a range independently of the others."""
     table = _table()
     if table is not None:
         table.is_partial = True

@@ -1,26 +1,27 @@
-"""A store's link to the placement driver (PD): it sends heartbeats, and carries out steps of operators.
+"""A store's link to the placement driver (PD), which sends heartbeats and executes operator steps.
 
-    at the start       Bootstrap (with the first region), PutStore   until there is a reply
+    at startup         Bootstrap (with the first region) and PutStore, until PD replies
     every second       StoreHeartbeat
-    a leader           RegionHeartbeat: after a change, and at intervals.  The reply may contain a step
-                       of an operator, which is done if the region is still at the epoch in the reply
-    before a split     AskSplit for ids; then the split is proposed
-    a new leader       Tso (transactional mode): a timestamp above those of all reads that earlier
-                       leaders have served
-    a leader           Tso, at intervals: the next safe timestamp for stale reads
-    a wait for a lock  GetRegion, on a store without a replica of the first region: which store is the
-                       deadlock detector
-    at intervals       GetGcSafePoint (transactional mode): up to where garbage may be collected
+    as a leader        RegionHeartbeat, periodically and after a change. The reply may contain an
+                       operator step, which is executed if the region's epoch still matches
+    before a split     AskSplit, to get ids before the split is proposed
+    as a new leader    Tso (transactional mode), to get a timestamp above all reads that earlier
+                       leaders served
+    as a leader        Tso, periodically, to advance the safe timestamp for stale reads
+    on a lock wait     GetRegion, to find the deadlock detector, if the store has no replica of the
+                       first region
+    periodically       GetGcSafePoint (transactional mode)
 
-All requests go to the member that this store considers PD's leader.  A refusal names the current
-leader; without a reply the next member is tried.  Safety relies on two points only.  A new leader must
-request its timestamp after its election, so each Tso has a number that no earlier run of this store has
-used, and the reply repeats it.  And ids must not be used twice, so the store remembers them.
+All requests go to the last known PD leader. A rejection names the current leader, and if there is
+no reply the store tries the next member. Safety depends on only two rules. First, a new leader must
+request its timestamp after its election. Each Tso therefore carries a number that no earlier run of
+this store has used, and the reply echoes it. Second, ids must not be reused, so the store remembers
+those that it has used.
 
-A client, PD or the size of a region may request a split, which waits here for its ids.  A merge that PD
-requests is retried until no peer lags.
+A split can be requested by a client or by PD, or triggered by the region's size. It waits in this
+module for its ids. A merge that PD requests is retried until no peer is lagging.
 
-Each store collects the garbage in its own replicas, without log entries; see :class:`Collector`.
+Each store collects garbage in its own replicas, without log entries. See :class:`Collector`.
 """
 
 from __future__ import annotations
@@ -49,21 +50,21 @@ from splitbrain.cluster.store.views import StoreView
 
 
 class Collector:
-    """Collects the garbage of all peers of a store.
+    """Collects garbage for all peers of a store.
 
-    ``PdLink`` polls the placement driver for the safe point.  From then on the store's peers refuse the
-    requests that ``mvcc.safe_point`` rules out.  Their garbage is removed region by region, a few keys
-    with each tick.
+    ``PdLink`` polls the placement driver for the safe point. Once it is raised, the store's peers
+    reject the requests that ``mvcc.safe_point`` rules out. Garbage is removed region by region, a
+    few keys per tick.
 
-    Garbage is only removed from the state in memory.  The next snapshot of the region makes that
-    durable, and contains the safe point.  So a restarted store, and a replica that installs a leader's
-    snapshot, know how far the state has been collected.  Garbage that was collected since the last
-    snapshot returns after a crash, and is collected again.
+    Garbage is only removed from the in-memory state. The region's next snapshot makes the removal
+    durable, and includes the safe point, so a restarted store or a replica that installs the
+    snapshot has a record of how far the state was collected. Garbage that was collected since the
+    last snapshot reappears after a crash, and is collected again.
 
     Attributes:
-        safe_point: the largest one from the placement driver.
-        collected: how many records were removed so far, from all peers.
-        rounds: how many collections of a peer were completed.
+        safe_point: the highest safe point received from the placement driver.
+        collected: the total number of records removed from all peers.
+        rounds: the number of completed passes over a peer.
     """
 
     def __init__(self, peers: Mapping[int, Peer], mvcc: Mvcc, keys_max: int) -> None:
@@ -75,7 +76,7 @@ class Collector:
         self.rounds = 0
 
     def update_safe_point(self, safe_point: int) -> None:
-        """Receive a safe point from the placement driver; a smaller one is outdated."""
+        """Handle a safe point from the placement driver, ignoring one that is outdated."""
         self.safe_point = max(self.safe_point, safe_point)
         note_safe_point(safe_point)
         for peer in self._peers.values():
@@ -83,7 +84,7 @@ class Collector:
                 peer.view.raise_safe_point(self.safe_point)
 
     def tick(self) -> None:
-        """Collect the garbage of a limited number of keys, in the first peer that has any."""
+        """Collect garbage from a limited number of keys, in the first peer that needs it."""
         for peer in self._peers.values():
             view = peer.view
             if view.region is not None and view.collected_safe_point < view.safe_point:
@@ -120,30 +121,30 @@ PD_REPLIES = (
     pd.GetGcSafePointReply,
 )
 RETRY_PERIODS = 0.5
-"""A request without a reply is sent again after this part of a store heartbeat's period."""
+"""The fraction of the store heartbeat interval after which a request without a reply is resent."""
 DOWN_TIMEOUTS = 3
 """A peer that is silent for this many election timeouts is reported as down."""
 
 
 class _PendingSplit(NamedTuple):
-    """A split that waits for ids.
+    """A split that is waiting for ids.
 
     Attributes:
         callback: called with the outcome.
-        epoch: split the region only if it is still at this epoch.
+        epoch: the region is only split if it still has this epoch.
     """
 
     keys: tuple[bytes, ...]
     callback: Callback | None = None
     epoch: Epoch | None = None
 
-    def refuse(self, error: m.RegionError) -> None:
+    def reject(self, error: m.RegionError) -> None:
         if self.callback is not None:
             self.callback(error)
 
 
 class PdLink:
-    """One store's link to PD; call ``tick`` often."""
+    """One store's link to PD. ``tick`` must be called frequently."""
 
     def __init__(
         self,
@@ -169,29 +170,29 @@ class PdLink:
         self._changed_regions: dict[int, None] = {}
         self._reported_ns: dict[int, int] = {}
         self._peer_progress: dict[tuple[int, int], tuple[tuple[int, int], int]] = {}
-        """By region and peer: the peer's progress, and since when it has been the same."""
+        """Each (region, peer)'s replication progress, and the time when it last changed."""
         self._pending_splits: dict[int, _PendingSplit] = {}
         self._pending_merges: dict[int, tuple[int, Epoch]] = {}
-        """By source: the target, and the epoch of the source for which PD has requested the merge."""
+        """The target and source epoch of each merge that PD has requested, by source region."""
         self._ids_region_id = 0
-        """The region for which ids are requested now; 0: none."""
+        """The region for which an id request is in flight, or 0."""
         self._ids_requested_ns = 0
         self._used_ids: set[int] = set()
         # The random streams differ after a restart, and so do these numbers.
         self._tso_number = store.random.stream("questions").randrange(1 << 62)
         self._tso_requested_ns = 0
         self._tso_pending: dict[int, dict[int, int]] = {}
-        """By number of the request: regions whose new leaders need the timestamp, and their terms."""
+        """For each Tso request number, the regions whose new leaders need it, and their terms."""
         self._first_region_leader = ""
         self._needs_first_leader = False
-        self._first_leader_asked_ns = 0
+        self._first_leader_requested_ns = 0
         self._safe_ts_period_ns = int(config.safe_ts_s * config.scale * 1e9)
         self._next_safe_ts_ns = 0
 
     # -- requests ----------------------------------------------------------------------------------
 
     def on_region_changed(self, region_id: int) -> None:
-        """The region's description or leadership has changed."""
+        """Record that the region's metadata or leadership has changed."""
         self._changed_regions[region_id] = None
 
     def tick(self, now_ns: int) -> None:
@@ -220,9 +221,9 @@ class PdLink:
         self._request_timestamp(now_ns)
         if (
             self._needs_first_leader
-            and now_ns - self._first_leader_asked_ns >= self._period_ns * RETRY_PERIODS
+            and now_ns - self._first_leader_requested_ns >= self._period_ns * RETRY_PERIODS
         ):
-            self._needs_first_leader, self._first_leader_asked_ns = False, now_ns
+            self._needs_first_leader, self._first_leader_requested_ns = False, now_ns
             self._send_to_pd(pd.GetRegion(b""))
         if self._gc_period_ns and config.mode == "txn" and now_ns >= self._next_gc_poll_ns:
             self._next_gc_poll_ns = now_ns + self._gc_period_ns
@@ -232,7 +233,7 @@ class PdLink:
         self._send(self._config.pd[self._pd_index], request)
 
     def _send_store_heartbeat(self) -> None:
-        """Send a heartbeat; or Bootstrap or PutStore, which must succeed before the first one."""
+        """Send a heartbeat, or the Bootstrap or PutStore that must succeed before the first one."""
         config = self._config
         own_meta = _store_meta(config, config.node)
         if self._registered:
@@ -292,22 +293,22 @@ class PdLink:
         callback: Callback | None = None,
         epoch: Epoch | None = None,
     ) -> m.RegionError | None:
-        """Request ids from PD, then split the region at ``keys``; only if it is still at ``epoch``.
+        """Request ids from PD, and then split the region at ``keys`` if it is still at ``epoch``.
 
-        ``callback`` is called with the outcome, unless an error is returned here.
+        Unless this method returns an error, ``callback`` is later called with the outcome.
         """
         pending_split = self._pending_splits.get(region_id)
         if pending_split is not None and (
             callback is not None or pending_split.callback is not None
         ):
-            return m.ServerIsBusy("the region waits to be split already")
+            return m.ServerIsBusy("a split of the region is in progress")
         if not keys:
-            return m.OtherError(f"region {region_id} has no middle")
+            return m.OtherError(f"region {region_id} has too few keys to split")
         self._pending_splits[region_id] = _PendingSplit(keys, callback, epoch)
         return None
 
     def _try_merge(self, peer: Peer, region: Region) -> None:
-        """Try a merge that PD has requested, until it begins or the region has changed."""
+        """Retry a merge that PD has requested, until it starts or the region changes."""
         target, epoch = self._pending_merges.get(region.id, (0, region.epoch))
         if target and (
             epoch != region.epoch or peer.changes.merge_into(target, epoch=epoch) is None
@@ -323,7 +324,7 @@ class PdLink:
             peer = self._peers.get(region_id)
             if peer is None or peer.region is None or peer.raft.role is not Role.LEADER:
                 del self._pending_splits[region_id]
-                split.refuse(m.NotLeader("", region_id))
+                split.reject(m.NotLeader("", region_id))
                 continue
             self._ids_region_id, self._ids_requested_ns = region_id, now_ns
             self._send_to_pd(pd.AskSplit(peer.region, len(split.keys)))
@@ -336,12 +337,12 @@ class PdLink:
         peer = self._peers.get(self._ids_region_id)
         self._ids_region_id = 0
         are_unused = self._used_ids.isdisjoint(ids.region_id for ids in reply.ids)
-        error: m.RegionError | None = m.ServerIsBusy("the placement driver gave no ids")
+        error: m.RegionError | None = m.ServerIsBusy("PD failed to allocate region ids")
         if reply.error is None and peer and are_unused and len(split.keys) == len(reply.ids):
             self._used_ids.update(ids.region_id for ids in reply.ids)
             error = peer.changes.split(split.keys, reply.ids, split.callback, epoch=split.epoch)
         if error is not None:
-            split.refuse(error)
+            split.reject(error)
 
     # -- timestamps --------------------------------------------------------------------------------
 
@@ -373,7 +374,7 @@ class PdLink:
             self._send_to_pd(pd.Tso(number=self._tso_number))
 
     def invalidate_timestamp(self, region_id: int) -> None:
-        """The region's leader needs a later timestamp than those already requested."""
+        """Record that the region's leader needs a newer timestamp than any already requested."""
         for leaders in self._tso_pending.values():
             leaders.pop(region_id, None)
 
@@ -399,7 +400,7 @@ class PdLink:
                 peer.reads.advance_safe_ts(timestamp)
 
     def first_region_leader(self) -> str:
-        """The leader of the region with the empty key, as PD last reported; PD is asked again."""
+        """Return the last known leader of the region with the empty key, and schedule a refresh."""
         self._needs_first_leader = True
         return self._first_region_leader
 
@@ -415,7 +416,7 @@ class PdLink:
         self._has_reply = True
         match reply:
             case pd.RegionHeartbeatReply():
-                self._carry_out_step(reply)
+                self._execute_step(reply)
             case pd.AskSplitReply():
                 self._on_ids(reply)
             case pd.TsoReply():
@@ -440,12 +441,12 @@ class PdLink:
             self._registered = error is None
         elif isinstance(error, pd_types.PdNotBootstrapped):
             self._bootstrapped = self._registered = False
-        elif reply.term != self._pd_term:  # a new leader of PD knows nothing of the regions
+        elif reply.term != self._pd_term:  # a new PD leader has no region reports yet
             self._pd_term = reply.term
             self._reported_ns.clear()
 
-    def _carry_out_step(self, reply: pd.RegionHeartbeatReply) -> None:
-        """Do the next step of the region's operator; later heartbeats show PD whether it is done."""
+    def _execute_step(self, reply: pd.RegionHeartbeatReply) -> None:
+        """Execute an operator step. PD observes the result through later heartbeats."""
         peer, step = self._peers.get(reply.region_id), reply.step
         if step is None or peer is None or peer.region is None:
             return
@@ -466,7 +467,7 @@ class PdLink:
         peer.emit(Wake(reply.region_id))
 
     def status(self) -> Mapping[str, Any]:
-        """A part of the store's status."""
+        """Return the link's part of the store's status."""
         return {"member": self._config.pd[self._pd_index], "registered": self._registered}
 
 

@@ -4,30 +4,30 @@
                                                                  |
     Send(reply) <--proposals-- state <--_apply--- committed -----+
 
-A peer changes nothing outside its region: it emits ``effects``, which the store carries out.
-Its components have their own state: ``reads`` and ``transactions`` (the waiting requests),
-``proposals`` (which client waits for which log entry), ``changes`` (splits, changes of peers, merges)
-and ``hashes``.
+A peer changes nothing outside its region. Instead, it emits ``effects``, which the store executes.
+Its components keep their own state: ``reads`` and ``transactions`` hold pending requests,
+``proposals`` tracks the clients that are waiting for log entries, ``changes`` handles splits,
+membership changes and merges, and ``hashes`` handles consistency checks.
 
-**Requests.**  The checks are TiKV's, in TiKV's order.  All of them come before anything is appended, so
-a refused write has definitely not happened.  Writes are queued, and proposed at the end of the turn.
-While the log is syncing they wait until that is complete.  They would have to wait for the next sync
-anyway, and this way they share it, in one Ready and one append message for each follower.
+**Requests.** A peer performs the same checks as TiKV, in the same order. All checks run before
+anything is appended, so a rejected write has definitely not taken effect. Writes are queued, and
+proposed at the end of the turn. If the log is being synced, they stay queued until the sync
+completes. They would have to wait for the next sync anyway, and batching them needs only one Ready
+and one append per follower.
 
-**Applying.**  Committed entries are applied at once, or after a delay with the option
-``slow-apply-ms``; a snapshot may overtake the delayed ones.  Each command's epoch is checked again
-when it is applied, because the region may have been split, or its peers changed, since the command
-was proposed.  The check has the same result on every store, so a stale command has no effect on any
-of them, and its client is refused.
+**Applying.** Committed entries are applied immediately, or after a delay if ``slow-apply-ms`` is
+set. A snapshot may overtake delayed entries. Each command's epoch is checked again at apply time,
+because the region may have split or changed its membership since the proposal. The check has the
+same result on every store, so a stale command has no effect anywhere, and its client receives an
+error.
 
-**Recovery.**  The applied state is in memory.  After a restart it is that of the stored snapshot.  The
-entries after the snapshot are applied again once the core knows that they are committed.
+**Recovery.** The applied state is held in memory. After a restart, it is restored from the stored
+snapshot, and later entries are reapplied once the core has established that they are committed.
 
-The Raft core identifies members by their stores, as a region has at most one peer on each.  The store
-compares peer ids, so that no message reaches an older or newer peer of the region on the same
-store.
+The Raft core identifies members by store, because a region has at most one peer per store. The
+store compares peer ids, so that a message never reaches an older or newer peer of the same region.
 
-Seeded bugs are subclasses that override one of the small methods with an underscore, see ``factory``.
+Seeded bugs are subclasses that override one of the small private methods (see ``factory``).
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ VOTES = (MessageKind.VOTE, MessageKind.PRE_VOTE)
 LEADER = Role.LEADER
 NO_EPOCH = Epoch(0, 0)
 SILENT_TIMEOUTS = 3
-"""After this many election timeouts without a leader, a learner checks if it is still a member."""
+"""After this many election timeouts without a leader, a learner checks that it is still a member."""
 
 
 def restored_state(stored: Stored, *, is_new_group: bool = False) -> RestoredState:
@@ -115,11 +115,11 @@ def restored_state(stored: Stored, *, is_new_group: bool = False) -> RestoredSta
 
 
 class Peer:
-    """One region on one store.
+    """The replica of one region on one store.
 
     Attributes:
-        view: the state that its components, and the other peers on the store, can see.
-        snapshot_index: the last entry that the stored snapshot covers.
+        view: the state that is visible to its components and to the other peers on the store.
+        snapshot_index: the index of the last entry in the stored snapshot.
     """
 
     raft: Raft
@@ -149,7 +149,7 @@ class Peer:
         self._working = False
         self._elections = 0
         self._peer_ids: dict[str, int] = {}
-        """By store; includes peers that are not in the region's description yet."""
+        """Peer ids by store, including peers that are not in the region's metadata yet."""
         self._peer_ids_region: Region | None = None
         self._member = view.member = Member(
             invariants.RAFT, (self.region_id,), self.peer_id, self._after_power_loss
@@ -160,19 +160,19 @@ class Peer:
         self._max_apply_delay_ns = self.config.apply_ms * 1e6
         self._reported_lease_ns = 0
         self._delayed_entries: deque[tuple[int, tuple[Entry, ...]]] = deque()
-        """Committed entries that are applied later, and the time for it."""
+        """Committed entries whose application is delayed, with the time when each batch is due."""
         self._blocked_entries: list[Entry] = []
-        """A CommitMerge that waits for its source region, and the committed entries after it."""
+        """A CommitMerge that is waiting for its source region, and the committed entries after it."""
 
     @property
     def region(self) -> Region | None:
-        """The description, as applied; None while the peer waits for its first snapshot."""
+        """The region as of the last applied entry, or None until the first snapshot arrives."""
         return self.view.region
 
     def recover(
         self, stored: Stored, raft_class: type[Raft], *, is_new_group: bool = False
     ) -> None:
-        """Start with the stored state of this peer, all of which is durable."""
+        """Start from this peer's stored state, which must be durable."""
         meta = stored.snapshot.meta
         self.snapshot_index = meta.index
         self.view.region = unpack_metadata(stored.metadata).region
@@ -180,7 +180,7 @@ class Peer:
             self._load_snapshot(unpack_snapshot(stored.snapshot.data))
         restored = restored_state(stored, is_new_group=is_new_group)
         self._member.on_restart(restored)
-        # Each run of a peer gets other random numbers, because its initial term is higher.
+        # Each run of a peer gets different random numbers, because it starts in a higher term.
         names: tuple[object, ...] = (self.config.node, stored.hard_state.term)
         if self.region_id != FIRST_REGION:
             names += (self.region_id, self.peer_id)
@@ -200,14 +200,14 @@ class Peer:
         self.emit(effects.event("start", term=term, last=last_index, snapshot=meta.index))
         self.emit(effects.Log(f"started: term {term}, last index {last_index}"))
 
-    # -- requests of clients -----------------------------------------------------------------------
+    # -- client requests ---------------------------------------------------------------------------
 
     def on_request(self, sender: str, request: Request, now_ns: int) -> None:
         error = self.refusal(request)
         if error is None and self.pending_count() >= self.config.max_pending:
-            error = m.ServerIsBusy(f"{self.pending_count()} requests wait")
+            error = m.ServerIsBusy(f"{self.pending_count()} open requests")
         if error is not None:
-            self.emit(effects.Refuse(sender, request, error))
+            self.emit(effects.Reject(sender, request, error))
         elif type(request) in ALL_READS:
             self.reads.begin(Waiter(sender, request), request, now_ns)
         elif self.config.mode == "txn":
@@ -217,7 +217,7 @@ class Peer:
             self.emit(effects.Flush())
 
     def refusal(self, request: Request | RegionalRequest) -> m.RegionError | None:
-        """Why this peer cannot serve ``request`` now; None if it can."""
+        """Return the error with which this peer must reject ``request``, if any."""
         context, raft, region = request.context, self.raft, self.view.region
         if context.peer_id and context.peer_id != self.peer_id:
             return m.PeerNotMatch(context.peer_id, self.peer_id)
@@ -235,7 +235,7 @@ class Peer:
         return None if self.view.merging is None else m.ProposalInMergingMode(self.region_id)
 
     def pending_count(self) -> int:
-        """How many requests wait for this peer."""
+        """Return the number of pending requests."""
         transactions = self.transactions
         writes = (
             len(self._queued_writes) + len(transactions.queued_writes) + self.proposals.count
@@ -246,7 +246,7 @@ class Peer:
 
     @property
     def has_writes(self) -> bool:
-        """Are there queued writes?"""
+        """Whether any writes are queued."""
         return bool(self._queued_writes or self.transactions.queued_writes)
 
     def propose_queued(self, now_ns: int) -> None:
@@ -259,9 +259,10 @@ class Peer:
         self.transactions.decide_queued(now_ns)
 
     def _must_delay_writes(self) -> bool:
-        """Is a split in progress?  A write proposed after it would fail when it is applied.
+        """Whether a region change, such as a split, is pending.
 
-        So writes wait until the split is applied, and their clients then learn of the new regions.
+        A write proposed after a split would fail at apply time. Writes therefore wait until the
+        split is applied, so that their clients can be sent the new regions.
         """
         if self.view.has_pending_change:
             coverage.HELD_BACK.reached()
@@ -270,12 +271,12 @@ class Peer:
     def _propose(self, waiter: Waiter) -> None:
         raft, region, request = self.raft, self.region, cast(AnyRaw, waiter.request)
         if region is None or request.context.version != region.epoch.version:
-            self.emit(effects.Refuse(waiter.sender, request, self.view.epoch_error()))
+            self.emit(effects.Reject(waiter.sender, request, self.view.epoch_error()))
             return
         self.failpoints.reach("before-propose")
         position = raft.propose(encode_command(command_of(request)))
         if position is None:  # nothing was appended
-            self.emit(effects.Refuse(waiter.sender, request, self.view.proposal_error()))
+            self.emit(effects.Reject(waiter.sender, request, self.view.proposal_error()))
             return
         self.failpoints.reach("after-propose")
         index, term = position
@@ -284,13 +285,14 @@ class Peer:
         else:
             self.proposals.add(index, term, waiter)
 
-    # -- work of the Raft core ---------------------------------------------------------------------
+    # -- processing the Raft core's output ---------------------------------------------------------
 
     def tick(self, now_ns: int) -> None:
-        """One tick has passed.
+        """Advance the timers by one tick.
 
-        A learner that hears no leader checks from time to time whether it is still a member, by a vote
-        request.  (A voter campaigns in that case.  A removed peer is told so: see ``store``.)
+        A learner that has lost contact with its leader periodically sends a vote request to check
+        that it is still a member, much as a voter would campaign. If it has been removed, the other
+        stores notify it (see ``store``).
         """
         raft = self.raft
         raft.tick(now_ns)
@@ -305,16 +307,16 @@ class Peer:
             self._post([msgspec.structs.replace(pre_vote, to=node) for node in raft.peers])
 
     def _report_lease(self, now_ns: int) -> None:
-        """Report how long this leader may still read without a majority; 0: no longer."""
+        """Report the time left on this leader's lease, which is 0 if it has expired."""
         until_ns = self._reported_lease_ns = self.raft.lease_until_ns
         left_ms = max(0, until_ns - now_ns) // 1_000_000
         self.emit(effects.event("lease", term=self.raft.term, left_ms=left_ms))
 
     def step(self, envelope: m.RegionMessage, message: m.RaftMessage, now_ns: int) -> None:
-        """Process a message of another peer of the region.
+        """Process a message from another peer of the region.
 
-        A sender that has applied more changes of the region than this peer may be new, and still
-        unknown here.  It must get a reply, too.
+        A sender that has applied more membership changes than this peer may be a new member that
+        this peer has no record of yet. It still needs a reply.
         """
         region = self.view.region
         if region is None or envelope.epoch.conf_version > region.epoch.conf_version:
@@ -323,7 +325,7 @@ class Peer:
         self._member.on_receive(message)
 
     def work(self, now_ns: int) -> None:
-        """Process everything that the core has ready, in the order that ``raft.core`` requires."""
+        """Process all pending output of the core, in the order that ``raft.core`` requires."""
         raft, view = self.raft, self.view
         blocked_entries = self._blocked_entries
         if (
@@ -360,7 +362,7 @@ class Peer:
             self.reads.confirm(ready.read_states)
 
     def on_persisted(self, ready: Ready) -> None:
-        """``ready`` and all before it are durable."""
+        """Called when ``ready`` and all earlier ones are durable."""
         if self.view.has_ended:
             return
         if ready.must_sync:
@@ -378,7 +380,7 @@ class Peer:
         self.emit(effects.event(role, term=raft.term, leader=soft.leader))
         self.emit(effects.Log(f"{role} in term {raft.term}, leader {soft.leader or 'unknown'}"))
         if soft.role is LEADER:
-            # The last entry is the empty one of its new term.
+            # The last entry is the no-op of the new term.
             last = raft.last_index - 1
             self._member.on_elected(raft.term, self.config.node, last, self._has_lease)
             invariants.LEASE.reach((self.region_id,), raft.term)
@@ -400,9 +402,10 @@ class Peer:
         return None if stored is None else restored_state(stored.get(self.region_id, Stored()))
 
     def _on_step_down(self) -> None:
-        """This peer does not lead (any more).
+        """Called when this peer is not the leader.
 
-        Writes that were appended keep waiting: only the log decides their outcome.
+        Writes that were already appended keep waiting, because only the log determines their
+        outcome.
         """
 
     def _post(self, messages: Sequence[m.RaftMessage]) -> None:
@@ -444,7 +447,7 @@ class Peer:
     # -- committed entries -------------------------------------------------------------------------
 
     def _on_committed(self, entries: tuple[Entry, ...], now_ns: int) -> None:
-        """Apply ``entries``, at once or after a delay."""
+        """Apply ``entries``, either immediately or after a delay."""
         if not self._max_apply_delay_ns:
             self._apply(entries)
             return
@@ -461,7 +464,7 @@ class Peer:
             self.emit(effects.Wake(self.region_id))
 
     def _apply(self, entries: Sequence[Entry]) -> None:
-        """Apply in order; a merge that waits for its source region blocks all entries after it."""
+        """Apply entries in order. A merge that is waiting for its source blocks all later entries."""
         if self._blocked_entries:
             self._blocked_entries += entries
             return
@@ -472,14 +475,14 @@ class Peer:
                 return
 
     def _apply_batch(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Apply up to and including the first merge; return the remaining entries."""
+        """Apply entries up to and including the first merge, and return the rest."""
         raft = self.raft
         applied_before, last = raft.applied_index, entries[-1].index
         remaining: Sequence[Entry] = ()
         has_proposals = self.proposals.count > 0  # later proposals have later entries
         for position, entry in enumerate(entries):
             if entry.index <= applied_before:
-                continue  # covered by a snapshot that was installed meanwhile
+                continue  # covered by a snapshot that has since been installed
             log_key = self.region_id, entry.index
             is_first = invariants.ENTRY.state(log_key, (entry.term, hash(entry.data)))
             outcome: Outcome | m.RegionError = DONE
@@ -502,10 +505,10 @@ class Peer:
             result = outcome if isinstance(outcome, Outcome) else type(outcome)
             invariants.RESULT.state(log_key, result)
             if has_proposals:
-                self._answer(entry, outcome)
+                self._respond(entry, outcome)
             if is_merge or self.changes.is_removed:
-                # A merge must be durable before later entries are applied.  A removed peer applies
-                # none.
+                # A merge must be durable before later entries are applied, and a removed peer
+                # applies no further entries.
                 last, remaining = entry.index, entries[position + 1 :]
                 break
         if last > applied_before:
@@ -525,7 +528,7 @@ class Peer:
         return DONE
 
     def _note_write(self, command: DataCommand, entry: Entry) -> None:
-        """Record a write for the invariants; this replica is the first that has applied it."""
+        """Record a write for the invariants, when this replica is the first to apply it."""
         index = entry.index
         invariants.DENIED.state((self.region_id, index, entry.term), False)
         invariants.note_range(self.region_id, command)
@@ -547,23 +550,23 @@ class Peer:
         return execute(self.state, command)
 
     def _is_stale(self, version: int, region: Region) -> bool:
-        """Has the region been split since the command was proposed?"""
+        """Whether the region's range has changed since the command was proposed."""
         return version != region.epoch.version
 
     def _key_outside(self, command: DataCommand, region: Region) -> bytes | None:
         return key_outside(command, region)
 
-    def _answer(self, entry: Entry, outcome: Outcome | m.RegionError) -> None:
-        """Answer the client that waits for this entry, and those whose entries it has overwritten."""
+    def _respond(self, entry: Entry, outcome: Outcome | m.RegionError) -> None:
+        """Reply to the client that proposed this entry, and to those whose entries it overwrote."""
         expected = (entry.term, self.proposals.waiters_at(entry.index))
         waiter, overwritten = self.proposals.take_applied(entry.index, entry.term)
         if waiter is not None:
             invariants.note_answer(self.region_id, waiter, *expected)
             if self.raft.role is not LEADER:
-                coverage.ANSWERED_LATE.reached()
+                coverage.ACKNOWLEDGED_LATE.reached()
             invariants.ACKNOWLEDGED.reach((self.region_id,), entry.index)
             if not isinstance(outcome, Outcome):
-                waiter.refuse(outcome, self.emit)
+                waiter.reject(outcome, self.emit)
             elif waiter.callback is not None:
                 waiter.callback(None)
             elif waiter.request is not None:
@@ -571,10 +574,10 @@ class Peer:
                 self.emit(effects.Send(waiter.sender, reply_to(waiter.request, outcome)))
         for waiter in overwritten:
             coverage.OVERWRITTEN.reached()
-            waiter.refuse(m.StaleCommand(), self.emit)
+            waiter.reject(m.StaleCommand(), self.emit)
 
     def _after_apply(self) -> None:
-        """The applied index has moved."""
+        """Called after the applied index has advanced."""
         self.failpoints.reach("after-apply")
         if self.changes.is_removed:
             coverage.PEER_REMOVED.reached()
@@ -591,25 +594,25 @@ class Peer:
     # -- snapshots ---------------------------------------------------------------------------------
 
     def compact(self) -> int:
-        """Take a snapshot now, if anything was applied since the last one; returns its index."""
+        """Take a snapshot if anything was applied since the last one. Return the snapshot index."""
         if self.raft.applied_index > self.snapshot_index:
             self._compact(tail=self.config.snapshot_tail)
         return self.snapshot_index
 
     def destroy_range(self, start: bytes, end: bytes, done: Done) -> None:
-        """Delete [start, end) from this replica only; ``done`` is called when that is durable."""
+        """Delete [start, end) from this replica only, and call ``done`` when that is durable."""
         self.state.clear(start, end)
         note_dropped(start, end)
         forget_states()
         self._compact(tail=self.config.snapshot_tail, done=done)
 
     def _maybe_compact(self) -> None:
-        """Take a snapshot when the log is long, after a split, and when the region has a new peer.
+        """Take a snapshot when the log is long, after a split, or when the region has a new peer.
 
-        Earlier snapshots are useless after such a change.  A new peer refuses a snapshot in which it is
-        not a member.  The core cannot know that, because it confuses the new peer with an older one on
-        the same store.  A new peer cannot start with the first entry of the log either.  And a snapshot
-        from before a split covers ranges for which the receiving store may have other peers.
+        Such changes make earlier snapshots useless. A new peer rejects a snapshot that does not
+        list it as a member, and the core cannot detect this if an older peer was on the same store.
+        A new peer also cannot replay the log from its first entry. A snapshot from before a split
+        covers ranges for which the receiving store may have other peers.
         """
         raft, tail = self.raft, self.config.snapshot_tail
         if self.changes.needs_snapshot:
@@ -624,7 +627,7 @@ class Peer:
         self._compact_to = 0
 
     def _propose_compaction(self) -> None:
-        """The leader lets all replicas compact their logs: up to the slowest one, or to the tail."""
+        """Propose log compaction up to the slowest replica, but retain at most the configured tail."""
         raft = self.raft
         applied = raft.applied_index
         if raft.role is not LEADER or self.view.merging or applied < self._compaction_index:
@@ -637,7 +640,7 @@ class Peer:
             self.emit(effects.Wake(self.region_id))
 
     def _compact(self, *, tail: int, done: Done = lambda: None) -> None:
-        """Replace the stored log by a snapshot, and keep its last ``tail`` entries in memory."""
+        """Replace the stored log with a snapshot, keeping the last ``tail`` entries in memory."""
         raft = self.raft
         coverage.COMPACTED.reached()
         self.failpoints.reach("before-compact")
@@ -650,7 +653,7 @@ class Peer:
         self.failpoints.reach("after-compact")
 
     def _take_snapshot(self) -> Snapshot:
-        """State, region and membership, all as of the same entry."""
+        """Capture the state, region and membership as of the same entry."""
         view, region = self.view, self.region
         assert region is not None
         data = RegionSnapshot(
@@ -659,7 +662,7 @@ class Peer:
         return Snapshot(self.raft.applied_meta(), pack_snapshot(data))
 
     def _store_snapshot(self, snapshot: Snapshot, done: Done) -> None:
-        """Store state and index together, in one write."""
+        """Store the state and its index together, in one atomic write."""
         self.emit(effects.SaveSnapshot(snapshot, done))
 
     def _load_snapshot(self, snapshot: RegionSnapshot) -> None:
@@ -670,9 +673,9 @@ class Peer:
         view.merging, view.absorbed_regions = snapshot.merging, snapshot.absorbed_regions
 
     def _install_snapshot(self, snapshot: Snapshot) -> None:
-        """Install a leader's snapshot, which ``WriteLog`` has stored.
+        """Install a snapshot from the leader, which ``WriteLog`` has already stored.
 
-        The outcome of waiting writes that it covers is unknown here.
+        Pending writes that the snapshot covers fail with an unknown outcome.
         """
         self.failpoints.reach("before-snapshot-apply")
         coverage.SNAPSHOT_INSTALLED.reached()
@@ -686,7 +689,7 @@ class Peer:
             coverage.SNAPSHOT_OVER_WAITING.reached()
         for waiter in self.proposals.take_skipped(index):
             coverage.SKIPPED.reached()
-            waiter.refuse(m.UndeterminedResult("caught up by a snapshot"), self.emit)
+            waiter.reject(m.UndeterminedResult("overtaken by a snapshot"), self.emit)
         self.reads.serve()
         self.emit(effects.event("snapshot", index=index, bytes=len(snapshot.data)))
         self.emit(effects.Log(f"installed a snapshot at index {index}"))
@@ -694,25 +697,25 @@ class Peer:
         self._update_peer_ids()
         self.failpoints.reach("after-snapshot-apply")
 
-    # -- the end -----------------------------------------------------------------------------------
+    # -- destroying the peer -----------------------------------------------------------------------
 
     def end(self, cause: str) -> None:
-        """The region no longer has this peer: refuse all waiting requests."""
+        """Shut down this peer, which has left the region, and fail all its pending requests."""
         emit = self.emit
         self.view.has_ended = True
         emit(effects.event("gone", peer=self.peer_id))
-        emit(effects.Log(f"peer {self.peer_id} is gone: {cause}"))
+        emit(effects.Log(f"destroyed peer {self.peer_id}: {cause}"))
         error = m.RegionNotFound(self.region_id)
         self.transactions.drop_all(error)
         self.reads.drop_forwarded(error)
         for waiter in self.proposals.drop_all():
-            waiter.refuse(m.UndeterminedResult(cause), emit)
+            waiter.reject(m.UndeterminedResult(cause), emit)
         writes, self._queued_writes = self._queued_writes, []
         for waiter in [*writes, *self.reads.drop_all()]:
-            waiter.refuse(error, emit)
+            waiter.reject(error, emit)
 
     def status(self) -> dict[str, Any]:
-        """The status of this peer; JSON-able."""
+        """Return this peer's status as JSON-compatible data."""
         region, merging = self.region, self.view.merging
         status = {
             **self.raft.status(),

@@ -1,19 +1,22 @@
-"""Which client waits for which log entry, and when it can be answered.
+"""Tracks the clients that are waiting for log entries, until their outcome is known.
 
-A write is proposed at (index, term).  From then on only the log decides its outcome:
+A write is proposed at (index, term). From then on, only the log determines its outcome:
 
-- An entry with that index AND term is applied: the write has happened, and the client gets its result.
-- An entry of another term is applied at that index: the write is overwritten for good, on all
-  stores.  So it has definitely not happened.
-- A snapshot covers the index: the outcome is unknown here, so the result is undetermined.
+- If an entry with that index *and* term is applied, the write has taken effect, and the client
+  receives its result.
+- If an entry from another term is applied at that index, the write has been permanently overwritten
+  on all stores, so it has definitely failed.
+- If a snapshot covers the index, this store cannot determine the outcome, and the result is
+  undetermined.
 
-Until then the client gets no answer, even if the leader steps down: the entry may be in another
-store's log, and commit under the next leader.  So the client may get its answer late, or never.  (TiKV
-does the same.  Answering "not leader" when the leader steps down seems natural, but is wrong: it is the
-seeded bug dropped-proposal-says-no.)
+Until then, the client receives no response, even if the leader steps down. The entry may be in
+another store's log and commit under the next leader, so the response may come late or never. TiKV
+behaves in the same way. Responding with "not leader" on stepping down may seem natural, but it is
+wrong (see the seeded bug dropped-proposal-says-no).
 
-Several writes may wait at one index: a leader steps down, is elected again with a shorter log, and
-proposes another write at the same index, while the first one is still in another store's log.
+Several writes can wait at the same index. This happens if a leader steps down, is reelected with a
+shorter log, and proposes another write at that index while the first is still in another store's
+log.
 """
 
 from __future__ import annotations
@@ -28,20 +31,20 @@ from splitbrain.cluster.store.invariants import DENIED, Arrival
 from splitbrain.cluster.store.replies import Request
 
 Callback: TypeAlias = Callable[[RegionError | None], None]
-"""Called with the outcome of an entry or of a ReadIndex round.
+"""A function that is called with the outcome of an entry or a ReadIndex round.
 
-None: the entry is applied, or the round is confirmed.  An error: it had no effect.
-``UndeterminedResult``: the outcome is unknown here.
+The argument is None if the entry was applied or the round was confirmed, and ``UndeterminedResult``
+if the outcome is unknown. Any other error means that the request had no effect.
 """
 
 
 class Waiter(NamedTuple):
-    """A client that waits for the outcome of its request; or a ``callback`` that is called instead.
+    """A client that is waiting for the outcome of its request, or a ``callback`` to call instead.
 
     Attributes:
-        sender: where to send the answer.
-        arrival: for ``invariants``: what had happened when a read arrived.
-        entry: for ``invariants``: region, index and term of a proposed write.
+        sender: where to send the response.
+        arrival: the region's state when a read arrived, for ``invariants``.
+        entry: the region, index and term of a proposed write, for ``invariants``.
     """
 
     sender: str
@@ -50,17 +53,21 @@ class Waiter(NamedTuple):
     arrival: Arrival | None = None
     entry: tuple[int, int, int] | None = None
 
-    def refuse(self, error: RegionError, emit: Emit) -> None:
+    def reject(self, error: RegionError, emit: Emit) -> None:
         if self.entry is not None and not isinstance(error, UndeterminedResult):
             DENIED.state(self.entry, True)
         if self.callback is not None:
             self.callback(error)
         elif self.request is not None:
-            emit(effects.Refuse(self.sender, self.request, error))
+            emit(effects.Reject(self.sender, self.request, error))
+
+    def refuse(self, error: RegionError, emit: Emit) -> None:
+        """An older name for ``reject``."""
+        self.reject(error, emit)
 
 
 class Proposals:
-    """The clients that wait for log entries of one region; ``count``: how many."""
+    """The clients that are waiting for one region's log entries. ``count`` is their number."""
 
     def __init__(self, region_id: int) -> None:
         self.count = 0
@@ -73,21 +80,21 @@ class Proposals:
         self.count += 1
 
     def waiters_at(self, index: int) -> Sequence[tuple[int, Waiter]]:
-        """The clients that wait for an entry at this index, each with the entry's term."""
+        """Return the (term, waiter) of every proposal at this index."""
         return tuple(self._by_index.get(index, ()))
 
     def take_applied(self, index: int, term: int) -> tuple[Waiter | None, list[Waiter]]:
-        """Remove and return the clients whose outcome is known as the entry (index, term) is applied.
+        """Remove and return the waiters whose outcome is settled by applying (index, term).
 
         Returns:
-            The client of that entry, if it was proposed here; and those whose entries it has
-            overwritten.
+            The entry's own waiter, if it was proposed on this store, and the waiters whose entries
+                it overwrote.
         """
         proposals = self._by_index.pop(index, None)
         if proposals is None:
             return None, []
         self.count -= len(proposals)
-        if len(proposals) == 1 and proposals[0][0] == term:  # nearly always
+        if len(proposals) == 1 and proposals[0][0] == term:  # the common case
             return proposals[0][1], []
         applied = [waiter for entry_term, waiter in proposals if entry_term == term]
         assert len(applied) <= 1, f"two writes proposed at index {index}, term {term}"
@@ -95,12 +102,12 @@ class Proposals:
         return (applied[0] if applied else None), overwritten
 
     def take_skipped(self, index: int) -> list[Waiter]:
-        """Remove and return the clients whose entries a snapshot up to ``index`` covers."""
+        """Remove and return the waiters whose entries are covered by a snapshot up to ``index``."""
         skipped = sorted(position for position in self._by_index if position <= index)
         return [waiter for position in skipped for waiter in self._drop(position)]
 
     def drop_all(self) -> list[Waiter]:
-        """Remove and return all clients, in the order of the log."""
+        """Remove and return all waiters, in log order."""
         return [
             waiter for position in sorted(self._by_index) for waiter in self._drop(position)
         ]

@@ -1,42 +1,44 @@
-"""The reads of one peer, from their arrival to the answer; a peer can serve reads without leading.
+"""The read path of one peer, for leader reads, follower reads and stale reads.
 
-**On the leader.**  A linearizable read passes three stages.  It is *queued* until the end of the turn,
-so that reads which arrive together share one ReadIndex round.  It is in an *open round* until a
-majority has confirmed that this peer still leads.  It is *confirmed* at an index until that index is
-applied.  With ``lease-reads`` it is confirmed at once while the lease is valid.  The index is the
-commit index, because another replica may have applied everything up to it, and shown that to clients.
+**Leader reads.** A linearizable read passes through three stages. It is *queued* until the end of
+the turn, so that reads which arrive together share one ReadIndex round. It is then in an *open
+round* until a majority has confirmed that this peer is still the leader. Finally, it is *confirmed*
+at an index, and waits until that index is applied. With ``lease-reads``, a read is confirmed
+immediately while the lease is valid. The index is the commit index, because another replica may
+already have applied everything up to it and exposed that to clients.
 
-A read at a timestamp needs no round of its own, if a round that began after the allocation of that
-timestamp has been confirmed.  So one round serves all reads of a transaction.  There may be another
-leader by then that this peer does not know of, but everything that it commits is above that timestamp,
-for the reasons below.
+A read at a timestamp does not need its own round if a round that started after the timestamp was
+allocated has been confirmed. One round therefore serves all reads of a transaction. By then there
+may be a newer leader that this peer has not heard from, but everything that it commits is above
+that timestamp, for the reasons given under stale reads.
 
-**On a follower.**  The replica sends the read to the leader (``ReadAsk``).  The leader confirms that it
-leads, as for a read of its own.  Then it raises ``max_ts`` and checks the locks in its memory, as for
-every read.  It replies with its applied index (``ReadGrant``), which covers everything that was
-acknowledged before the read arrived.  The replica serves the read once it has applied that index, too.
-Either message may be lost; then the read is refused after a timeout, and the client retries.
+**Follower reads.** The follower forwards the read to the leader (``ReadAsk``). The leader confirms
+its leadership, raises ``max_ts`` and checks its in-memory locks, as it does for its own reads. It
+replies with its applied index (``ReadGrant``), which covers every write that was acknowledged
+before the read arrived. The follower serves the read once it has also applied that index. If either
+message is lost, the read fails after a timeout, and the client retries.
 
-**Stale reads.**  A replica serves these without the leader.  At regular intervals, with a timestamp
-that PD has just allocated, each leader does the following, in this order:
+**Stale reads.** A replica serves these without contacting the leader. Each leader periodically
+obtains a fresh timestamp from PD, and then takes these steps:
 
-1.  It raises ``max_ts`` to the timestamp, lowers the timestamp below all locks in memory and in the
-   state (``mvcc.concurrency_manager``), and records its applied index, all in one turn.
-2.  A majority confirms that it still leads, in a round that begins AFTER step 1.
-3.  It sends the resulting safe timestamp, with the index, to all replicas, in one message for each
-   store.
+1. Within one turn, it raises ``max_ts`` to the timestamp, lowers the timestamp below all stored and
+   in-memory locks (``mvcc.concurrency_manager``), and records its applied index.
+2. It confirms its leadership with a majority, in a round that starts *after* step 1.
+3. It sends the resulting safe timestamp and the index to all replicas, in one message per store.
 
-A replica that has applied the index serves reads of versions up to the safe timestamp from its own
-state.  It misses nothing, because everything that is applied later commits above the safe timestamp:
+A replica that has applied that index can serve reads of versions up to the safe timestamp from its
+local state. It misses nothing, because everything that is applied later commits above the safe
+timestamp:
 
-- If the lock existed in step 1, the safe timestamp is below its start.
-- If a later lock commits in two phases, its commit timestamp is allocated after the timestamp of
+- If the lock existed in step 1, the safe timestamp is below its start timestamp.
+- If a later lock uses two-phase commit, its commit timestamp is allocated after the timestamp from
   step 1.
-- If a later lock uses async or one-phase commit on this leader, it commits above ``max_ts``.  The next
-  leader was elected after step 1, or step 2 would have failed, so it has asked for a later timestamp.
+- If a later lock uses async or one-phase commit on this leader, it commits above ``max_ts``. Any
+  later leader was elected after step 1, or step 2 would have failed, so that leader has fetched a
+  later timestamp.
 
-So a stale read ignores all locks and never waits.  None of this holds during a split or a merge,
-because a part of the range may already have another leader.
+A stale read therefore ignores all locks and never waits. This argument does not hold during a split
+or merge, because part of the range may already have another leader.
 """
 
 from __future__ import annotations
@@ -64,24 +66,24 @@ from splitbrain.cluster.store.replies import (
     RAW_READS,
     Reply,
     Request,
-    answer_raw,
     keys_read,
     required_replica,
+    serve_raw_read,
 )
 from splitbrain.cluster.store.views import RegionView
 
 LEADER = Role.LEADER
 SNAPSHOT_READS = (Get, BatchGet, Scan)
 LATEST = (1 << 64) - 1
-"""A read of this version asks for the newest value: PD has allocated no such timestamp."""
+"""The version that selects the newest value. It is not a timestamp that PD has allocated."""
 GRANT_TIMEOUTS = 2
-"""Election timeouts for which a follower waits for the leader's reply."""
+"""How many election timeouts a follower waits for the leader's reply."""
 PENDING_MAX = 64
-"""Maximum number of safe timestamps whose index a replica has not applied yet."""
+"""The maximum number of safe timestamps that can be waiting for their index to be applied."""
 
 
 class Reads:
-    """The waiting reads of one peer."""
+    """The pending reads of one peer."""
 
     def __init__(self, view: RegionView, emit: Emit) -> None:
         store = view.store
@@ -90,18 +92,23 @@ class Reads:
         self._emit = emit
         self._queued_reads: list[Waiter] = []
         self._open_rounds: dict[bytes, tuple[int, list[Waiter]]] = {}
-        """By round: the newest timestamp known when it began, and its reads."""
+        """For each round, the newest timestamp seen when it started, and its reads."""
         self._confirmed_reads: deque[tuple[int, int, list[Waiter]]] = deque()
-        """(index that must be applied, term in which this peer must still lead or 0, reads)."""
+        """(index that must be applied, term in which this peer must still be the leader or 0,
+        reads).
+        """
         self._last_round = 0
         self._newest_ts = 0
         self._confirmed_leadership: tuple[int, int, int, int] = (0, 0, 0, 0)
-        """(term, region's version, timestamp, index): a majority has confirmed that this peer led in
-        that term after the timestamp was allocated, and its state is complete from that index on."""
+        """The last confirmation, as (term, region version, timestamp, index).
+
+        A majority confirmed this peer as the leader of that term after the timestamp was allocated,
+        and its state is complete from that index on.
+        """
         self._waiting_count = 0
         self._forwarded_reads: dict[int, tuple[Waiter, int]] = {}
-        """Reads that were forwarded to the leader, by token, and their deadlines."""
-        # Neither an earlier run of the store nor an earlier peer of the region has used these tokens.
+        """The reads that were forwarded to the leader, and their deadlines, by token."""
+        # The random start avoids tokens from an earlier run of the store or an earlier peer.
         stream = store.random.stream("tokens", view.region_id, view.peer_id)
         self._last_token = stream.randrange(1 << 62)
         self._grant_timeout_ns = int(GRANT_TIMEOUTS * store.config.election_timeout_s * 1e9)
@@ -111,17 +118,17 @@ class Reads:
         return self._waiting_count + len(self._forwarded_reads)
 
     def begin(self, waiter: Waiter, request: Request, now_ns: int) -> None:
-        """A client's read has arrived."""
+        """Start processing a client's read."""
         raft, replica_read = self._view.raft, required_replica(request)
         if replica_read is ReplicaRead.STALE:
             view, safe_ts = self._view, self.safe_ts()
             if isinstance(request, SNAPSHOT_READS) and request.version <= safe_ts:
-                self.answer(waiter.sender, request)
+                self.respond(waiter.sender, request)
             else:
                 error = m.DataIsNotReady(view.region_id, view.peer_id, safe_ts)
-                waiter.refuse(error, self._emit)
+                waiter.reject(error, self._emit)
         elif replica_read is ReplicaRead.EVENTUAL:
-            self.answer(waiter.sender, request)
+            self.respond(waiter.sender, request)
         elif replica_read is ReplicaRead.FOLLOWER and raft.role is not LEADER:
             self._forward_to_leader(
                 self._with_arrival(waiter, needs_confirmation=False), request, now_ns
@@ -136,18 +143,18 @@ class Reads:
             self._waiting_count += 1
             self.serve()
         elif self._is_confirmed_since(request):
-            self.answer(waiter.sender, request)
+            self.respond(waiter.sender, request)
         else:
             self.queue(waiter, request)
 
     def is_lease_valid(self, now_ns: int) -> bool:
-        """May this leader serve reads without a round?
+        """Whether this leader may serve reads without a round.
 
-        Not during a split: a part of the region may already have another leader, which does not respect
-        this lease.
+        The lease is invalid during a split, because part of the region may already have another
+        leader that is not bound by it.
 
-        ``now_ns`` is the start of the turn, so a read that arrived before it sees everything that was
-        committed when it arrived.
+        ``now_ns`` is the start of the turn, so a read that arrived before then sees everything that
+        was committed when it arrived.
         """
         view = self._view
         return view.raft.lease_valid(now_ns) and not view.has_pending_change
@@ -155,7 +162,7 @@ class Reads:
     # -- ReadIndex rounds --------------------------------------------------------------------------
 
     def _is_confirmed_since(self, request: Request) -> bool:
-        """Has a majority confirmed this leader since the read's timestamp was allocated?"""
+        """Whether a majority has confirmed this leader since the read's timestamp was allocated."""
         view, (term, version, timestamp, index) = self._view, self._confirmed_leadership
         raft, region = view.raft, view.region
         return (
@@ -171,7 +178,7 @@ class Reads:
         )
 
     def queue(self, waiter: Waiter, request: Request | None = None) -> None:
-        """Serve it once a round that begins after this call has confirmed that this peer leads."""
+        """Serve a waiter once a round that starts after this call has confirmed the leadership."""
         if isinstance(request, SNAPSHOT_READS) and self._newest_ts < request.version < LATEST:
             self._newest_ts = request.version
         self._queued_reads.append(self._with_arrival(waiter))
@@ -186,7 +193,7 @@ class Reads:
         return waiter if arrival is None else waiter._replace(arrival=arrival)
 
     def begin_round(self, now_ns: int) -> None:
-        """Begin a round for all queued reads."""
+        """Start one round for all queued reads."""
         if not self._queued_reads:
             return
         view = self._view
@@ -198,7 +205,7 @@ class Reads:
             self.drop_rounds((context,), view.proposal_error())
 
     def confirm(self, rounds: Iterable[ReadState]) -> None:
-        """A majority has confirmed these rounds."""
+        """Record that a majority has confirmed these rounds."""
         term, region = self._view.raft.term, self._view.region
         for round_ in rounds:
             open_round = self._open_rounds.pop(round_.context, None)
@@ -213,14 +220,14 @@ class Reads:
         self.serve()
 
     def _required_index(self, index: int) -> int:
-        """The index that must be applied before a read that was confirmed at ``index`` is served."""
+        """Return the index that must be applied before serving a read confirmed at ``index``."""
         return index
 
     def serve(self) -> None:
-        """Answer the confirmed reads whose index is applied.
+        """Serve the confirmed reads whose index has been applied.
 
-        If this peer has lost the leadership since then, the reads are refused: it does not know the
-        locks in the new leader's memory, nor whether that leader has raised its ``max_ts``.
+        If this peer has since lost leadership, the reads are rejected. It cannot see the new
+        leader's in-memory locks, or whether that leader has raised its ``max_ts``.
         """
         view, raft = self._view, self._view.raft
         while self._confirmed_reads and self._confirmed_reads[0][0] <= raft.applied_index:
@@ -236,17 +243,17 @@ class Reads:
                 if waiter.callback is not None:
                     waiter.callback(error)
                 elif error is not None:
-                    waiter.refuse(error, self._emit)
+                    waiter.reject(error, self._emit)
                 elif waiter.request is not None:
-                    self.answer(waiter.sender, waiter.request)
+                    self.respond(waiter.sender, waiter.request)
 
     def drop_rounds(self, contexts: Iterable[bytes], error: m.RegionError) -> None:
-        """These rounds will never be confirmed."""
+        """Fail the reads of rounds that will never be confirmed."""
         for context in contexts:
             _, waiters = self._open_rounds.pop(context, (0, []))
             self._waiting_count -= len(waiters)
             for waiter in waiters:
-                waiter.refuse(error, self._emit)
+                waiter.reject(error, self._emit)
 
     def drop_all(self) -> list[Waiter]:
         """Remove and return all reads except the forwarded ones."""
@@ -258,10 +265,10 @@ class Reads:
         self._confirmed_reads.clear()
         return [waiter for group in groups for waiter in group]
 
-    # -- the answer --------------------------------------------------------------------------------
+    # -- responding --------------------------------------------------------------------------------
 
-    def answer(self, to: str, request: Request) -> None:
-        """Answer from the current state, if the region is still at the epoch of the request."""
+    def respond(self, to: str, request: Request) -> None:
+        """Serve a read from the current state, if the region's epoch still matches the request."""
         region = self._view.region
         error: m.RegionError | None
         if region is None or request.context.version != region.epoch.version:
@@ -274,12 +281,12 @@ class Reads:
             note_read(request, reply, region, self._view.safe_point)
             self._emit(effects.Send(to, reply))
         elif error is not None:
-            self._emit(effects.Refuse(to, request, error))
+            self._emit(effects.Reject(to, request, error))
 
     def _read(self, request: Request) -> Reply:
         view, store = self._view, self._store
         if isinstance(request, RAW_READS):
-            return answer_raw(request, view.state)
+            return serve_raw_read(request, view.state)
         if isinstance(request, ListRecords):
             assert view.region is not None
             bounds = view.region.start, view.region.end
@@ -287,17 +294,17 @@ class Reads:
         assert isinstance(request, READS)
         if below_safe_point(request, view.safe_point):
             return store.mvcc.refused_read(request, collected_error(view.safe_point))
-        # For a read on a follower, the leader has already checked the locks in its memory.
+        # For a follower read, the leader has already checked its in-memory locks.
         memory = store.memory if view.raft.role is LEADER else None
-        answer: TxnAnswer = store.mvcc.read(request, view.state, memory)
-        return answer
+        response: TxnAnswer = store.mvcc.read(request, view.state, memory)
+        return response
 
-    # -- reads on a follower -----------------------------------------------------------------------
+    # -- follower reads ----------------------------------------------------------------------------
 
     def _forward_to_leader(self, waiter: Waiter, request: Request, now_ns: int) -> None:
         view, leader = self._view, self._view.raft.leader
         if not leader:
-            waiter.refuse(m.ReadIndexNotReady(view.region_id, "no leader is known"), self._emit)
+            waiter.reject(m.ReadIndexNotReady(view.region_id, "no leader is known"), self._emit)
             return
         self._last_token += 1
         deadline_ns = now_ns + self._grant_timeout_ns
@@ -306,7 +313,7 @@ class Reads:
         self._emit(effects.Send(leader, message))
 
     def on_ask(self, sender: str, message: m.ReadAsk) -> None:
-        """A follower asks this peer, as the leader, whether it may serve a read."""
+        """Handle a follower's request for a read index."""
         if self._is_confirmed_since(message.request):
             self._grant(sender, message, None)
         elif self._view.raft.role is LEADER:
@@ -330,7 +337,7 @@ class Reads:
             self._emit(effects.Wake(message.region_id))
 
     def on_grant(self, grant: m.ReadGrant) -> None:
-        """The leader has replied; the reply of a former leader is valid, too, as it was confirmed."""
+        """Handle the leader's reply. One from a former leader is valid, because it was confirmed."""
         view = self._view
         if grant.to_peer != view.peer_id or grant.token not in self._forwarded_reads:
             return
@@ -338,7 +345,7 @@ class Reads:
         request = waiter.request
         if grant.error is not None:
             error = m.ReadIndexNotReady(view.region_id, type(grant.error).__name__)
-            waiter.refuse(error, self._emit)
+            waiter.reject(error, self._emit)
         elif grant.locked is not None and isinstance(request, READS):
             reply = self._store.mvcc.refused_read(request, grant.locked)
             self._emit(effects.Send(waiter.sender, reply))
@@ -348,24 +355,25 @@ class Reads:
             self.serve()
 
     def expire(self, now_ns: int) -> None:
-        """Refuse forwarded reads without a reply in time."""
+        """Fail the forwarded reads whose reply is overdue."""
         for token, (waiter, deadline_ns) in list(self._forwarded_reads.items()):
             if now_ns >= deadline_ns:
                 del self._forwarded_reads[token]
-                waiter.refuse(
-                    m.ReadIndexNotReady(self._view.region_id, "no answer"), self._emit
+                waiter.reject(
+                    m.ReadIndexNotReady(self._view.region_id, "timed out"),
+                    self._emit,
                 )
 
     def drop_forwarded(self, error: m.RegionError) -> None:
-        """Refuse all forwarded reads, as the peer ends."""
+        """Fail all forwarded reads, because the peer is being destroyed."""
         forwarded, self._forwarded_reads = self._forwarded_reads, {}
         for waiter, _ in forwarded.values():
-            waiter.refuse(error, self._emit)
+            waiter.reject(error, self._emit)
 
     # -- stale reads -------------------------------------------------------------------------------
 
     def advance_safe_ts(self, timestamp: int) -> None:
-        """Advance the safe timestamp if this peer leads; PD has allocated ``timestamp`` before."""
+        """Advance the safe timestamp if this peer is the leader. ``timestamp`` comes from PD."""
         view = self._view
         region, raft = view.region, view.raft
         if (
@@ -385,7 +393,7 @@ class Reads:
         self.queue(Waiter("", None, on_confirmed))
 
     def _broadcast_safe_ts(self, update: SafeTs) -> None:
-        """Send ``update`` to all replicas, as a majority has confirmed the leader after it was made."""
+        """Send ``update`` to all replicas, now that a majority has confirmed the leadership."""
         view, config = self._view, self._store.config
         if view.region is None or view.has_ended:
             return
@@ -397,16 +405,16 @@ class Reads:
                 self._emit(effects.Post(config.nodes[replica.store_id - 1], update))
 
     def learn_safe_ts(self, update: SafeTs) -> None:
-        """Receive the safe timestamp of a leader of the region."""
+        """Handle a safe timestamp from a leader of the region."""
         self._safe_timestamps.add(update)
-        safe = self.safe_ts()  # removes outdated ones, even if there are no reads here
+        safe = self.safe_ts()  # also prunes outdated updates on an idle replica
         region = self._view.region
         if safe and region is not None:
             applied = self._view.raft.applied_index
             note_safe_ts(SafeTs(region.id, region.epoch.version, applied, safe))
 
     def safe_ts(self) -> int:
-        """The version up to which this replica's state is final; 0: unknown."""
+        """Return the version up to which this replica's state is final, or 0 if it is unknown."""
         region = self._view.region
         if region is None:
             return 0
@@ -416,7 +424,7 @@ class Reads:
 
 
 class SafeTimestamps:
-    """The safe timestamps that one replica has received; they are lost in a restart.
+    """The safe timestamps that one replica has received. They do not survive a restart.
 
         >>> times = SafeTimestamps()
         >>> times.add(SafeTs(1, version=1, index=5, safe_ts=100))
@@ -426,14 +434,15 @@ class SafeTimestamps:
         >>> times.safe_ts(applied=9, version=1), times.safe_ts(applied=9, version=2)
         (130, 0)
 
-    A safe timestamp is valid for the range in which its leader has checked the locks.  After a split or
-    a merge the region has another ``version``, and the replica waits for the next safe timestamp.  (It
-    would remain valid for a part of the old range, but not for a larger one.)
+    A safe timestamp is valid for the range in which the leader checked the locks. After a split or
+    merge, the region has a different ``version``, and the replica waits for the next safe
+    timestamp. The old one would still be valid for part of the old range, but not for a larger
+    range.
 
-    A replica that is far behind may receive more than ``pending_max`` of them whose index it has not
-    applied.  Then it drops one of the last two.  Without the newest, its safe timestamp would still be
-    old when it has caught up.  And if it always dropped the oldest, a replica that stays behind would
-    never apply the index of any.
+    A replica that is far behind may accumulate more than ``pending_max`` updates whose index it has
+    not applied. It then discards the lower of the last two. If it discarded the newest, its safe
+    timestamp would still be old after it caught up. If it always discarded the oldest, a replica
+    that stays behind would never reach the index of any update.
     """
 
     def __init__(self, *, pending_max: int = PENDING_MAX) -> None:
@@ -442,7 +451,7 @@ class SafeTimestamps:
         self._pending: list[SafeTs] = []
 
     def add(self, update: SafeTs) -> None:
-        """Add one that the region's leader has sent; they may arrive late and in any order."""
+        """Add an update from the region's leader. Updates may arrive late and in any order."""
         pending = self._pending
         insort(pending, update, key=lambda update: (update.version, update.index))
         if len(pending) > self._pending_max:
@@ -450,9 +459,10 @@ class SafeTimestamps:
             del pending[-2 if second_last <= last else -1]
 
     def safe_ts(self, applied: int, version: int) -> int:
-        """The largest safe timestamp for this applied index and this version of the region; 0: none.
+        """Return the highest safe timestamp for this applied index and region version, or 0.
 
-        Call it after each ``add``: it removes those whose index is applied, except the largest.
+        Call this after each ``add``. It also discards all updates whose index has been applied,
+        except for the highest.
         """
         best = self._current
         if best is not None and best.version != version:

@@ -1,19 +1,23 @@
-"""How splits, merges and changes of peers change a region, and where to split it; pure functions.
+"""Pure functions that apply splits, merges and membership changes to a region, and pick split keys.
 
-The epoch's counters are TiKV's.  A split raises ``version`` by the number of new regions, in all parts.
-A change of peers raises ``conf_version`` by the number of changes, and leaving a joint configuration
-raises it by the number of peers that get another role.  PrepareMerge raises both by one, and
-RollbackMerge raises ``version`` by one more.  After a merge ``version`` is above that of both regions.
+The epoch counters follow TiKV:
+
+- A split increases ``version`` by the number of new regions, in all parts.
+- A membership change increases ``conf_version`` by the number of changes. Leaving a joint
+  configuration increases it by the number of peers whose role changes.
+- PrepareMerge increments both counters, and RollbackMerge increments ``version`` again.
+- After a merge, ``version`` is higher than it was in either region.
 
     >>> region = Region(1, peers=(Peer(1, 1), Peer(2, 2)))
     >>> left, right = split_region(region, (b"m",), (SplitIds(7, (8, 9)),))
-    >>> (left.id, left.end, left.peers), (right.id, right.start, right.epoch.version)
-    ((7, b'm', (Peer(id=8, store_id=1, role=<PeerRole.VOTER: 0>), \
-Peer(id=9, store_id=2, role=<PeerRole.VOTER: 0>))), (1, b'm', 2))
+    >>> left.id, left.end, [peer.id for peer in left.peers]
+    (7, b'm', [8, 9])
+    >>> right.id, right.start, right.epoch.version
+    (1, b'm', 2)
 
-A region is split at the key that halves its state, or at a recently written key.  The search for the
-middle is linear in the number of stored keys before it.  A user's key has many stored keys, in several
-columns, and a split never separates them.
+A region is split at the key that halves its state, or at a recently written key. Finding the middle
+takes time linear in the number of stored keys before it. A user key has many stored keys in several
+column families, and a split never separates them.
 
     >>> state = Columns()
     >>> state.apply([(Column.RAW, b"%d" % n, b"x" * size) for n, size in enumerate((1, 1, 1, 9))])
@@ -38,11 +42,11 @@ from splitbrain.cluster.raft.types import ConfChange, ConfChangeKind, Entry, Ent
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.storage.commands import Batch, Cas, Delete, Put, decode_command
 
-# -- changes of a region -----------------------------------------------------------------------
+# -- region changes ----------------------------------------------------------------------------
 
 
 FIRST_REGION = 1
-"""The region with which a cluster begins."""
+"""The id of a cluster's first region."""
 
 ADD_VOTER, ADD_LEARNER = PeerChangeKind.ADD_VOTER, PeerChangeKind.ADD_LEARNER
 REMOVE = PeerChangeKind.REMOVE
@@ -58,7 +62,7 @@ _AFTER_JOINT = {
 
 
 class Merging(msgspec.Struct, frozen=True, array_like=True):
-    """A region that waits to be merged into ``target``; ``prepare``: the entry of its PrepareMerge."""
+    """A pending merge into ``target``. ``prepare`` is the source's PrepareMerge entry."""
 
     prepare: Entry
     target: Region
@@ -68,13 +72,13 @@ class RegionSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """The data of a peer's snapshot.
 
     Attributes:
-        region: its description at that index.
-        state: all columns.
-        safe_point: garbage up to it may have been collected from the state.
-        merging: the merge that is prepared, if any.
-        absorbed_regions: regions that were merged into this one, or into others from which it has got
-            keys by splits and merges, each with the target of its own merge.  Region ids are never
-            reused, so all peers of these regions are obsolete for good.
+        region: the region's metadata at the snapshot's index.
+        state: all column families.
+        safe_point: the timestamp up to which garbage may have been collected from the state.
+        merging: the prepared merge, if any.
+        absorbed_regions: maps each merged region to the target of its merge. This covers regions
+            that were merged into this one, or into any region from which it inherited keys. Region
+            ids are never reused, so all peers of these regions are permanently obsolete.
     """
 
     region: Region
@@ -85,12 +89,12 @@ class RegionSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PeerMetadata(msgspec.Struct, frozen=True, array_like=True):
-    """What the log file stores of a peer besides its Raft state.
+    """The data that the log file stores for a peer, apart from its Raft state.
 
     Attributes:
-        region: the first region, for a peer that began with the cluster and has no snapshot; for a
-            removed peer, the last description that it had.
-        merge_target: the region into which its region was merged, as it was then.
+        region: for a bootstrap peer without a snapshot, the first region. For a removed peer, its
+            last region metadata.
+        merge_target: the region that this one was merged into, as of the merge.
     """
 
     peer_id: int
@@ -100,7 +104,7 @@ class PeerMetadata(msgspec.Struct, frozen=True, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(RegionSnapshot)
-_note_decoder = msgspec.msgpack.Decoder(PeerMetadata)
+_metadata_decoder = msgspec.msgpack.Decoder(PeerMetadata)
 
 
 def pack_snapshot(snapshot: RegionSnapshot) -> bytes:
@@ -118,18 +122,18 @@ def pack_metadata(
 
 
 def unpack_metadata(note: bytes) -> PeerMetadata:
-    return _note_decoder.decode(note)
+    return _metadata_decoder.decode(note)
 
 
 def first_region(store_ids: Iterable[int]) -> Region:
-    """The region with which a cluster begins, over all keys; each peer has the id of its store."""
+    """Create a cluster's first region, which covers all keys. Each peer has its store's id."""
     return Region(FIRST_REGION, peers=tuple(Peer(store_id, store_id) for store_id in store_ids))
 
 
 def members(
     region: Region, nodes: Sequence[str]
 ) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    """Voters, learners and outgoing voters (of a joint configuration), by the names of their stores."""
+    """Return the store names of the voters, the learners and any outgoing (joint) voters."""
     peer_roles = [(nodes[peer.store_id - 1], peer.role) for peer in region.peers]
     is_joint = any(role in _AFTER_JOINT for _, role in peer_roles)
     voters = (PeerRole.VOTER, PeerRole.INCOMING_VOTER)
@@ -142,14 +146,14 @@ def members(
 
 
 def overlap(region: Region, start: bytes, end: bytes) -> bool:
-    """Does the region share a key with [start, end)?"""
+    """Whether the region overlaps [start, end)."""
     return (not end or region.start < end) and (not region.end or start < region.end)
 
 
 def key_outside(
     keys: Iterable[bytes], region: Region, *, raw: bool = False
 ) -> KeyNotInRegion | None:
-    """An error that names the first of users' ``keys`` whose stored form is not in the region."""
+    """Return an error for the first of the user ``keys`` that is outside the region, if any."""
     if not region.start and not region.end:
         return None
     for key in keys:
@@ -161,7 +165,7 @@ def key_outside(
 def split_region(
     region: Region, keys: Sequence[bytes], ids: Sequence[SplitIds]
 ) -> tuple[Region, ...]:
-    """The parts from left to right; the last one keeps the old id and peers."""
+    """Return the parts in key order. The last one keeps the original id and peers."""
     epoch = Epoch(region.epoch.conf_version, region.epoch.version + len(keys))
     parts: list[Region] = []
     start = region.start
@@ -177,31 +181,31 @@ def split_region(
 
 
 def with_raised_epoch(region: Region, *, conf_version: int = 0, version: int = 0) -> Region:
-    """The region, with these numbers added to its epoch."""
+    """Return the region with these amounts added to its epoch."""
     old_epoch = region.epoch
     epoch = Epoch(old_epoch.conf_version + conf_version, old_epoch.version + version)
     return msgspec.structs.replace(region, epoch=epoch)
 
 
 def merge_problem(source: Region, target: Region) -> str:
-    """Why ``source`` cannot be merged into ``target``; empty if it can."""
-    are_neighbours = (source.end and source.end == target.start) or (
+    """Return why ``source`` cannot be merged into ``target``, or an empty string if it can."""
+    are_adjacent = (source.end and source.end == target.start) or (
         target.end and target.end == source.start
     )
-    if not are_neighbours:
-        return "they are not neighbours"
+    if not are_adjacent:
+        return "they are not adjacent"
     placements = [
         {(peer.store_id, peer.role) for peer in region.peers} for region in (source, target)
     ]
     if placements[0] != placements[1]:
-        return "their peers are not on the same stores, in the same roles"
+        return "their peers differ in stores or roles"
     if any(role in _AFTER_JOINT for _, role in placements[0]):
-        return "a joint configuration is not left yet"
+        return "they are still in a joint configuration"
     return ""
 
 
 def merge_regions(target: Region, source: Region) -> Region:
-    """The target after the merge."""
+    """Return the target region after the merge."""
     version = max(target.epoch.version, source.epoch.version) + 1
     epoch = Epoch(target.epoch.conf_version, version)
     left, right = (
@@ -211,7 +215,7 @@ def merge_regions(target: Region, source: Region) -> Region:
 
 
 def change_problem(region: Region, changes: Sequence[PeerChange]) -> str:
-    """Why ``changes`` do not fit the region's peers; empty if they do."""
+    """Return why ``changes`` are invalid for the region's peers, or an empty string."""
     for change in changes:
         peer = region.peer_on(change.peer.store_id)
         if peer is None and change.kind is REMOVE:
@@ -222,14 +226,14 @@ def change_problem(region: Region, changes: Sequence[PeerChange]) -> str:
 
 
 def conf_changes(changes: Sequence[PeerChange], nodes: Sequence[str]) -> tuple[ConfChange, ...]:
-    """The same changes for the Raft core."""
+    """Convert peer changes to the Raft core's format."""
     return tuple(
         ConfChange(_KINDS[change.kind], nodes[change.peer.store_id - 1]) for change in changes
     )
 
 
 def change_peers(region: Region, changes: Sequence[PeerChange], *, joint: bool) -> Region:
-    """The region after ``changes``; ``joint`` without changes leaves the joint configuration."""
+    """Return the region after ``changes``. ``joint`` with no changes leaves the joint state."""
     peers = list(region.peers)
     if joint and not changes:
         new_peers = [
@@ -273,18 +277,19 @@ def _change_peer(peers: list[Peer], change: PeerChange, *, joint: bool) -> None:
 
 
 def middle_key(region: Region, state: Columns, *, by_bytes: bool = False) -> tuple[bytes, ...]:
-    """The key that splits the region into two parts with equally many keys; empty if there is none.
+    """Return the key that splits the region into halves by key count, or an empty tuple.
 
-    ``by_bytes``: into two parts of about the same size.
+    With ``by_bytes``, the halves have about the same size instead.
     """
     key = middle_by_bytes(state) if by_bytes else middle_by_keys(state)
     return (key,) if region.covers(key) and key != region.start else ()
 
 
 def middle_by_keys(state: Columns) -> bytes:
-    """The first key of the upper half of all keys, or of their versions; empty if there is only one.
+    """Return the median key, weighted by versions, or an empty key if there is only one.
 
-    If the first key has most of the versions, it is the second key: the left part must not be empty.
+    If the first key has most of the versions, return the second key, because the left part must not
+    be empty.
     """
     column = Column.WRITE if state.count(Column.WRITE) else Column.RAW
     first = _key_at(state, column, 0)
@@ -292,14 +297,14 @@ def middle_by_keys(state: Columns) -> bytes:
         state, column, 0, versions_end(first) if column is Column.WRITE else first + b"\0"
     )
     if not second:
-        return b""  # without a scan of all versions, because this is called often
+        return b""  # this is called often, so avoid scanning all versions
     return max(second, _key_at(state, column, state.count(column) // 2))
 
 
 def middle_by_bytes(state: Columns) -> bytes:
-    """The key at which the sizes of both parts differ least; empty if there is only one key."""
+    """Return the key that splits the size most evenly, or an empty key if there is only one."""
     if _has_one_key(state):
-        return b""  # without a scan of all versions, because this is called often
+        return b""  # this is called often, so avoid scanning all versions
     half_bytes, lower_bytes = state.size_bytes / 2, 0
     previous_key, split_key, split_key_bytes = None, b"", 0
     for key, size in merge(*(_sizes(state, column) for column in Column), key=itemgetter(0)):
@@ -315,7 +320,7 @@ def middle_by_bytes(state: Columns) -> bytes:
 
 
 def _has_one_key(state: Columns) -> bool:
-    """Do all stored keys, if there are any, belong to the same user's key?"""
+    """Whether all stored keys, if there are any, belong to the same user key."""
     first_and_last = {
         _user_key(column, key)
         for column in Column
@@ -326,7 +331,7 @@ def _has_one_key(state: Columns) -> bool:
 
 
 def written_keys(entries: Iterable[Entry]) -> list[bytes]:
-    """The users' keys that these log entries write, sorted."""
+    """Return the sorted user keys that these log entries write."""
     keys: set[bytes] = set()
     for entry in entries:
         command = decode_command(entry.data) if entry.kind is EntryKind.NORMAL else None
@@ -343,7 +348,7 @@ def _sizes(state: Columns, column: Column) -> Iterator[tuple[bytes, int]]:
 
 
 def _key_at(state: Columns, column: Column, position: int, start: bytes = b"") -> bytes:
-    """The user's key at ``position``, counted from ``start``; empty if there is none."""
+    """Return the user key at ``position``, counting from ``start``, or an empty key."""
     pairs = islice(state.scan(column, start), position, None)
     return next((_user_key(column, key) for key, _ in pairs), b"")
 

@@ -1,4 +1,4 @@
-"""Clients' requests: their log commands, their reads, and their replies."""
+"""Converts client requests to log commands, serves raw reads, and builds replies."""
 
 from __future__ import annotations
 
@@ -51,22 +51,22 @@ REPLY: dict[type, Any] = {
 
 
 def required_replica(request: Request | RegionalRequest) -> ReplicaRead:
-    """Which replica may serve the request: all but reads need the leader."""
+    """Return which replicas may serve the request. Anything but a read requires the leader."""
     is_read = type(request) in ALL_READS
     return request.context.replica_read if is_read else ReplicaRead.LEADER
 
 
-def refusal_reply(request: Request | RegionalRequest, error: m.RegionError) -> Reply:
-    """The reply that refuses ``request``."""
+def rejection_reply(request: Request | RegionalRequest, error: m.RegionError) -> Reply:
+    """Build the reply that rejects ``request`` with ``error``."""
     reply = REPLY[type(request)]
-    answer: Reply = (
+    response: Reply = (
         reply(region_error=error) if type(request) in TXN_REQUESTS else reply(error=error)
     )
-    return answer
+    return response
 
 
 def command_of(request: AnyRaw) -> DataCommand:
-    """The log command of a raw write."""
+    """Convert a raw write to a log command."""
     version = request.context.version
     match request:
         case m.RawPut():
@@ -81,22 +81,22 @@ def command_of(request: AnyRaw) -> DataCommand:
             return Batch(tuple((RAW, key, None) for key in request.keys), version)
         case m.RawDeleteRange():
             return DeleteRange(request.start, request.end, version)
-    raise AssertionError(f"{type(request).__name__} is no write")
+    raise AssertionError(f"{type(request).__name__} is not a write")
 
 
 def reply_to(request: Request, outcome: Outcome) -> Reply:
-    """The reply to a raw write that was applied with ``outcome``."""
+    """Build the reply to a raw write that was applied with ``outcome``."""
     if isinstance(request, m.RawCas):
         return m.RawCasReply(outcome.succeed, outcome.previous)
-    answer: Reply = REPLY[type(request)]()
-    return answer
+    response: Reply = REPLY[type(request)]()
+    return response
 
 
 def keys_read(request: Request) -> tuple[bytes, ...]:
-    """The keys of a read that must be in the region.
+    """Return the keys of a read that must lie within the region.
 
-    For a forward scan this is its first key.  Other bounds need no check, because the state has no keys
-    outside the region.  A transaction's scan may have no start, wherever the region begins.
+    For a forward scan, this is its start key. Other bounds need no check, because the state has no
+    keys outside the region. A transactional scan may have an empty start key in any region.
     """
     match request:
         case m.RawGet() | txn.Get():
@@ -112,7 +112,7 @@ def keys_read(request: Request) -> tuple[bytes, ...]:
     return ()
 
 
-def answer_raw(request: AnyRaw, state: Columns) -> Reply:
+def serve_raw_read(request: AnyRaw, state: Columns) -> Reply:
     match request:
         case m.RawGet():
             return m.RawGetReply(state.get(RAW, request.key))
@@ -129,7 +129,7 @@ def answer_raw(request: AnyRaw, state: Columns) -> Reply:
             limit = request.each_limit
             parts = [_pairs(request, state, *bounds, limit) for bounds in request.ranges]
             return m.RawBatchScanReply(tuple(pair for part in parts for pair in part))
-    raise AssertionError(f"{type(request).__name__} is no read")
+    raise AssertionError(f"{type(request).__name__} is not a read")
 
 
 def _pairs(
@@ -140,10 +140,10 @@ def _pairs(
 
 
 def size_of(request: Request | RegionalRequest) -> int:
-    """Bytes of the keys and values that a request writes to the log; for a raw read, of its key.
+    """Return the size of the keys and values that a request logs, or of a raw read's key.
 
-    A commit or rollback counts each key once, and a lock request counts each key at least once.  So if
-    a lock is granted, its commit is never refused as too large.
+    A commit or rollback counts each key once, and a lock request counts each key at least once. If
+    a lock is granted, its commit is therefore never rejected as too large.
     """
     match request:
         case txn.Get() | txn.BatchGet() | txn.Scan():  # the most frequent requests
@@ -160,7 +160,8 @@ def size_of(request: Request | RegionalRequest) -> int:
             return len(request.start) + len(request.end)
         case m.RawBatchPut():
             return sum(len(key) + len(value) for key, value in request.pairs)
-        case txn.Prewrite():  # each lock names the primary, whose own names the secondaries
+        # Every lock names the primary, and the primary lock lists the secondaries
+        case txn.Prewrite():
             pairs = sum(
                 len(mutation.key) + len(mutation.value) for mutation in request.mutations
             )

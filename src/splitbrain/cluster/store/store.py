@@ -1,32 +1,36 @@
-"""A store: one node of minitikv, a callback state machine over one Env, and the peers on it.
+"""A store: one minitikv node with its peers, as a callback-driven state machine on top of an Env.
 
-The peers share the log file, so that one fsync covers the writes of all of them.  They also share the
-ticks and the messages: all messages of a turn to the same store are sent as one RaftBatch.  A turn is
-one callback (a message, a tick, a disk completion).  It ends in :meth:`Store.work`, which lets each
-woken peer process what its Raft core has ready.  Peers only emit ``effects``; the store carries them
-out.  ``peer`` has one region.
+The peers share the log file, so one fsync covers all their writes. They also share ticks and
+messages: all messages for the same store within one turn are sent as one RaftBatch. A *turn* is one
+callback for a message, a tick or a disk completion. It ends with :meth:`Store.work`, which lets
+each woken peer process the output of its Raft core. Peers only emit ``effects``, which the store
+executes. The module ``peer`` implements a single replica.
 
-**Which peers exist on a store** follows TiKV's rules:
+**Peers are created and destroyed** according to TiKV's rules:
 
-- A split creates the peers of its new regions, on every store that has a peer of the old one.  They
-  start with a state and a log of their own (index 5, term 5).
-- A message creates a peer: a vote request or the first heartbeat, if no other region has a peer here
-  in that range.  The new peer is empty, and waits for a snapshot.
-- A vote request that arrives before the local peer has applied the split is kept until then.
-- A peer is removed by its region's log.  If its store was away at that time, the remaining peers
-  notify it, or it ends when a message arrives for a newer peer, with a larger id, of the same region.
-- A removed peer leaves a tombstone: no message for it, or for a smaller id, creates it again.
-- A removed peer that does not know of its removal is notified when it requests votes.
-- So is a peer of a region that was merged into another.  It remains as long as the target's peer on its
-  store may still need its state.
+- A split creates the peers of the new regions on every store that has a peer of the old region.
+  They start with their own state and log, at index 5 and term 5.
+- A vote request or first heartbeat creates a peer, unless another region on this store overlaps its
+  range. The new peer is uninitialized, and waits for a snapshot.
+- A vote request that arrives before the local peer has applied the split is buffered until then.
+- A peer is removed through its region's log. If its store was offline at the time, the remaining
+  peers notify it, or it is destroyed when a message arrives for a newer peer (one with a higher id)
+  of the same region.
+- A removed peer leaves a tombstone, so that no message for its id or a lower one recreates it.
+- A removed peer that has missed its removal is notified when it requests votes.
+- A peer of a merged region is notified in the same way. It is kept for as long as the target's peer
+  on its store may still need its state.
 
-**Administrative requests.**  ``SplitRegion`` works like every split: with ids from the placement
-driver, and an entry of the region's log.  The reply, with the new regions, is sent once that is applied
-here.  ``UnsafeDestroyRange`` is local to the store, as in TiKV, and not logged.  Every peer deletes the
-keys of the range and takes a snapshot, so that they do not return after a restart; the reply is sent
-once that is durable.  A client sends the request to all stores.  Until all have replied, replicas
-differ, and later entries are applied to different states.  So no client may read or write in the range
-meanwhile, and a comparison of replicas that began before the last reply is meaningless.
+**Administrative requests.** ``SplitRegion`` works like any other split, with ids from the placement
+driver and an entry in the region's log. The reply lists the new regions, and is sent once this
+store has applied the split.
+
+``UnsafeDestroyRange`` is local to the store and is not logged, as in TiKV. Every peer deletes the
+keys in the range and takes a snapshot, so that the keys do not reappear after a restart. The reply
+is sent once that is durable. A client sends the request to all stores. Until all of them have
+replied, the replicas differ, and later entries are applied to different states. No client may read
+or write the range during that time, and a replica comparison that started before the last reply is
+meaningless.
 """
 
 from __future__ import annotations
@@ -73,7 +77,12 @@ from splitbrain.cluster.store.regions import (
     unpack_metadata,
     unpack_snapshot,
 )
-from splitbrain.cluster.store.replies import RAW_REQUESTS, TXN_REQUESTS, Request, refusal_reply
+from splitbrain.cluster.store.replies import (
+    RAW_REQUESTS,
+    TXN_REQUESTS,
+    Request,
+    rejection_reply,
+)
 from splitbrain.cluster.store.verbs import run_verb
 from splitbrain.cluster.store.views import RegionView, StoreView
 from splitbrain.env import Env
@@ -81,7 +90,7 @@ from splitbrain.env import Env
 HEARTBEAT, SNAPSHOT = MessageKind.HEARTBEAT, MessageKind.SNAPSHOT
 VOTES = (MessageKind.VOTE, MessageKind.PRE_VOTE)
 SPLIT_START = 5
-"""Index and term at which the log of a region that was split off begins."""
+"""The index and term at which the log of a region created by a split starts."""
 EARLY_VOTES_MAX = 1024
 _REGION_STATUS = (
     *("role", "term", "leader", "commit", "applied", "last", "epoch", "snapshot"),
@@ -91,16 +100,16 @@ _REGION_STATUS = (
 
 
 class Store:
-    """One node.  ``start`` it once; the Env does the rest.
+    """One node. After ``start``, it is driven by callbacks from the Env.
 
     Attributes:
-        view: what its peers share.
-        peers: by region.
-        file: the log file of all peers.
-        bad_input_log: reports bad input in the node's log.
-        failpoints: where a fault may stop the node.
-        deadlocks: the lock waits on this store, and the link to the deadlock detector.
-        pdlink: the link to the placement driver, if there is one.
+        view: the state that its peers share.
+        peers: the peers, by region id.
+        file: the log file that all peers share.
+        bad_input_log: writes warnings about bad input to the node's log.
+        failpoints: the points at which a fault can halt the node.
+        deadlocks: this store's lock waits, and its link to the deadlock detector.
+        pdlink: the link to the placement driver, if the cluster has one.
     """
 
     def __init__(
@@ -138,20 +147,20 @@ class Store:
         self._send = env.transport.send
         self._is_recovered = False
         self._next_tick_ns = 0
-        # Of the current turn: peers that have work, and messages that are sent at its end.
+        # The current turn's peers with pending work, and the messages to send when it ends.
         self._woken_peers: dict[Peer, None] = {}
         self._peers_to_flush: dict[Peer, None] = {}
         self._blocked_peers: dict[Peer, None] = {}
-        """Peers whose writes wait until the log is synced."""
+        """The peers whose writes are waiting for the log to be synced."""
         self._flush_armed = False
         self._outbox: dict[str, list[m.RegionMessage]] = {}
         self._safe_ts_outbox: dict[str, list[SafeTs]] = {}
-        # Peers that have ended, that do not exist yet, and that will end soon.
+        # Peers that have been destroyed, do not exist yet, or will soon be destroyed.
         self._tombstones: dict[int, PeerMetadata] = {}
         self._early_votes: dict[int, m.RegionMessage] = {}
         self._merged_elsewhere: set[int] = set()
         self._merged_sources: dict[int, list[RegionView]] = {}
-        """By target: merged peers whose logs remain until the target's new state is stored."""
+        """Merged source peers by target. Their logs are kept until the target's state is stored."""
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             m.RaftBatch: self._on_raft,
             **dict.fromkeys((*RAW_REQUESTS, *TXN_REQUESTS), self._on_request),
@@ -169,7 +178,7 @@ class Store:
         }
         self._effect_handlers: dict[type, Callable[[Peer, Any], None]] = {
             effects.Send: lambda peer, effect: self._send(effect.to, effect.message),
-            effects.Refuse: lambda peer, effect: self._refuse(
+            effects.Reject: lambda peer, effect: self._reject(
                 effect.to, effect.request, effect.error
             ),
             effects.Post: self._post,
@@ -180,7 +189,9 @@ class Store:
             effects.CallLater: self._call_later,
             effects.SplitOff: self._split_off,
             effects.EndSource: self._end_source,
-            effects.EndPeer: lambda peer, effect: self._bury(peer, "removed from the region"),
+            effects.EndPeer: lambda peer, effect: self._destroy(
+                peer, "removed from the region"
+            ),
             effects.ReportRegion: self._report_change,
             effects.OfferMerge: self._offer_merge,
             effects.CatchUp: self._catch_up,
@@ -199,34 +210,36 @@ class Store:
     # -- start and time ----------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Read the log; serve requests once everything that was read is durable."""
+        """Read the log, and start serving requests once everything that was read is durable."""
         if not self.file.open(self._on_recovered):
             self._create_first_peer()
         self.file.start()
         if self.file.torn_bytes:
             coverage.TORN_TAIL.reached()
-            self.env.log(f"cut {self.file.torn_bytes} bytes of a torn tail off the log")
+            self.env.log(f"removed a torn tail of {self.file.torn_bytes} bytes from the log")
 
     def _create_first_peer(self) -> None:
-        """If the log is empty and this store is a founder of the cluster, store its first peer."""
+        """Write the first peer to an empty log, if this store holds the cluster's first region."""
         config = self.config
         if config.node in config.founders:
             region = first_region(config.nodes.index(node) + 1 for node in config.founders)
-            note = pack_metadata(config.store_id, region)
-            self.file.group(region.id).begin(note, Snapshot(SnapshotMeta(), b""), HardState())
+            metadata = pack_metadata(config.store_id, region)
+            self.file.group(region.id).begin(
+                metadata, Snapshot(SnapshotMeta(), b""), HardState()
+            )
 
     def _on_recovered(self) -> None:
         for region_id, stored in self.file.stored().items():
-            note = unpack_metadata(stored.metadata)
+            metadata = unpack_metadata(stored.metadata)
             if stored.is_tombstone:
-                self._tombstones[region_id] = note
+                self._tombstones[region_id] = metadata
             else:
-                self._create_peer(region_id, note.peer_id, stored)
+                self._create_peer(region_id, metadata.peer_id, stored)
         self._is_recovered = True
         if any(peer.raft.term for peer in self.peers.values()):
             coverage.RESTARTED.reached()
-        # Stores that start together must not tick together: with equal timeouts (an option) they would
-        # become candidates at the same moment, again and again.
+        # Stores that start together must not tick in lockstep. If they are configured with equal
+        # election timeouts, they would repeatedly become candidates at the same time.
         first_peer = self.peers.get(FIRST_REGION)
         stream = (
             self.env.random.stream("ticks", self.env.node)
@@ -239,9 +252,9 @@ class Store:
         self.work()
 
     def _arm_tick(self) -> None:
-        """Schedule the next tick; after a pause there is one tick, not all missed ones.
+        """Schedule the next tick. Ticks that were missed during a pause are skipped.
 
-        Ticks keep their phase: stores that are resumed together must not tick together either.
+        Ticks keep their phase, so that stores which are resumed together do not tick in lockstep.
         """
         tick_ns = self.config.tick_ns
         missed = max(0, (self._clock.monotonic_ns() - self._next_tick_ns) // tick_ns)
@@ -262,23 +275,23 @@ class Store:
     # -- requests ----------------------------------------------------------------------------------
 
     def on_message(self, sender: str, message: Any) -> None:
-        """A message of another store, of the placement driver or of a client has arrived."""
+        """Handle a message from another store, the placement driver or a client."""
         handler = self._handlers.get(type(message))
         if handler is None:
             name = type(message).__name__
-            raise TypeError(f"store {self.env.node}: cannot take a {name}")
+            raise TypeError(f"store {self.env.node} cannot handle a {name} message")
         handler(sender, message)
 
     def _on_request(self, sender: str, request: Request) -> None:
-        error = self._refusal(request, raw=type(request) in RAW_REQUESTS)
+        error = self._precheck(request, raw=type(request) in RAW_REQUESTS)
         if error is None:
             peer = self.peers[request.context.region_id]
             peer.on_request(sender, request, self._clock.monotonic_ns())
         else:
-            self._refuse(sender, request, error)
+            self._reject(sender, request, error)
 
-    def _refusal(self, request: Request | SplitRegion, *, raw: bool) -> m.RegionError | None:
-        """Why this store cannot serve ``request``, independent of its peer."""
+    def _precheck(self, request: Request | SplitRegion, *, raw: bool) -> m.RegionError | None:
+        """Return the store-level error with which ``request`` must be rejected, if any."""
         if not self._is_recovered:
             return m.ServerIsBusy("recovering")
         if raw is not (self.config.mode == "raw"):
@@ -288,22 +301,22 @@ class Store:
             return m.StoreNotMatch(context.store_id, own_store_id)
         return None if context.region_id in self.peers else m.RegionNotFound(context.region_id)
 
-    def _refuse(
+    def _reject(
         self, sender: str, request: Request | RegionalRequest, error: m.RegionError
     ) -> None:
-        """Answer with the error; an EpochNotMatch also names the region's neighbours."""
+        """Reply with an error. An EpochNotMatch is extended with the region's neighbors."""
         if isinstance(error, m.EpochNotMatch) and error.regions:
-            regions = self.view.with_neighbours(error.regions[0])
+            regions = self.view.with_neighbors(error.regions[0])
             error = msgspec.structs.replace(error, regions=regions)
-        self.bad_input_log.warn_refused(request, error)
-        self._send(sender, refusal_reply(request, error))
+        self.bad_input_log.warn_rejected(request, error)
+        self._send(sender, rejection_reply(request, error))
 
     def _on_split_region(self, sender: str, request: SplitRegion) -> None:
-        error = self._refusal(request, raw=request.raw)
+        error = self._precheck(request, raw=request.raw)
         if error is None:
             error = self._split_region(sender, request, self.peers[request.context.region_id])
         if error is not None:
-            self._refuse(sender, request, error)
+            self._reject(sender, request, error)
         self.work()
 
     def _split_region(
@@ -324,7 +337,7 @@ class Store:
 
         def on_split(error: m.RegionError | None) -> None:
             if error is not None:
-                self._refuse(sender, request, error)
+                self._reject(sender, request, error)
                 return
             new_regions = self.view.overlapping_regions(old_region.start, old_region.end)
             new_regions.sort(key=lambda region: region.start)
@@ -334,16 +347,16 @@ class Store:
             on_split(None)
             return None
         if self.pdlink is None:
-            return m.OtherError("no placement driver gives ids to new regions")
+            return m.OtherError("a region split requires the placement driver")
         return self.pdlink.request_split(old_region.id, tuple(keys), on_split, old_region.epoch)
 
     def _on_destroy_range(self, sender: str, request: UnsafeDestroyRange) -> None:
-        wanted_store_id, own_store_id = request.context.store_id, self._store_id
+        requested_store_id, own_store_id = request.context.store_id, self._store_id
         if not self._is_recovered:
-            self._refuse(sender, request, m.ServerIsBusy("recovering"))
+            self._reject(sender, request, m.ServerIsBusy("recovering"))
             return
-        if wanted_store_id and wanted_store_id != own_store_id:
-            self._refuse(sender, request, m.StoreNotMatch(wanted_store_id, own_store_id))
+        if requested_store_id and requested_store_id != own_store_id:
+            self._reject(sender, request, m.StoreNotMatch(requested_store_id, own_store_id))
             return
         start, end = request.start, request.end
         if self.config.mode == "txn":
@@ -363,15 +376,15 @@ class Store:
             self._send(sender, UnsafeDestroyRangeReply())
         self.work()
 
-    # -- messages for peers, except those of their Raft cores --------------------------------------
+    # -- non-Raft messages for peers ---------------------------------------------------------------
 
-    def _on_pd_reply(self, sender: str, answer: Any) -> None:
+    def _on_pd_reply(self, sender: str, response: Any) -> None:
         if self.pdlink is not None:
-            self.pdlink.on_reply(answer)
+            self.pdlink.on_reply(response)
             self.work()
 
     def _on_merge_message(self, sender: str, message: m.MergeAsk | m.MergeLost) -> None:
-        """Another store asks whether a merge can no longer be committed, or reports that."""
+        """Handle another store's query or report about a merge that can no longer be committed."""
         if not self._is_recovered:
             return
         if isinstance(message, m.MergeAsk):
@@ -396,7 +409,7 @@ class Store:
                 self.peers[update.region_id].reads.learn_safe_ts(update)
 
     def _on_store_safe_ts(self, sender: str, request: StoreSafeTs) -> None:
-        """The smallest safe timestamp of all peers in a range; 0 if there are none."""
+        """Reply with the lowest safe timestamp of all peers in a range, or 0 if there are none."""
         regions = self.view.overlapping_regions(request.start, request.end)
         safe_times = [self.peers[region.id].reads.safe_ts() for region in regions]
         self._send(sender, StoreSafeTsReply(min(safe_times, default=0)))
@@ -404,7 +417,7 @@ class Store:
     # -- turns -------------------------------------------------------------------------------------
 
     def work(self) -> None:
-        """Let all woken peers work, then send the messages."""
+        """Run all woken peers, and then send the queued messages."""
         if self._woken_peers:
             now_ns = self._clock.monotonic_ns()
             while self._woken_peers:
@@ -421,7 +434,7 @@ class Store:
                 self._send(node, SafeTsBatch(tuple(updates)))
 
     def _flush(self) -> None:
-        """The turn ends: pass the queued requests to the Raft cores."""
+        """Finish the turn by passing the queued requests to the Raft cores."""
         self._flush_armed = False
         peers, self._peers_to_flush = self._peers_to_flush, {}
         now_ns = self._clock.monotonic_ns()
@@ -438,7 +451,7 @@ class Store:
         self.work()
 
     def _on_log_synced(self) -> None:
-        """A sync of the log is complete, and every peer that waited for it was notified."""
+        """Called after a log sync, once every peer that waited for it has been notified."""
         if self._blocked_peers:
             peers, self._blocked_peers = self._blocked_peers, {}
             now_ns = self._clock.monotonic_ns()
@@ -475,7 +488,7 @@ class Store:
             self.failpoints.reach("after-append")
 
     def _save_snapshot(self, peer: Peer, effect: effects.SaveSnapshot) -> None:
-        self._bury_merged_sources(peer)
+        self._tombstone_merged_sources(peer)
         self.file.group(peer.region_id).compact(effect.snapshot, effect.done)
 
     def _wake(self, peer: Peer, effect: effects.Wake) -> None:
@@ -501,7 +514,7 @@ class Store:
             self.pdlink.on_region_changed(peer.region_id)
 
     def _report_event(self, peer: Peer, effect: effects.Event) -> None:
-        """Report an event; those of the first region do not name it."""
+        """Emit an event. Events of the first region omit the ``region`` field."""
         fields = dict(effect.fields)
         if peer.region_id != FIRST_REGION:
             fields["region"] = peer.region_id
@@ -517,7 +530,7 @@ class Store:
             self.work()
 
     def _on_region_message(self, sender: str, envelope: m.RegionMessage, now_ns: int) -> None:
-        """Pass a message of a peer on another store to the peer here; drop it if there is none."""
+        """Deliver a message from a remote peer to the local one, or drop it if there is none."""
         message = envelope.message
         peer = self.peers.get(envelope.region_id)
         if message is None:
@@ -528,7 +541,7 @@ class Store:
             return
         if peer is not None and envelope.to_peer > peer.peer_id:
             coverage.PEER_REPLACED.reached()
-            self._bury(peer, f"replaced by peer {envelope.to_peer}")
+            self._destroy(peer, f"replaced by peer {envelope.to_peer}")
             peer = None
         if peer is None:
             peer = self._create_peer_by_message(sender, envelope, message)
@@ -543,7 +556,7 @@ class Store:
     def _is_from_removed(
         self, sender: str, envelope: m.RegionMessage, region: Region | None
     ) -> bool:
-        """Has the sender been removed since the epoch of its message?  A candidate is notified."""
+        """Whether the sender has been removed since its message's epoch. If so, notify a candidate."""
         if region is None or envelope.epoch.conf_version >= region.epoch.conf_version:
             return False
         if any(peer.id == envelope.from_peer for peer in region.peers):
@@ -603,15 +616,15 @@ class Store:
     def _is_occupied(
         self, region_id: int, start: bytes, end: bytes, ended_ids: Collection[int]
     ) -> bool:
-        """Does a peer of another region here, except those in ``ended_ids``, overlap [start, end)?"""
+        """Whether another local region, other than those in ``ended_ids``, overlaps [start, end)."""
         regions = self.view.overlapping_regions(start, end)
         return any(region.id != region_id and region.id not in ended_ids for region in regions)
 
     def _accepts(self, peer: Peer, message: m.RaftMessage) -> bool:
-        """A snapshot must be for this peer, and for a range that no other peer here occupies.
+        """Whether to deliver a message. A snapshot must be for this peer and for a free range.
 
-        Another peer may still occupy it until it has applied a split, or has learned that it was
-        removed.  The leader will send the snapshot again.
+        Another peer may still occupy the range until it applies a split or learns of its removal.
+        The leader will then send the snapshot again.
         """
         if message.kind is not SNAPSHOT or message.snapshot is None:
             return True
@@ -631,15 +644,15 @@ class Store:
     def _split_off(self, parent: Peer, effect: effects.SplitOff) -> None:
         """Create the peer of a region that was split off.
 
-        If this store already has a peer of that region, from before a restart or created by a message,
-        that one is newer, and nothing happens.  But a peer that is still empty is replaced by this one,
-        which keeps its term and vote.
+        If this store already has a peer of that region, from before a restart or created by a
+        message, that peer is newer and nothing is done. As an exception, an uninitialized peer is
+        replaced, and the new peer inherits its term and vote.
         """
         region, is_new_group = effect.snapshot.region, effect.is_new_group
         own_peer = region.peer_on(self._store_id)
         existing_peer = self.peers.get(region.id)
         if own_peer is None or region.id in self._tombstones:
-            coverage.SPLIT_PEER_BURIED.reached()
+            coverage.SPLIT_PEER_TOMBSTONE.reached()
             return
         hard_state = HardState(SPLIT_START, "", SPLIT_START)
         if existing_peer is not None:
@@ -686,23 +699,23 @@ class Store:
         if self.pdlink is not None:
             self.pdlink.invalidate_timestamp(target.region_id)
 
-    # -- the end of peers --------------------------------------------------------------------------
+    # -- destroying peers --------------------------------------------------------------------------
 
-    def _bury(self, peer: Peer, cause: str, merge_target: Region | None = None) -> None:
-        """End the peer, and keep only its tombstone on disk."""
-        note = pack_metadata(peer.peer_id, peer.region, merge_target)
-        self.file.group(peer.region_id).write_tombstone(note)
-        self._bury_merged_sources(peer)
+    def _destroy(self, peer: Peer, cause: str, merge_target: Region | None = None) -> None:
+        """Destroy the peer, and keep only its tombstone on disk."""
+        metadata = pack_metadata(peer.peer_id, peer.region, merge_target)
+        self.file.group(peer.region_id).write_tombstone(metadata)
+        self._tombstone_merged_sources(peer)
         self._end(peer, cause, merge_target)
 
-    def _bury_merged_sources(self, target: Peer) -> None:
-        """Bury the sources of a target whose new state is about to be stored, in the same write."""
+    def _tombstone_merged_sources(self, target: Peer) -> None:
+        """Write tombstones for a target's merged sources, atomically with the target's new state."""
         for source in self._merged_sources.pop(target.region_id, ()):
-            note = pack_metadata(source.peer_id, source.region, target.region)
-            self.file.group(source.region_id).write_tombstone(note, with_rewrite=True)
+            metadata = pack_metadata(source.peer_id, source.region, target.region)
+            self.file.group(source.region_id).write_tombstone(metadata, with_rewrite=True)
 
     def _end(self, peer: Peer, cause: str, merge_target: Region | None) -> None:
-        """End the peer in memory; ``merge_target``: the region into which its region was merged."""
+        """Destroy the peer in memory. ``merge_target`` is the region that it was merged into."""
         peer.end(cause)
         region_id = peer.region_id
         del self.peers[region_id], self.view.regions[region_id]
@@ -710,11 +723,11 @@ class Store:
         self._tombstones[region_id] = PeerMetadata(peer.peer_id, peer.region, merge_target)
 
     def _on_end_notice(self, peer: Peer, envelope: m.RegionMessage) -> None:
-        """Another store reports that the peer was removed, or that its region was merged there.
+        """Handle another store's notice that the peer was removed or that its region was merged.
 
-        After a merge it ends, unless the target's peer here still needs it.  If that peer does not
-        exist yet, this one does not prevent the creation of that peer, nor of peers of later regions,
-        and ends with their first snapshot.
+        After a merge, the peer is destroyed unless the local target peer still needs it. If the
+        target peer does not exist yet, this peer stops blocking its creation and that of later
+        regions' peers, and is destroyed by their first snapshot.
         """
         if envelope.to_peer != peer.peer_id:
             return
@@ -723,17 +736,17 @@ class Store:
             conf_version = 0 if peer.region is None else peer.region.epoch.conf_version
             if conf_version < envelope.epoch.conf_version:
                 coverage.REMOVED_UNAWARE.reached()
-                self._bury(peer, f"removed, says peer {envelope.from_peer}")
+                self._destroy(peer, f"tombstoned by peer {envelope.from_peer}")
         elif self._is_merge_over_here(target):
-            self._bury(peer, f"merged into region {target.id}", target)
+            self._destroy(peer, f"merged into region {target.id}", target)
         else:
             coverage.MERGED_ELSEWHERE.reached()
             self._merged_elsewhere.add(peer.region_id)
 
     def _on_end_notice_without_peer(self, envelope: m.RegionMessage) -> None:
-        """Another store reports the end of a peer that never existed here: leave a tombstone.
+        """Write a tombstone for a removed peer that never existed on this store.
 
-        Then nothing waits for the creation of that peer.
+        This ensures that nothing keeps waiting for that peer to be created.
         """
         region_id, peer_id = envelope.region_id, envelope.to_peer
         tombstone = self._tombstones.get(region_id)
@@ -744,16 +757,16 @@ class Store:
             self.file.group(region_id).write_tombstone(pack_metadata(peer_id))
 
     def _is_merge_over_here(self, target: Region) -> bool:
-        """Is it certain that no peer of ``target`` here still needs the state of the merged region?
+        """Whether it is certain that no local peer of ``target`` needs the merged region's state.
 
-        A peer of ``target`` that does not exist here may be created later, or may have been removed
-        before it was created.  Only the other stores know, so this one sends them vote requests on
-        behalf of that peer, and considers their replies the next time.
+        If the target peer does not exist on this store, it may be created later, or may have been
+        removed before it was ever created. To find out, this store sends vote requests to the other
+        stores on behalf of that peer, and uses their replies on the next call.
         """
         own_peer = target.peer_on(self._store_id)
         existing_peer, tombstone = self.peers.get(target.id), self._tombstones.get(target.id)
         if own_peer is None:
-            return existing_peer is None  # otherwise it does not know yet that it was removed
+            return existing_peer is None  # an existing peer has not learned of its removal yet
         if existing_peer is not None:
             return existing_peer.peer_id > own_peer.id
         if tombstone is not None and tombstone.peer_id >= own_peer.id:
@@ -768,34 +781,34 @@ class Store:
         return False
 
     def _end_superseded_peers(self, snapshot: RegionSnapshot) -> None:
-        """End the peers of merged regions that a snapshot contains, with the write that stores it."""
+        """Destroy the merged peers that a snapshot supersedes, in the write that stores it."""
         for region_id in self._superseded_regions(snapshot):
             peer = self.peers.get(region_id)
             if peer is not None:
                 coverage.SNAPSHOT_SUPERSEDES.reached()
-                note = pack_metadata(peer.peer_id, peer.region, snapshot.region)
-                self.file.group(region_id).write_tombstone(note, with_rewrite=True)
-                cause = f"a snapshot of region {snapshot.region.id} contains it"
+                metadata = pack_metadata(peer.peer_id, peer.region, snapshot.region)
+                self.file.group(region_id).write_tombstone(metadata, with_rewrite=True)
+                cause = f"superseded by snapshot of region {snapshot.region.id}"
                 self._end(peer, cause, snapshot.region)
 
     def _superseded_regions(self, snapshot: RegionSnapshot) -> set[int]:
-        """Merged regions that the snapshot contains, and whose peers are not needed here any more.
+        """Return the merged regions in the snapshot whose local peers are no longer needed.
 
-        A peer is needed while the target of its merge has, or may still get, a peer here that has not
-        applied the merge.
+        A source peer is needed as long as its target has, or may still get, a local peer that has
+        not applied the merge.
         """
         ended_ids: set[int] = set()
-        # The targets of merges come before their sources.
+        # Visit the targets of merges before their sources.
         for source, target in reversed(list(snapshot.absorbed_regions.items())):
-            is_target_buried = target not in self.peers and target in self._tombstones
-            if target in ended_ids or target == snapshot.region.id or is_target_buried:
+            is_target_destroyed = target not in self.peers and target in self._tombstones
+            if target in ended_ids or target == snapshot.region.id or is_target_destroyed:
                 ended_ids.add(source)
         return ended_ids
 
     # -- administration ----------------------------------------------------------------------------
 
     def find_detector(self) -> Detector:
-        """The leader of the region with the empty key, as far as this store knows."""
+        """Return the last known leader of the region that contains the empty key."""
         for peer in self.peers.values():
             if peer.region is not None and not peer.region.start:
                 raft = peer.raft
@@ -804,17 +817,17 @@ class Store:
         return Detector("" if self.pdlink is None else self.pdlink.first_region_leader())
 
     def status(self) -> Mapping[str, Any]:
-        """The status of the node; JSON-able.
+        """Return the node's status as JSON-compatible data.
 
-        Its top level has the status of one peer: of the first region, or of the one with the smallest
-        id.  ``regions`` has all.
+        The top level includes the status of the peer with the lowest region id, which is normally
+        the first region. ``regions`` lists all peers.
         """
         probes = self.view.probes
         if not self._is_recovered:
             return {"node": self.env.node, "role": "recovering", "probes": dict(probes)}
         first_peer = self.peers[min(self.peers)] if self.peers else None
         versions = Column.WRITE if self.config.mode == "txn" else Column.RAW
-        # Raft cores with a seeded bug have its name and a count (a common one for several bugs).
+        # A Raft core with seeded bugs has their names, and one counter that they all share.
         raft_probe = sum(getattr(peer.raft, "probe", 0) for peer in self.peers.values())
         raft_bugs = [vars(cls).get("name") for cls in self._raft_class.__mro__]
         raft_probes = {name: raft_probe for name in raft_bugs if isinstance(name, str) and name}
@@ -845,13 +858,13 @@ class Store:
         }
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Carry out ``status``, a verb for fail points, or one of ``verbs``; ValueError if invalid."""
+        """Run ``status``, a fail point verb, or one of ``verbs``. Raise ValueError if invalid."""
         if verb == "status":
             return self.status()
         if verb.startswith("failpoint-"):
             return self.failpoints.control(verb, arguments)
         if not self._is_recovered:
-            raise ValueError(f"store {self.env.node} is recovering; ask again")
+            raise ValueError(f"store {self.env.node} is recovering; try again later")
         request_split = None if self.pdlink is None else self.pdlink.request_split
         reply = run_verb(self.peers, self.env.node, verb, arguments, request_split)
         self.work()

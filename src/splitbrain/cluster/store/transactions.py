@@ -1,20 +1,21 @@
-"""Transactions: latch the keys, decide by ``mvcc``'s rules, propose ONE batch, answer once applied.
+"""The transactional write path: latch the keys, decide, propose one batch, and reply once applied.
 
-``mvcc.view`` has the contract.  A request that may write passes these stages:
+``mvcc.view`` defines the interface to the transaction rules. A request that may write passes
+through these stages:
 
-1.  *latched*: it waits until it holds the latches of all its keys.
-2.  *queued*: it waits for the end of the turn, like all writes.
-3.  *decided* and proposed, in one turn, by a leader that has applied everything that earlier leaders
-   have committed.  So no other leader can write between its reads and its writes.
-4.  *applied*: the client gets its answer, the latches are released, and requests that wait for a
-   released lock are retried.
+1. *Latching*: it waits until it holds the latches of all its keys.
+2. *Queued*: like all writes, it waits for the end of the turn.
+3. *Decided*: it is decided and proposed within one turn, by a leader that has applied all commits
+   of earlier leaders. No other leader can therefore write between its reads and its writes.
+4. *Applied*: the client receives its reply, the latches are released, and requests that were
+   waiting for a released lock are retried.
 
-A decision without writes is a read, and waits for a ReadIndex round like any other.  A pessimistic lock
-request that conflicts with another transaction's lock may wait for it, up to a timeout and without
-latches.
+A decision without writes is a read, and waits for a ReadIndex round like any other read. A
+pessimistic lock request that conflicts with another transaction's lock may wait for it, up to a
+timeout. It holds no latches while it waits.
 
-A leader that steps down releases all latches and the locks in its memory, because now another leader
-decides.  Requests that it has proposed stay in ``proposals``, like all writes.
+A leader that steps down releases all its latches and in-memory locks, because another leader now
+makes the decisions. Requests that it has already proposed remain in ``proposals``, like all writes.
 """
 
 from __future__ import annotations
@@ -48,17 +49,18 @@ from splitbrain.cluster.store.replies import Request
 from splitbrain.cluster.store.views import RegionView
 
 _RETRY_DELAY_NS = 20_000_000
-"""When a lock is released, the oldest waiter is retried at once, and the others after this delay, as in
-TiKV."""
+"""When a lock is released, the oldest waiter is retried immediately, and the others after this
+delay. TiKV does the same.
+"""
 
 
 class TxnWrite:
     """One transactional request that may write.
 
     Attributes:
-        decision: its writes and reply, once they are proposed.
-        wait: the lock that it waits for.
-        deadline_ns: when it stops waiting for locks; 0: it has not waited yet.
+        decision: its writes and reply, once they have been proposed.
+        wait: the lock that it is waiting for.
+        deadline_ns: when it stops waiting for locks, or 0 if it has not waited yet.
         refuse: called if its wait closes a cycle.
     """
 
@@ -85,13 +87,13 @@ class TxnWrite:
 
 
 class Transactions:
-    """The transactional requests of one peer that may write, from their arrival to the answer.
+    """One peer's transactional write requests, from arrival to reply.
 
     Attributes:
-        max_ts_term: the term in which this leader has received a timestamp above those of all reads
-            that earlier leaders have served.
-        writes: the requests that hold latches or wait for them.
-        queued_writes: those of them that wait for the end of the turn.
+        max_ts_term: the term in which this leader received a timestamp above all reads that earlier
+            leaders served.
+        writes: the requests that hold or are waiting for latches.
+        queued_writes: the requests that hold their latches and are waiting for the turn to end.
     """
 
     def __init__(
@@ -112,9 +114,9 @@ class Transactions:
     def note_max_ts(self) -> None:
         """Report this leader's ``max_ts`` to the simulator, if it may choose commit timestamps.
 
-        To be called when it first may, and when the region's range has changed.  A leader that has not
-        yet applied a split or merge reports nothing, because others may already serve a part of its
-        range.
+        Call this when the leader first becomes able to choose them, and whenever the region's range
+        changes. A leader with an unapplied split or merge reports nothing, because other leaders
+        may already be serving part of its range.
         """
         view = self._view
         knows_max_ts = view.raft.is_caught_up_leader and self.max_ts_term == view.raft.term
@@ -145,9 +147,9 @@ class Transactions:
         self._emit(effects.Flush())
 
     def _release(self, write: TxnWrite) -> None:
-        """Release the latches of ``write``, and queue the requests that hold all theirs now."""
+        """Release the latches of ``write``, and queue the requests that this unblocks."""
         if self.writes.pop(write.request_id, None) is None:
-            return  # the leader has stepped down meanwhile
+            return  # the leader has stepped down in the meantime
         if write.decision is not None:
             self._store.memory.release(write.decision.memory_locks)
         for number in self._latches.release(write.request_id):
@@ -163,7 +165,7 @@ class Transactions:
 
     def _decide(self, write: TxnWrite, now_ns: int) -> None:
         view, store, request = self._view, self._store, write.request
-        error = self._refusal(write)
+        error = self._precheck(write)
         if error is not None:
             self._finish(write, error)
             return
@@ -180,10 +182,10 @@ class Transactions:
         elif decision.writes or is_fenced:
             self._propose(write, decision)
         else:
-            self._answer_as_read(write, decision.reply, now_ns)
+            self._respond_as_read(write, decision.reply, now_ns)
 
-    def _refusal(self, write: TxnWrite) -> RegionError | None:
-        """Why this peer cannot decide ``write`` now."""
+    def _precheck(self, write: TxnWrite) -> RegionError | None:
+        """Return the error that prevents this peer from deciding ``write`` now, if any."""
         view, request = self._view, write.request
         region, raft = view.region, view.raft
         if region is None or request.context.version != region.epoch.version:
@@ -215,8 +217,8 @@ class Transactions:
         if points.armed and isinstance(request, Prewrite | Commit):
             points.reach(f"{type(request).__name__.lower()}-{step}")
 
-    def _answer_as_read(self, write: TxnWrite, reply: TxnAnswer, now_ns: int) -> None:
-        """Nothing is written: answer once a majority has confirmed that this peer leads."""
+    def _respond_as_read(self, write: TxnWrite, reply: TxnAnswer, now_ns: int) -> None:
+        """Reply to a request without writes, once a majority has confirmed the leadership."""
         self._release(write)
         if self._store.config.lease_reads and self._reads.is_lease_valid(now_ns):
             note_status(write.request, reply)
@@ -228,15 +230,15 @@ class Transactions:
                 note_status(write.request, reply)
                 self._emit(effects.Send(write.sender, reply))
             else:
-                self._emit(effects.Refuse(write.sender, write.request, error))
+                self._emit(effects.Reject(write.sender, write.request, error))
 
         self._reads.queue(Waiter(write.sender, None, on_confirmed))
 
     def _finish(self, write: TxnWrite, error: RegionError | None) -> None:
-        """The write was applied; or, with an ``error``, it had no effect."""
+        """Complete a write that was applied or, if ``error`` is set, had no effect."""
         self._release(write)
         if error is not None:
-            self._emit(effects.Refuse(write.sender, write.request, error))
+            self._emit(effects.Reject(write.sender, write.request, error))
             return
         decision = write.decision
         assert decision is not None, "applied without a decision"
@@ -251,9 +253,9 @@ class Transactions:
     def _wait_for_lock(
         self, write: TxnWrite, wait: Wait, timeout_reply: TxnAnswer, now_ns: int
     ) -> None:
-        """Wait without latches until the lock is released or the deadline has passed.
+        """Wait, without holding latches, until the lock is released or the deadline passes.
 
-        A wait that closes a cycle is refused, see ``deadlocks``.
+        A wait that closes a cycle is rejected (see ``deadlocks``).
         """
         self._release(write)
         write.wait = wait
@@ -287,10 +289,10 @@ class Transactions:
             self._emit(effects.LockWaitOver(_graph_edge(wait), refuse))
 
     def _wake_waiters(self, key: bytes) -> None:
-        """The lock of ``key`` was released: retry the oldest transaction that waits for it.
+        """Retry the oldest transaction that is waiting for the released lock on ``key``.
 
-        The others would only run into its lock.  They are retried a little later, in case it has
-        failed.
+        The other waiters would only be blocked by its new lock. They are retried a little later, in
+        case it fails.
         """
         waiters = [(write, write.wait) for write in self._lock_waits.get(key, ()) if write.wait]
         if not waiters:
@@ -309,34 +311,34 @@ class Transactions:
                 self._latch(write)
 
     def leaked_locks(self) -> int:
-        """The number of locks in the store's memory that remain although no request is in progress."""
+        """Return the number of in-memory locks that remain although no request is in progress."""
         region = self._view.region
         if region is None or self.writes:
             return 0
         return sum(1 for _ in self._store.memory.locks(region.start, region.end))
 
     def drop_waits(self, error: RegionError, keys: Collection[bytes] | None = None) -> None:
-        """Refuse the requests that wait for the locks of ``keys``; None: for any lock."""
+        """Reject the requests that are waiting for locks on ``keys``, or on any key if it is None."""
         for key in list(self._lock_waits) if keys is None else keys:
             for write in list(self._lock_waits[key]):
                 assert write.wait is not None
                 self._end_wait(write, write.wait)
-                self._emit(effects.Refuse(write.sender, write.request, error))
+                self._emit(effects.Reject(write.sender, write.request, error))
 
     def drop_waits_outside(self, region: Region) -> None:
-        """The region was split: refuse the requests that wait for locks of other regions now."""
+        """After a split, reject the requests that are waiting for keys outside the region."""
         outside = [key for key in self._lock_waits if not region.covers(encode_key(key))]
         if outside:
             self.drop_waits(self._view.epoch_error(), outside)
 
     def drop_all(self, error: RegionError) -> None:
-        """This peer does not lead any more: release everything."""
+        """Release everything, because this peer is no longer the leader."""
         writes, self.writes, self._latches = self.writes, {}, Latches()
         self.queued_writes.clear()
         for write in writes.values():
             if write.decision is None:
-                self._emit(effects.Refuse(write.sender, write.request, error))
-            else:  # it is proposed, so its entry decides
+                self._emit(effects.Reject(write.sender, write.request, error))
+            else:  # already proposed, so the log decides its outcome
                 coverage.DECIDED_LOST.reached()
                 self._store.memory.release(write.decision.memory_locks)
         self.drop_waits(error)

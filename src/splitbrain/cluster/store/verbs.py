@@ -1,24 +1,25 @@
-"""Administrative commands of a store, for administrators and tests.
+"""A store's control verbs, for administrators and tests.
 
-    status                                     what the store reports of itself
-    transfer-leader {to, [region]}             hand over a region's leadership
-    campaign        {[region]}                 start an election now
-    compact         {[region]}                 take a snapshot now
-    dump            {[region]}                 applied index, range and digest of a region's state
-    split           {key, [id, peers], [region]}   split a region; the left part is the new one
-    merge           {target, [region]}         merge a region into its neighbour
+    status                                            report the store's status
+    transfer-leader {to, [region]}                    transfer a region's leadership
+    campaign        {[region]}                        start an election now
+    compact         {[region]}                        take a snapshot now
+    dump            {[region]}                        report the applied index, range and digest
+    split           {key, [id, peers], [region]}      split a region; the left part is the new one
+    merge           {target, [region]}                merge a region into its neighbor
     peers           {changes, [joint, epoch], [region]}   change a region's peers
-    hash            {[region], [safe_point]}   start a check of a region's replicas: index and term
-    hash-node       {index, term, [path], [region]}   a node of the hash tree made at that entry
-    written         {[region]}                 the most recently written keys, in hexadecimal
-    regions                                    all regions here
+    hash            {[region], [safe_point]}          start a consistency check; returns index, term
+    hash-node       {index, term, [path], [region]}   return a node of that check's hash tree
+    written         {[region]}                        list recently written keys, in hexadecimal
+    regions                                           list all regions on this store
 
-``region`` is the first region by default.  ``key`` is text or bytes; a transactional store encodes
-it.  ``id`` and ``peers`` are the ids of the new region and of its peers, in the order of the region's
-peers; without them the placement driver allocates some.  A change is [kind, store, peer id], and its
-kind is add, learn or remove; ``joint`` without changes leaves the joint configuration.  A change with
-the id of an existing peer must also have the ``epoch`` of a region that has this peer: once removed, a
-peer must never come back.
+``region`` defaults to the first region. ``key`` is text or bytes, and a transactional store encodes
+it. ``id`` and ``peers`` are the ids of the new region and its peers, in the order of the existing
+region's peers. If they are omitted, the placement driver allocates them.
+
+Each change is [kind, store, peer id], where kind is add, learn or remove. ``joint`` without changes
+leaves the joint configuration. A change that names an existing peer's id must also pass the
+``epoch`` at which the region has that peer, because a removed peer must never be added again.
 """
 
 from __future__ import annotations
@@ -40,9 +41,11 @@ Reply = dict[str, Any]
 Verb = Callable[[Peer, Mapping[str, Any]], Reply]
 RequestSplit = Callable[[int, tuple[bytes, ...]], RegionError | None]
 
-_SPLIT_NEEDS = "split needs key (text), id (of the new region) and peers (their ids)"
+_SPLIT_USAGE = (
+    "split requires the arguments key (text), id (the new region's id) and peers (its peer ids)"
+)
 _RECENT_ENTRIES = 10
-"""Entries of the log in which ``written`` looks for keys."""
+"""The number of recent log entries that ``written`` searches for keys."""
 _KINDS = {
     "add": PeerChangeKind.ADD_VOTER,
     "learn": PeerChangeKind.ADD_LEARNER,
@@ -57,17 +60,19 @@ def run_verb(
     arguments: Mapping[str, Any],
     request_split: RequestSplit | None = None,
 ) -> Reply:
-    """Carry out one of the module's verbs but ``status`` on the store ``node``.
+    """Run any verb of this module except ``status`` on the store ``node``.
 
-    ``request_split`` asks the placement driver for ids, and then splits a region.
+    ``request_split`` obtains ids from the placement driver, and then splits a region.
 
     Raises:
-        ValueError: there is no such verb or region, or an argument is invalid.
+        ValueError: the verb or region is unknown, or an argument is invalid.
     """
     if verb == "regions":
         return {"regions": [_region(peer) for _, peer in sorted(peers.items())]}
     if verb not in _VERBS:
-        raise ValueError(f"unknown verb {verb!r}; known: status, {', '.join(_VERBS)}, regions")
+        raise ValueError(
+            f"unknown verb {verb!r}: expected one of status, {', '.join(_VERBS)}, regions"
+        )
     region_id = int(arguments.get("region", FIRST_REGION))
     peer = peers.get(region_id)
     if peer is None:
@@ -125,24 +130,24 @@ def _dump(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
 def _split(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     key, ids = _key(peer, arguments), arguments.get("peers")
     if not isinstance(ids, list | tuple) or "id" not in arguments:
-        raise ValueError(_SPLIT_NEEDS)
+        raise ValueError(_SPLIT_USAGE)
     split_ids = SplitIds(int(arguments["id"]), tuple(int(peer_id) for peer_id in ids))
     return _started_reply(peer.changes.split((key,), (split_ids,)))
 
 
 def _key(peer: Peer, arguments: Mapping[str, Any]) -> bytes:
-    """The key at which to split, as it is stored."""
+    """Return the split key in its stored form."""
     key = arguments.get("key")
     if isinstance(key, str):
         key = key.encode()
     if not isinstance(key, bytes):
-        raise ValueError(_SPLIT_NEEDS)
+        raise ValueError(_SPLIT_USAGE)
     return encode_key(key) if peer.config.mode == "txn" else key
 
 
 def _merge(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     if "target" not in arguments:
-        raise ValueError("merge needs target, the id of a neighbour")
+        raise ValueError("merge requires the argument target, the id of an adjacent region")
     return _started_reply(peer.changes.merge_into(int(arguments["target"])))
 
 
@@ -151,7 +156,8 @@ def _change_peers(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     for kind, node, peer_id in arguments.get("changes", ()):
         if kind not in _KINDS or node not in peer.config.nodes:
             raise ValueError(
-                f"peers: {kind!r} {node!r}: want add, learn or remove, and a store"
+                f"peers: invalid change {kind!r} {node!r}: expected add, learn or remove, "
+                "and the name of a store"
             )
         peer_meta = PeerMeta(int(peer_id), peer.config.nodes.index(node) + 1)
         changes.append(PeerChange(_KINDS[kind], peer_meta))
@@ -171,13 +177,13 @@ def _start_hash(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
 
 def _hash_node(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     if "index" not in arguments or "term" not in arguments:
-        raise ValueError("hash-node needs index and term, as hash has returned them")
+        raise ValueError("hash-node requires the arguments index and term, as returned by hash")
     index, term = int(arguments["index"]), int(arguments["term"])
     return peer.hashes.node(index, term, str(arguments.get("path", "")))
 
 
 def _written_keys(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
-    """The most recently written keys: a region is best split where it is busy."""
+    """List the most recently written keys, which show where a split would be most useful."""
     keys = written_keys(peer.raft.log.entries[-_RECENT_ENTRIES:])
     return {"keys": [key.hex() for key in keys]}
 

@@ -1,7 +1,7 @@
-"""The state that the components of a peer share with each other, and with the other peers of a store.
+"""The state that a peer's components share with each other and with the store's other peers.
 
-A ``RegionView`` is one replica: the region's description and state as applied, and the Raft core, which
-has the term, the role and the applied index.  A ``StoreView`` is what all replicas on a store share.
+A ``RegionView`` holds one replica's applied metadata and state, and its Raft core, which has the
+term, role and applied index. A ``StoreView`` holds the state that all replicas on a store share.
 """
 
 from __future__ import annotations
@@ -22,19 +22,20 @@ from splitbrain.cluster.storage.logfile import Stored
 from splitbrain.cluster.store.regions import Merging, overlap
 from splitbrain.env import Env
 
-NEIGHBOURS_MAX = 10
-"""Maximum number of neighbours in an EpochNotMatch."""
+NEIGHBORS_MAX = 10
+"""The maximum number of neighbors in an EpochNotMatch error."""
 
 
 class StoreView:
-    """What the replicas on one store share.
+    """The state that all replicas on one store share.
 
     Attributes:
-        memory: ``max_ts`` and the locks that are not in the log yet.
-        failpoints: where a fault may stop the node.
-        probes: how often the changed code of each seeded bug ran.
-        regions: the replicas, by region.
-        after_power_loss: what a power loss now would leave of each region; see ``LogFile``.
+        memory: ``max_ts`` and the in-memory locks that have not been applied yet.
+        failpoints: the points at which a fault can halt the node.
+        probes: how often each seeded bug's changed code ran.
+        regions: the replicas, by region id.
+        after_power_loss: returns the state of each region that would survive a power loss now. See
+            ``LogFile``.
     """
 
     def __init__(
@@ -55,23 +56,23 @@ class StoreView:
         self.after_power_loss = after_power_loss
 
     def overlapping_regions(self, start: bytes = b"", end: bytes = b"") -> list[Region]:
-        """The regions here that have a key in [start, end)."""
+        """Return the regions on this store that overlap [start, end)."""
         regions = [view.region for view in self.regions.values() if view.region is not None]
         return [region for region in regions if overlap(region, start, end)]
 
-    def with_neighbours(self, region: Region) -> tuple[Region, ...]:
-        """The region, and the ones to its left that this store knows."""
+    def with_neighbors(self, region: Region) -> tuple[Region, ...]:
+        """Return the region, followed by the contiguous local regions to its left."""
         by_end = {region.end: region for region in self.overlapping_regions() if region.end}
-        neighbours = [region]
-        while len(neighbours) <= NEIGHBOURS_MAX and neighbours[-1].start in by_end:
-            left_neighbour = by_end[neighbours[-1].start]
-            if left_neighbour in neighbours:
+        neighbors = [region]
+        while len(neighbors) <= NEIGHBORS_MAX and neighbors[-1].start in by_end:
+            left_neighbor = by_end[neighbors[-1].start]
+            if left_neighbor in neighbors:
                 break
-            neighbours.append(left_neighbour)
-        return tuple(neighbours)
+            neighbors.append(left_neighbor)
+        return tuple(neighbors)
 
     def is_merge_lost(self, source_id: int, target: Region) -> bool:
-        """Does this store know that the source can no longer be merged into ``target``?"""
+        """Whether local state proves that the source can no longer be merged into ``target``."""
         for view in self.regions.values():
             if view.region is None or source_id in view.absorbed_regions:
                 continue
@@ -90,17 +91,18 @@ class RegionView:
     """One replica of a region.
 
     Attributes:
-        raft: the core; its term, role and applied index are those of the replica.
-        member: the same replica, for ``invariants``.
-        region: the description, as applied; None while the peer waits for its first snapshot.
-        state: the region's keys, as applied.
-        safe_point: garbage up to it may have been collected from ``state``.
-        collected_safe_point: all garbage up to it has been collected.
-        gc_progress: the collection in progress: its safe point, and the stored key to continue from.
-        merging: the region is about to be merged into its neighbour, and accepts no more writes.
-        absorbed_regions: regions that were merged into this one, see ``RegionSnapshot``.
-        change_index: the last entry proposed here that changes the region.
-        has_ended: the peer has ended, and must not do anything.
+        raft: the Raft core, which has the replica's term, role and applied index.
+        member: the replica's handle for ``invariants``.
+        region: the region as of the last applied entry, or None until the first snapshot arrives.
+        state: the region's keys as of the last applied entry.
+        safe_point: garbage up to this timestamp may have been collected from ``state``.
+        collected_safe_point: all garbage up to this timestamp has been collected.
+        gc_progress: the safe point of the running collection, and the stored key at which it
+            resumes.
+        merging: the prepared merge, if any. The region accepts no writes while it is set.
+        absorbed_regions: the regions that were merged into this one. See ``RegionSnapshot``.
+        change_index: the index of the last region change that this peer proposed.
+        has_ended: whether the peer has been destroyed, and must no longer act.
     """
 
     raft: Raft
@@ -121,17 +123,17 @@ class RegionView:
 
     @property
     def has_pending_change(self) -> bool:
-        """Is a change of the region proposed, but not applied?"""
+        """Whether a region change has been proposed but not yet applied."""
         return self.change_index > self.raft.applied_index
 
     def raise_safe_point(self, safe_point: int) -> None:
-        """Garbage up to ``safe_point`` may be collected from now on; it never decreases."""
+        """Allow garbage up to ``safe_point`` to be collected. The safe point never decreases."""
         self.safe_point = max(self.safe_point, safe_point)
 
     # -- errors ------------------------------------------------------------------------------------
 
     def not_leader_error(self) -> NotLeader:
-        """The error of a peer that does not lead; it names the leader, if known."""
+        """Build a NotLeader error that names the leader, if it is known."""
         leader = self.raft.leader
         peer = None
         if leader and self.region is not None:
@@ -139,13 +141,13 @@ class RegionView:
         return NotLeader(leader, self.region_id, peer.id if peer else 0)
 
     def proposal_error(self) -> RegionError:
-        """The error for a proposal that the core has refused: it does not lead, or is not ready."""
+        """Build the error for a proposal that the Raft core has rejected."""
         if self.raft.role is Role.LEADER:
-            return ServerIsBusy("the leader is not ready: new, handing over, or overloaded")
+            return ServerIsBusy("the leader is new, overloaded, or transferring leadership")
         return self.not_leader_error()
 
     def epoch_error(self) -> RegionError:
-        """The error for a stale epoch, with the region as it is now; the store adds the neighbours."""
+        """Build a stale-epoch error with the current region. The store adds the neighbors."""
         region = self.region
         if region is None:
             return self.not_leader_error()

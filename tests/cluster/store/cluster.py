@@ -1,12 +1,13 @@
-"""A few stores on the simulator, whose messages a test can see and hold back.
+"""A small simulated cluster of stores, whose messages a test can inspect and hold back.
 
-    world = new_world(snapshot_every=10)        # any option of StoreConfig
-    world.start()
-    world.call(world.leader(), m.RawPut(b"k", b"1"))
-    world.power("n1")
-    world.run_ms(500)
+    cluster = new_cluster(snapshot_every=10)    # any option of StoreConfig
+    cluster.start()
+    cluster.call(cluster.leader(), m.RawPut(b"k", b"1"))
+    cluster.power("n1")
+    cluster.run_ms(500)
 
-Messages between nodes take a millisecond, syncs one, and only messages over cut links are lost.
+Messages between nodes and disk syncs each take one millisecond. Messages are only lost on cut
+links.
 """
 
 from __future__ import annotations
@@ -37,43 +38,43 @@ MS = 1_000_000
 
 
 class Host(SimNode):
-    """A node whose messages can be held back, and whose replies to clients go to the world."""
+    """A node whose messages can be held back, and whose replies to clients go to the cluster."""
 
-    world: World
+    cluster: StoreCluster
 
     def deliver(self, envelope: Envelope) -> None:
-        if self.world.must_hold(self.name, envelope[4]):
-            self.world.held_messages.append((self, envelope))
+        if self.cluster.must_hold(self.name, envelope[4]):
+            self.cluster.held_messages.append((self, envelope))
         else:
             super().deliver(envelope)
-            self.world.check_condition()
+            self.cluster.check_condition()
 
     def _complete(self, completion: Any) -> None:
         super()._complete(completion)
-        self.world.check_condition()
+        self.cluster.check_condition()
 
     def answer(self, token: str, message: Any) -> None:
-        assert token not in self.world.replies, "answered twice"
-        self.world.replies[token] = message
-        self.world.check_condition()
+        assert token not in self.cluster.replies, "the request received two replies"
+        self.cluster.replies[token] = message
+        self.cluster.check_condition()
 
     def crash(self, error: BaseException) -> None:
         super().crash(error)
-        self.world.stores.pop(self.name, None)
-        self.world.errors.append(error)
-        self.world.check_condition()
+        self.cluster.stores.pop(self.name, None)
+        self.cluster.errors.append(error)
+        self.cluster.check_condition()
 
 
-class World:
-    """Stores on one virtual clock.
+class StoreCluster:
+    """A cluster of stores on one virtual clock.
 
     Attributes:
-        stores: the running ones.
-        members: the members of the placement driver, as last started.
-        cut_links: directed links that lose all messages.
-        replies: by the token that ``ask`` has returned.
-        must_hold: whether a message to a node is held back, in ``held_messages``, until
-            ``release_messages``.
+        stores: the running stores.
+        members: the most recently started instance of each placement driver member.
+        cut_links: the directed links that lose all messages.
+        replies: the replies, keyed by the token that ``send`` returned.
+        must_hold: returns whether a message to a node is kept in ``held_messages`` until
+            ``release_messages`` is called.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class World:
             for name in nodes
         }
         for name, host in self.hosts.items():
-            host.world = self
+            host.cluster = self
             host.links = {to: net.open(name, to, other) for to, other in self.hosts.items()}
 
     def _note(self, event: Mapping[str, Any]) -> None:
@@ -135,7 +136,7 @@ class World:
         return self.loop.now_ns
 
     def run_ms(self, milliseconds: float, condition: Callable[[], bool] | None = None) -> bool:
-        """Let time pass until the ``condition`` is met, but not longer; returns whether it is met."""
+        """Run until ``condition`` is met or the time is up. Return whether it was met."""
         is_met: bool = self._run(self._pass_time(self.now + int(milliseconds * MS), condition))
         if self.errors:
             raise self.errors.pop(0)
@@ -155,7 +156,7 @@ class World:
             timer.cancel()
 
     def check_condition(self) -> None:
-        """Something has happened: end ``run_ms`` if its condition is met."""
+        """Stop ``run_ms`` if its condition is met. Called after every event."""
         if self._condition_met is None or self._condition_met.done():
             return
         if self.errors or (self._condition is not None and self._condition()):
@@ -168,11 +169,11 @@ class World:
 
     def start(self, *names: str) -> None:
         for name in names or self.nodes:
-            assert name not in self.stores, f"{name} runs already"
+            assert name not in self.stores, f"{name} is already running"
             self._run(self.hosts[name].start(Program(name="store", build=self._build)))
 
     def _build(self, env: Any) -> Any:
-        """A store, together with a member of the placement driver on nodes of the option ``pd``."""
+        """Build a store and, on the nodes listed in the ``pd`` option, a placement driver member."""
         config = StoreConfig(node=env.node, nodes=self.nodes, **self.options)
 
         def make_store(env: Any) -> Any:
@@ -203,7 +204,7 @@ class World:
             self._run(self.hosts[name].kill())
 
     def power(self, *names: str) -> None:
-        """Kill nodes with a loss of power; some of their unsynced bytes may still be on the disk."""
+        """Simulate a power loss on these nodes. Some of their unsynced bytes may survive."""
         for name in names:
             self.stores.pop(name, None)
             self._run(self.hosts[name].power())
@@ -220,7 +221,7 @@ class World:
                 link.delay_ns = milliseconds * MS
 
     def release_messages(self, limit: int = 1 << 30) -> None:
-        """Deliver the messages that were held back, but at most ``limit``; the others are lost."""
+        """Deliver up to ``limit`` of the held messages, and drop the rest."""
         messages, self.held_messages = self.held_messages[:limit], []
         self.must_hold = lambda node, message: False
         for host, envelope in messages:
@@ -228,8 +229,8 @@ class World:
 
     # -- clients -----------------------------------------------------------------------------------
 
-    def ask(self, node: str, request: Any) -> str:
-        """Send a client's request; ``replies`` gets the answer under the token returned."""
+    def send(self, node: str, request: Any) -> str:
+        """Send a client request, and return the token under which ``replies`` gets its reply."""
         self.request_count += 1
         token = f"client-{self.request_count}"
         self.loop.post_ns(self.now, self._deliver_request, (token, node, request))
@@ -242,14 +243,14 @@ class World:
 
     def call(self, node: str, request: Any, milliseconds: float = 5000) -> Any:
         """Send a request, and run until the reply has arrived."""
-        token = self.ask(node, request)
+        token = self.send(node, request)
         self.run_ms(milliseconds, lambda: token in self.replies)
         return self.replies.get(token)
 
     # -- observations ------------------------------------------------------------------------------
 
     def leader(self, milliseconds: float = 10_000) -> str:
-        """Run until the store with the highest term leads and can serve; returns its name."""
+        """Run until the store with the highest term is a ready leader, and return its name."""
 
         def find() -> str:
             states = [(s.status(), n) for n, s in self.stores.items()]
@@ -265,108 +266,108 @@ class World:
 
     @property
     def sent(self) -> int:
-        """Messages between nodes so far."""
+        """The number of messages sent between nodes so far."""
         return sum(link.sent for host in self.hosts.values() for link in host.links.values())
 
     def digests(self) -> set[str]:
         return {store.control("dump", {})["digest"] for store in self.stores.values()}
 
     def lines(self, node: str) -> tuple[str, ...]:
-        """The lines of a store's log."""
+        """Return the lines of a store's log."""
         return self.logbook.tail(node, 2000)
 
 
 # -- regions ---------------------------------------------------------------------------------------
 
 
-def leader_of(world: World, number: int = 1) -> Any:
-    """The leader of the region with the highest term; None if there is none."""
-    peers = [store.peers[number] for store in world.stores.values() if number in store.peers]
+def leader_of(cluster: StoreCluster, number: int = 1) -> Any:
+    """Return the region's leader with the highest term, or None if there is none."""
+    peers = [store.peers[number] for store in cluster.stores.values() if number in store.peers]
     leaders = [peer for peer in peers if peer.raft.is_caught_up_leader]
     return max(leaders, key=lambda peer: peer.raft.term, default=None)
 
 
-def peer_of(world: World, number: int = 1) -> Any:
-    """The same; waits until there is one."""
-    assert world.run_ms(10_000, lambda: leader_of(world, number) is not None), (
-        f"nobody leads region {number}"
+def peer_of(cluster: StoreCluster, number: int = 1) -> Any:
+    """Wait until the region has a leader, and return that peer."""
+    assert cluster.run_ms(10_000, lambda: leader_of(cluster, number) is not None), (
+        f"region {number} has no leader"
     )
-    return leader_of(world, number)
+    return leader_of(cluster, number)
 
 
-def leading_store(world: World, number: int = 1) -> tuple[str, Region]:
-    """The store of the region's leader, and the region there."""
-    peer = peer_of(world, number)
+def leading_store(cluster: StoreCluster, number: int = 1) -> tuple[str, Region]:
+    """Return the name of the store that leads the region, and its copy of the region."""
+    peer = peer_of(cluster, number)
     return peer.raft.node, peer.region
 
 
-def begin_merge(world: World, source: int, target: int) -> str:
-    """Propose the merge as soon as no peer lags; returns the store that leads the source."""
-    peer = peer_of(world, source)
-    store = world.stores[peer.raft.node]
-    assert world.run_ms(3000, lambda: peer.changes.merge_into(target) is None)
+def begin_merge(cluster: StoreCluster, source: int, target: int) -> str:
+    """Propose the merge as soon as no peer lags. Return the store that leads the source."""
+    peer = peer_of(cluster, source)
+    store = cluster.stores[peer.raft.node]
+    assert cluster.run_ms(3000, lambda: peer.changes.merge_into(target) is None)
     store.work()
     return store.env.node
 
 
-def run_verb(world: World, verb: str, number: int = 1, **arguments: Any) -> None:
-    """Let the region's leader run one of ``verbs``, and wait until that is done."""
-    name, _ = leading_store(world, number)
-    answer = world.stores[name].control(verb, {"region": number, **arguments})
+def run_verb(cluster: StoreCluster, verb: str, number: int = 1, **arguments: Any) -> None:
+    """Run one of ``verbs`` on the region's leader, and wait for it to finish."""
+    name, _ = leading_store(cluster, number)
+    answer = cluster.stores[name].control(verb, {"region": number, **arguments})
     assert answer["started"], answer
-    world.run_ms(1500)
+    cluster.run_ms(1500)
 
 
-def split(world: World, key: bytes | str, new_id: int, number: int = 1) -> None:
+def split(cluster: StoreCluster, key: bytes | str, new_id: int, number: int = 1) -> None:
     """Split off the keys below ``key`` as region ``new_id``, with peers 10 * new_id + 1 and so on."""
     ids = [
         10 * new_id + position
-        for position, _ in enumerate(leading_store(world, number)[1].peers, 1)
+        for position, _ in enumerate(leading_store(cluster, number)[1].peers, 1)
     ]
-    run_verb(world, "split", number, key=key, id=new_id, peers=ids)
+    run_verb(cluster, "split", number, key=key, id=new_id, peers=ids)
 
 
-def regions(world: World) -> dict[str, list[int]]:
-    """Region ids of each store."""
-    return {name: sorted(store.peers) for name, store in world.stores.items()}
+def regions(cluster: StoreCluster) -> dict[str, list[int]]:
+    """Return the region ids on each store."""
+    return {name: sorted(store.peers) for name, store in cluster.stores.items()}
 
 
-def count_equal_replicas(world: World, number: int = 1) -> int:
-    """Assert that all replicas of the region are equal; returns how many there are."""
+def count_equal_replicas(cluster: StoreCluster, number: int = 1) -> int:
+    """Assert that all replicas of the region are equal, and return their number."""
     dumps = [
         store.control("dump", {"region": number})
-        for store in world.stores.values()
+        for store in cluster.stores.values()
         if number in store.peers
     ]
     assert len({(dump["applied"], dump["digest"]) for dump in dumps}) == 1, dumps
     return len(dumps)
 
 
-def compare(world: World, safe_point: int = 0) -> Any:
-    """The result of the product's check of all replicas."""
+def compare(cluster: StoreCluster, safe_point: int = 0) -> Any:
+    """Run splitbrain's replica consistency check, and return its result."""
 
     async def current_safe_point() -> int:
         return safe_point
 
-    pacer: Any = SimpleNamespace(monotonic_ns=lambda: world.now, sleep=asyncio.sleep)
-    testbed: Any = SimpleNamespace(node=world.hosts.__getitem__)
+    pacer: Any = SimpleNamespace(monotonic_ns=lambda: cluster.now, sleep=asyncio.sleep)
+    testbed: Any = SimpleNamespace(node=cluster.hosts.__getitem__)
     check = ReplicaCheck(
-        testbed, world.nodes, pacer, limit_s=5.0, poll_s=0.05, safe_point=current_safe_point
+        testbed, cluster.nodes, pacer, limit_s=5.0, poll_s=0.05, safe_point=current_safe_point
     )
-    return world.loop.run_until_complete(check.run())
+    return cluster.loop.run_until_complete(check.run())
 
 
 # -- clients ---------------------------------------------------------------------------------------
 
 
-def serve(world: World, key: bytes, make: Callable[[m.Context], Any]) -> Any:
-    """The reply of the leader of the key's region; the request is repeated until it succeeds."""
-    transactional = world.options.get("mode") == "txn"
+def serve(cluster: StoreCluster, key: bytes, make: Callable[[m.Context], Any]) -> Any:
+    """Send a request to the leader of the key's region, retrying until it succeeds."""
+    transactional = cluster.options.get("mode") == "txn"
     stored_key = encode_key(key) if transactional else key
     for _ in range(50):
         holders = [
             peer
-            for store in world.stores.values()
+            for store in cluster.stores.values()
             for peer in store.peers.values()
             if peer.raft.is_caught_up_leader and peer.region.covers(stored_key)
         ]
@@ -374,56 +375,58 @@ def serve(world: World, key: bytes, make: Callable[[m.Context], Any]) -> Any:
             peer = max(holders, key=lambda holder: holder.raft.term)
             epoch = peer.region.epoch
             context = m.Context(peer.region_id, epoch.conf_version, epoch.version)
-            reply = world.call(peer.raft.node, make(context), 2000)
+            reply = cluster.call(peer.raft.node, make(context), 2000)
             if reply is not None:
                 error = reply.region_error if transactional else reply.error
                 if error is None:
                     return reply
-        world.run_ms(200)
-    raise AssertionError(f"nobody serves {key!r}")
+        cluster.run_ms(200)
+    raise AssertionError(f"no store serves {key!r}")
 
 
-def put(world: World, key: bytes, value: bytes = b"v") -> None:
-    serve(world, key, lambda at: m.RawPut(key, value, at))
+def put(cluster: StoreCluster, key: bytes, value: bytes = b"v") -> None:
+    serve(cluster, key, lambda at: m.RawPut(key, value, at))
 
 
-def get(world: World, key: bytes) -> bytes | None:
-    value: bytes | None = serve(world, key, lambda at: m.RawGet(key, at)).value
+def get(cluster: StoreCluster, key: bytes) -> bytes | None:
+    value: bytes | None = serve(cluster, key, lambda at: m.RawGet(key, at)).value
     return value
 
 
 def prewrite(key: bytes, value: bytes | None, start: int, **options: Any) -> txn.Prewrite:
-    """A lock for one key; None deletes it."""
+    """Build a prewrite of one key. A value of None deletes the key."""
     kind = txn.MutationKind.DELETE if value is None else txn.MutationKind.PUT
     return txn.Prewrite((txn.Mutation(kind, key, value or b""),), key, start, **options)
 
 
-def commit(world: World, key: bytes, start: int, at_ts: int) -> Any:
-    return serve(world, key, lambda at: txn.Commit((key,), start, at_ts, context=at))
+def commit(cluster: StoreCluster, key: bytes, start: int, at_ts: int) -> Any:
+    return serve(cluster, key, lambda at: txn.Commit((key,), start, at_ts, context=at))
 
 
-def write(world: World, key: bytes, value: bytes | None, start: int, at_ts: int) -> None:
-    """Run a transaction with one key, in two phases."""
-    reply = serve(world, key, lambda at: prewrite(key, value, start, context=at))
+def write(
+    cluster: StoreCluster, key: bytes, value: bytes | None, start: int, at_ts: int
+) -> None:
+    """Run a single-key transaction with two-phase commit."""
+    reply = serve(cluster, key, lambda at: prewrite(key, value, start, context=at))
     assert reply.errors == ()
-    assert commit(world, key, start, at_ts).error is None
+    assert commit(cluster, key, start, at_ts).error is None
 
 
-def call_pd(world: World, request: Any) -> Any:
-    """The reply of the placement driver's leader."""
-    for name in world.options["pd"]:
-        reply = world.call(name, request, 1000)
+def call_pd(cluster: StoreCluster, request: Any) -> Any:
+    """Send a request to the placement driver's leader, and return its reply."""
+    for name in cluster.options["pd"]:
+        reply = cluster.call(name, request, 1000)
         if reply is not None and reply.error is None:
             return reply
     return None
 
 
-def allocate_ts(world: World) -> int:
-    """A timestamp."""
-    reply = call_pd(world, pd.Tso())
+def allocate_ts(cluster: StoreCluster) -> int:
+    """Allocate a timestamp from the placement driver."""
+    reply = call_pd(cluster, pd.Tso())
     return compose_ts(reply.physical, reply.logical)
 
 
-def read(world: World, key: bytes, version: int) -> txn.GetReply:
-    reply: txn.GetReply = serve(world, key, lambda at: txn.Get(key, version, at))
+def read(cluster: StoreCluster, key: bytes, version: int) -> txn.GetReply:
+    reply: txn.GetReply = serve(cluster, key, lambda at: txn.Get(key, version, at))
     return reply

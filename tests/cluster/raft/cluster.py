@@ -1,8 +1,8 @@
-"""A cluster of Raft cores without clocks, sockets or files, for the tests of the core.
+"""A test cluster of Raft cores, without real clocks, sockets or files.
 
-A :class:`Member` is a minimal shell: it writes to a simulated disk, sends into a list and applies to a
-list.  A :class:`World` sees all members at once, so it can check what no member can: that there is one
-leader in each term, one entry at each index and term, and one history of applied entries.
+A :class:`Member` is a minimal shell that writes to a simulated disk, and sends and applies into
+lists. A :class:`RaftCluster` sees all members at once, so it can check global invariants: one
+leader per term, one entry per index and term, and a single history of applied entries.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from splitbrain.cluster.raft.types import (
 )
 
 TICK_NS = 100
-INSIDE = frozenset(
+INTERNAL_VIOLATIONS = frozenset(
     {"log-matching", "two-leaders", "leader-completeness", "commit-not-durable"}
     | {"state-machine-safety", "apply-order", "divergence"}
 )
-"""Violations that clients cannot see; these can see only ``stale-read`` and ``lost-write``."""
+"""Violations that are invisible to clients, which only see ``stale-read`` and ``lost-write``."""
 
 
-class Broken(AssertionError):
-    """An invariant of Raft does not hold; ``kind`` says which."""
+class InvariantViolation(AssertionError):
+    """A Raft invariant was violated. ``kind`` names it."""
 
     def __init__(self, kind: str, detail: str) -> None:
         super().__init__(f"{kind}: {detail}")
@@ -82,8 +82,10 @@ class Stored:
 class Member:
     """One node: core, disk, state machine."""
 
-    def __init__(self, world: World, name: str, config: RaftConfig, core: type[Raft]) -> None:
-        self.world, self.name, self.config, self.core = world, name, config, core
+    def __init__(
+        self, cluster: RaftCluster, name: str, config: RaftConfig, core: type[Raft]
+    ) -> None:
+        self.cluster, self.name, self.config, self.core = cluster, name, config, core
         self.durable = Stored()
         self.starts = 0
         self.probes = 0
@@ -92,7 +94,7 @@ class Member:
     def start(self) -> None:
         self.up = True
         self.starts += 1
-        stream = random.Random(f"{self.world.seed}/{self.name}/{self.starts}")
+        stream = random.Random(f"{self.cluster.seed}/{self.name}/{self.starts}")
         self.unsynced: list[Ready] = []
         self.unpersisted: deque[Ready] = deque()
         self.to_apply: deque[Entry] = deque()
@@ -105,13 +107,13 @@ class Member:
 
     def now_ns(self) -> int:
         """The node's own monotonic clock."""
-        return int(self.world.round * TICK_NS * self.world.rates.get(self.name, 1.0))
+        return int(self.cluster.round * TICK_NS * self.cluster.rates.get(self.name, 1.0))
 
     def load(self, snapshot: Snapshot) -> None:
         self.state = [tuple(item) for item in msgspec.msgpack.decode(snapshot.data)]
 
     def stop(self, keep: int | None = None) -> None:
-        """Kill it (all written bytes survive), or cut its power and keep ``keep`` unsynced writes."""
+        """Kill the node. With ``keep``, simulate a power loss that keeps that many unsynced writes."""
         self.up = False
         self.probes += getattr(self.raft, "probe", 0)
         for ready in self.unsynced[:keep]:
@@ -121,16 +123,16 @@ class Member:
     def take(self) -> Ready:
         """Take one Ready: write it (not durable yet), send its messages, queue the rest."""
         ready = self.raft.ready()
-        self.world.check_ready(self, ready)
+        self.cluster.check_ready(self, ready)
         self.unsynced.append(ready)
         self.unpersisted.append(ready)
         for message in ready.messages:
-            self.world.send(message)
+            self.cluster.send(message)
         self.to_apply.extend(ready.committed)
         return ready
 
     def persist(self) -> Ready:
-        """The oldest Ready that was taken becomes durable."""
+        """Make the oldest outstanding Ready durable."""
         ready = self.unpersisted.popleft()
         if ready.must_sync:
             count = self.unsynced.index(ready) + 1
@@ -143,7 +145,7 @@ class Member:
             self.to_apply = deque(entry for entry in self.to_apply if entry.index > index)
             self.raft.applied(index)
         for message in ready.after_persist:
-            self.world.send(message)
+            self.cluster.send(message)
         self.raft.persisted(ready.number)
         return ready
 
@@ -151,7 +153,7 @@ class Member:
         while self.to_apply and limit:
             limit -= 1
             entry = self.to_apply.popleft()
-            self.world.check_apply(self, entry)
+            self.cluster.check_apply(self, entry)
             if entry.kind is EntryKind.NORMAL:
                 self.state.append((entry.index, entry.term, entry.data))
             self.raft.applied(entry.index)
@@ -171,7 +173,7 @@ class Member:
         raft.compact(max(raft.log.offset, meta.index - keep), snapshot)
 
 
-class World:
+class RaftCluster:
     """All members, and the invariants that hold between them."""
 
     def __init__(
@@ -221,9 +223,9 @@ class World:
         return max(leaders, key=lambda member: member.raft.term, default=None)
 
     def report_violation(self, kind: str, detail: str) -> None:
-        """An invariant is violated; a subclass may just record that."""
+        """Report a violated invariant. A subclass may record it instead of raising."""
         if kind not in self.ignored_kinds:
-            raise Broken(kind, detail)
+            raise InvariantViolation(kind, detail)
 
     # -- invariants ------------------------------------------------------------------------------
 
@@ -270,7 +272,7 @@ class World:
                 )
 
     def _check_commit(self, member: Member, commit: int) -> None:
-        """State machine safety by commit; a leader's commit must be durable on a majority.
+        """Record newly committed entries, and check that they are durable on a majority.
 
         A leader may write a commit index that takes effect only once it is durable.
         """
@@ -292,7 +294,7 @@ class World:
         if position is None or position[0] != entry.term:
             self.report_violation(
                 "state-machine-safety",
-                f"{member.name} applies {entry}, committed is {position}",
+                f"{member.name} applies {entry}, but the committed entry is {position}",
             )
         last = member.state[-1][0] if member.state else 0
         if entry.index <= last:
@@ -314,14 +316,14 @@ class World:
         return position
 
     def read(self, member: Member, context: bytes) -> bool:
-        """Begin a read that must see all that is committed by now, anywhere."""
+        """Start a read, which must see everything that any member has committed so far."""
         if not member.raft.read_index(context, member.now_ns()):
             return False
         self.reads[context] = self.commit_max
         return True
 
     def lease_read(self, member: Member) -> bool:
-        """A local read must see all that any leader has acknowledged."""
+        """Attempt a lease read, which must see everything that any leader has acknowledged."""
         raft = member.raft
         if not raft.lease_valid(member.now_ns()):
             return False
@@ -333,7 +335,7 @@ class World:
         return True
 
     def check_end(self) -> None:
-        """Nothing that was acknowledged is lost; replicas agree."""
+        """Check that no acknowledged write is lost, and that the replicas agree."""
         states = [member.state for member in self.live()]
         longest = max(states, key=len)
         for state in states:
@@ -350,4 +352,11 @@ class World:
                 )
 
 
-__all__ = ["INSIDE", "TICK_NS", "Broken", "Member", "RaftPanic", "World"]
+__all__ = [
+    "INTERNAL_VIOLATIONS",
+    "TICK_NS",
+    "InvariantViolation",
+    "Member",
+    "RaftCluster",
+    "RaftPanic",
+]
