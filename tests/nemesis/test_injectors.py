@@ -99,7 +99,7 @@ def test_a_plugin_declares_its_legend_and_options(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("requirement", "problem"),
     [
-        ("kind = Fault.OOM", "fault 'hiccup' is not possible on sim"),
+        ("kind = Fault.OOM", "fault 'hiccup' is not supported on sim"),
         ("admin_action = 'burp'", "fault 'hiccup' needs the admin action 'burp'"),
     ],
 )

@@ -60,5 +60,5 @@ def test_limits_without_effect_are_disproven(docker) -> None:
 
 @pytest.mark.parametrize("fault", ["oom", "cpu"])
 async def test_limits_are_rejected_outside_docker(stand: Stand, fault: str) -> None:
-    with pytest.raises((Unsupported, HarnessError), match="use --on docker"):
+    with pytest.raises((Unsupported, HarnessError), match="Use --on docker"):
         await stand.start(fault, "n1", cores=0.1)

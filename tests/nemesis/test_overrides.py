@@ -212,7 +212,7 @@ def test_one_way_shapes_need_a_substrate_that_supports_them() -> None:
     catalog = msgspec.structs.replace(CATALOG, substrates={**CATALOG.substrates, "sim": TwoWay})
     spec = msgspec.structs.replace(SPEC, options={"shapes": "halves,one-way-in"})
     message = (
-        "option shapes=one-way-in: one-way partitions are not supported on sim: choose a shape"
+        "option shapes=one-way-in: one-way partitions are not supported on sim: .*choose a"
     )
     with pytest.raises(Unsupported, match=message) as caught:
         resolve(spec, catalog)

@@ -198,32 +198,32 @@ def check_client(opened: Any, client: Any, node: str) -> Client:
     return checked_client
 
 
-def check_awaitable(completion: Any, plugin: Any, method: str) -> Any:
+def check_awaitable(answer: Any, plugin: Any, method: str) -> Any:
     """Check that a method returned an awaitable. A plain ``def`` would seem to fail every call."""
-    if hasattr(completion, "__await__"):
-        return completion
+    if hasattr(answer, "__await__"):
+        return answer
     raise HarnessError(
-        f"{describe_origin(plugin)}.{method} returned {short_repr(completion)} instead of a "
+        f"{describe_origin(plugin)}.{method} returned {short_repr(answer)} instead of a "
         f"coroutine. Define it with async def {method}"
     )
 
 
-def check_client_answer(invocation: Op, completion: Any, client: Any = None) -> Op:
+def check_client_answer(invocation: Op, answer: Any, client: Any = None) -> Op:
     """Check a client's completion for the same process, f and key, and a valid type and value."""
     if (
-        type(completion) is Op
-        and completion.process == invocation.process
-        and completion.f == invocation.f
-        and completion.key == invocation.key
-        and completion.type in _CLIENT_TYPES
-        and completion.index in (-1, invocation.index)
-        and completion.time_ns in (-1, invocation.time_ns)
-        and (completion.error is None or type(completion.error) is str)
-        and unwritable("", (completion.value, completion.ext)) is None
+        type(answer) is Op
+        and answer.process == invocation.process
+        and answer.f == invocation.f
+        and answer.key == invocation.key
+        and answer.type in _CLIENT_TYPES
+        and answer.index in (-1, invocation.index)
+        and answer.time_ns in (-1, invocation.time_ns)
+        and (answer.error is None or type(answer.error) is str)
+        and unwritable("", (answer.value, answer.ext)) is None
     ):
-        return completion
+        return answer
     raise _contract_error(
-        "client", client, invocation, _completion_problems(invocation, completion), completion
+        "client", client, invocation, _completion_problems(invocation, answer), answer
     )
 
 
@@ -259,14 +259,14 @@ def _completion_problems(
 # --- the nemesis ----------------------------------------------------------------------------------
 
 
-def check_nemesis_answer(invocation: Op, completion: Any, nemesis: Any = None) -> Op:
+def check_nemesis_answer(invocation: Op, answer: Any, nemesis: Any = None) -> Op:
     """Check a nemesis completion for the same process, f and id, type info, and valid proofs."""
-    problems = _completion_problems(invocation, completion, ("info",))
-    if isinstance(completion, Op) and not problems:
-        problems = _value_problems(invocation.value, completion.value)
+    problems = _completion_problems(invocation, answer, ("info",))
+    if isinstance(answer, Op) and not problems:
+        problems = _value_problems(invocation.value, answer.value)
     if problems:
-        raise _contract_error("nemesis", nemesis, invocation, problems, completion)
-    checked_completion: Op = completion
+        raise _contract_error("nemesis", nemesis, invocation, problems, answer)
+    checked_completion: Op = answer
     return checked_completion
 
 

@@ -55,19 +55,21 @@ def test_list_and_page_show_unreached_coverage_points(tmp_path, invoke):
 
     listed = json.loads(invoke("list", "coverage-points", "--json").output)
     assert listed["never_reached"] == MISSED
-    runs = {point["name"]: point["runs"] for point in listed["places"]}
+    runs = {point["name"]: point["runs"] for point in listed["coverage-points"]}
     assert (runs["raft-voted"], runs["raft-candidate"], runs[MISSED[0]]) == (1, 9, 0)
     lines = invoke("list", "coverage-points", "--directory", "store/hunt").output.splitlines()
     assert [line.split()[0] for line in lines if " never reached " in line] == MISSED
-    assert lines[-1] == f"never reached in 9 runs of store/hunt: {', '.join(MISSED)}"
+    assert (
+        lines[-1] == f"never reached in the 9 runs recorded in store/hunt: {', '.join(MISSED)}"
+    )
 
 
 @pytest.mark.parametrize(
     ("kind", "content", "message"),
     [
-        ("coverage-points", None, "there is no hunt.json"),
+        ("coverage-points", None, "it has no hunt.json"),
         ("coverage-points", "[]", "not a valid hunt record"),
-        ("bugs", None, "is for `list coverage-points`"),
+        ("bugs", None, "applies only to 'list coverage-points'"),
     ],
 )
 def test_unlistable_directory_is_rejected(kind, content, message, tmp_path, invoke):

@@ -1,1 +1,1 @@
-"""Finds a smaller test that has the same kind of anomaly."""
+"""Reduces a failing run to a smaller test with the same kind of anomaly."""

@@ -110,16 +110,18 @@ def resolve_test(
 
 
 def test_invalid_store_configurations_are_rejected() -> None:
-    with pytest.raises(Unsupported, match=r"spares=1: .* give it one by --option pd=beside"):
+    with pytest.raises(
+        Unsupported, match=r"spares=1 requires a placement driver.* --option pd=beside"
+    ):
         resolve_test("register", spares=1)
     resolve_test(
         "register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer")
     )
-    with pytest.raises(RequestError, match="takes the last 3 of 3 nodes"):
+    with pytest.raises(RequestError, match="last 3 nodes .* but there are only 3"):
         resolve_test(nodes=MEMBERS, pd="apart")
-    with pytest.raises(RequestError, match="pd=between: one of beside, apart is needed"):
+    with pytest.raises(RequestError, match="between for option pd: expected .*beside.*apart"):
         resolve_test(pd="between")
-    with pytest.raises(RequestError, match="spares=5 must be a number below 5"):
+    with pytest.raises(RequestError, match="5 for option spares: expected fewer than"):
         resolve_test(pd="apart", spares=5)
     with pytest.raises(Unsupported, match="'add-store' needs a spare store"):
         resolve_test(pd="apart", nemesis=("add-store",))
