@@ -117,9 +117,9 @@ def test_invalid_store_configurations_are_rejected() -> None:
     resolve_test(
         "register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer")
     )
-    with pytest.raises(RequestError, match="last 3 nodes .* but there are only 3"):
+    with pytest.raises(RequestError, match=r"last 3 nodes .* but there are only 3"):
         resolve_test(nodes=MEMBERS, pd="apart")
-    with pytest.raises(RequestError, match="between for option pd: expected .*beside.*apart"):
+    with pytest.raises(RequestError, match="between for option pd: expected beside or apart"):
         resolve_test(pd="between")
     with pytest.raises(RequestError, match="5 for option spares: expected fewer than"):
         resolve_test(pd="apart", spares=5)
