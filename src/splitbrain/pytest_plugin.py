@@ -216,11 +216,11 @@ class Runner:
         from splitbrain.runner.run import Abandoned
 
         substrate = self._item.config.getoption("--splitbrain-on")
-        words = words if substrate is None else {**words, "on": substrate}
+        settings = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
-        seed, store = self._seed(words.get("seed")), self._results_dir()
+        seed, store = self._seed(settings.get("seed")), self._results_dir()
         try:
-            result = run_trial(words, store=store, seed=seed, beside=test_directory)
+            result = run_trial(settings, store=store, seed=seed, beside=test_directory)
         except SplitbrainError as error:
             problem = error
         except (Exception, SystemExit) as error:  # noqa: BLE001 - report it as splitbrain's error

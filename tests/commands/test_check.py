@@ -75,11 +75,11 @@ def test_checking_a_small_file_imports_few_modules(
 
 
 @pytest.mark.parametrize(
-    ("args", "more"), [("--budget-seconds 0.01", "time"), ("--budget-mb 1", "memory")]
+    ("args", "resource"), [("--budget-seconds 0.01", "time"), ("--budget-mb 1", "memory")]
 )
 @pytest.mark.parametrize("form", ["jsonl", "edn"])
 def test_reading_counts_against_both_budgets(
-    form: str, args: str, more: str, invoke: Invoke, tmp_path: Path
+    form: str, args: str, resource: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / f"long.{form}"
     text = {"jsonl": JSONL, "edn": EDN}[form].replace("READ", "1")
@@ -88,7 +88,8 @@ def test_reading_counts_against_both_budgets(
     row = json.loads(result.stdout)
     assert (result.exit_code, row["verdict"], row["reason"]) == (3, "unknown", "budget")
     assert f"while reading long.{form}" in verdict_of(row)
-    assert f"allow more {more} with {args.split()[0]}" in verdict_of(row)
+    assert f"ran out of {resource}" in row["summary"]
+    assert f"raise {args.split()[0]}" in verdict_of(row)
 
 
 @pytest.mark.parametrize(

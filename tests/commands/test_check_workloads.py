@@ -102,7 +102,7 @@ def poll(*offsets: int, process: int = 1) -> str:
             "g-set",
             "@1 0 add 1 => ok; 2 read nil => ok []; 2 read nil => info; @12 1 read nil => ok #{1}",
             "valid",
-            "the last reads of 1 of 2 clients are treated as final",
+            "1 of 2 clients are treated as final",
         ),
         (
             "broadcast",
@@ -167,7 +167,8 @@ def poll(*offsets: int, process: int = 1) -> str:
         ("echo", '0 echo "a" => ok {:type "echo_ok", :echo "b"}', "wrong-echo", ""),
         ("unique-ids --independent", "0 generate [1 nil] => ok [1 5]; 0 generate [2 nil] => ok [2 5]",
          "valid", ""),
-        ("write-skew", "0 read nil => ok [false false]", "write-skew", "checked only against the invariant"),
+        ("write-skew", "0 read nil => ok [false false]", "write-skew",
+         "checked only against the invariant"),
         ("snapshot-reads", "0 read nil => ok [[1 2]]", "fractured-read", ""),
         ("versioned", "0 read-at [5 nil] => ok [5 1]; 0 read-at [5 nil] => ok [5 2]",
          "version-changed", ""),

@@ -102,25 +102,25 @@ def program_that_replies(args):
 @pytest.mark.parametrize(
     ("client", "code", "message"),
     [
-        ("./nowhere", 2, "'./nowhere' is no file"),
+        ("./nowhere", 2, "'./nowhere' does not exist"),
         ("'", 2, "No closing quotation"),
-        (program_that_replies("hello"), 4, "'hello' is no message: JSON is malformed"),
+        (program_that_replies("hello"), 4, "'hello' is not a valid message: JSON is malformed"),
         (
             "sh -c 'echo no driver >&2; exit 3'",
             4,
-            "ended with exit code 3 instead of answering init",
+            "exited with code 3 before it replied to init",
         ),
         (
             "sh -c 'exec >&-; sleep 9'",
             4,
-            "closed its standard output instead of answering init",
+            "closed its standard output before it replied to init",
         ),
         (
             program_that_replies(
                 r"{\"src\":\"a\",\"dest\":\"b\",\"body\":{\"type\":\"init_ok\"}}"
             ),
             4,
-            "init has msg_id 1, but its answer init_ok has in_reply_to None",
+            "init_ok with in_reply_to None, but the pending init request has msg_id 1",
         ),
         (
             program_that_replies(
@@ -128,7 +128,7 @@ def program_that_replies(args):
                 r"\"text\":\"refused\",\"in_reply_to\":1}}"
             ),
             4,
-            "no way to h:1: unavailable: refused",
+            "cannot connect to h:1: unavailable: refused",
         ),
     ],
 )
@@ -148,17 +148,17 @@ def test_broken_client_program_is_reported(invoke, client, code, message):
 @pytest.mark.parametrize(
     ("args", "message"),
     [
-        ("register --endpoints redis://me:secret@h:1", "an address holds a password"),
-        ("register --endpoints me:secret@h:1", "an address holds a password"),
-        ("register --endpoints h:1?password=secret", "an address holds a password"),
+        ("register --endpoints redis://me:secret@h:1", "contains a password"),
+        ("register --endpoints me:secret@h:1", "contains a password"),
+        ("register --endpoints h:1?password=secret", "contains a password"),
         (
             "register --endpoints h:1 --system postgres",
             "--system postgres cannot be used with both",
         ),
-        ("register --system client-program", "needs --endpoints ADDRESS and"),
-        ("register --on sim", "--client-program needs real nodes"),
-        ("bank --endpoints h:1", "'bank' decides by what it reads"),
-        ("register --endpoints redis://me@h:1 --nemesis kill", "no hold on the processes"),
+        ("register --system client-program", "requires --endpoints ADDRESS and"),
+        ("register --on sim", "--client-program cannot be used with simulated nodes"),
+        ("bank --endpoints h:1", "'bank', because its writes depend on reads"),
+        ("register --endpoints redis://me@h:1 --nemesis kill", "does not control servers"),
     ],
 )
 def test_invalid_settings_are_rejected_before_the_run_starts(invoke, one_line, args, message):

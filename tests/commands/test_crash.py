@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -60,10 +61,10 @@ def heal_all(tool: Any, invoke: Invoke) -> str:
 def check_unfinished(invoke: Invoke, run: Path) -> None:
     if (run / "history.jsonl").exists():
         read_history(run / "history.jsonl")
-    result = invoke("check", run)
+    result = invoke("check", run, "--json")
     assert "Traceback" not in result.stderr
     assert result.exit_code == 3, result.output
-    assert "UNKNOWN: the run was interrupted" in result.stdout
+    assert json.loads(result.stdout)["reason"] == "unfinished"
 
 
 def test_killed_run_leaves_a_readable_history_and_heal_stops_its_nodes(
@@ -86,7 +87,7 @@ def test_killed_run_leaves_a_readable_history_and_heal_stops_its_nodes(
     length = len(read_history(history)[0])
     assert length > 0
     output = heal_all(tool, invoke)
-    assert "ended n" in output
+    assert "killed n" in output
     assert ": healed" in output
     assert all(other.poll() is None for other in similar_processes), "look-alikes must survive"
     check_unfinished(invoke, run)
@@ -139,7 +140,7 @@ def test_heal_does_not_disturb_concurrent_runs(
     while any(child.poll() is None for child in children):
         result = invoke("heal")
         assert result.exit_code == 0
-        assert "ended" not in result.stdout, result.stdout
+        assert "killed" not in result.stdout, result.stdout
         time.sleep(0.5)
     for child in children:
         out, err = child.communicate()

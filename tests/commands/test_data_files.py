@@ -74,13 +74,13 @@ def truncated(tmp_path, invoke):
 
 @pytest.mark.processes
 def test_pattern_matches_files_in_subdirectories(truncated):
-    assert truncated("**/*.log").startswith("1.log of 100 bytes ends at byte")
+    assert truncated("**/*.log").startswith("1.log (100 bytes) ends at byte")
 
 
 @pytest.mark.processes
 def test_unmatched_pattern_lists_the_existing_files(truncated):
     message = truncated("**/*.txt")  # the only match is behind a symlink
-    assert message.endswith("matches **/*.txt; it has deep/er/1.log")
+    assert message.endswith("matches data_files (**/*.txt); the node has deep/er/1.log")
 
 
 def test_pattern_outside_the_data_directory_is_rejected(truncated):

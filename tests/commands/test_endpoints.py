@@ -74,16 +74,16 @@ RUN = ("run", "register", "--system", "tikv", "--time-limit", "2")
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (RUN, 2, "--system tikv needs --endpoints HOST:PORT"),
-        ((*RUN, "--endpoints", "here"), 2, "--endpoints 'here': write it as HOST:PORT"),
-        ((*RUN, "--endpoints", "h:1", "--on", "sim"), 2, "--endpoints goes with --on local"),
+        (RUN, 2, "--system tikv requires the addresses of PD: --endpoints"),
+        ((*RUN, "--endpoints", "here"), 2, "'here' in --endpoints: expected HOST:PORT"),
+        ((*RUN, "--endpoints", "h:1", "--on", "sim"), 2, "cannot be combined with --on sim"),
         (
             ("run", "register", "--endpoints", "h:1"),
             2,
             "--endpoints is not supported for minitikv (the default system)",
         ),
-        ((*RUN, "--endpoints", "h:1", "--nemesis", "kill"), 4, "no hold on the processes"),
-        ((*RUN, "--endpoints", "h:1", "--nemesis", "restart"), 4, "no hold on the processes"),
+        ((*RUN, "--endpoints", "h:1", "--nemesis", "kill"), 4, "does not control servers"),
+        ((*RUN, "--endpoints", "h:1", "--nemesis", "restart"), 4, "does not control servers"),
         (
             (*RUN, "--endpoints", "h:1", "--topology", "3dc"),
             2,
@@ -109,7 +109,7 @@ def test_unreachable_cluster_error_lists_its_addresses(invoke: Any) -> None:
     result = invoke(*RUN, "--endpoints", "127.0.0.1:2,127.0.0.1:3")
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
-    assert "no placement driver serves at 127.0.0.1:2, 127.0.0.1:3" in line
+    assert "cannot connect to a placement driver at 127.0.0.1:2, 127.0.0.1:3" in line
     assert "Traceback" not in result.output
 
 
@@ -131,10 +131,10 @@ def with_raw_key() -> StandIn:
         (
             "register",
             StandIn([encode_key(b"t1"), encode_key(b"t2")]),
-            "holds keys of transactions",
+            "holds transactional keys",
         ),
-        ("register", StandIn(safe_point=9), "holds keys of transactions"),
-        ("register", with_committed_key(), "holds keys of transactions"),
+        ("register", StandIn(safe_point=9), "holds transactional keys"),
+        ("register", with_committed_key(), "holds transactional keys"),
         ("bank", StandIn([b"user1"]), "holds raw keys"),
         ("bank", with_raw_key(), "holds raw keys"),
     ],

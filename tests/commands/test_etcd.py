@@ -84,7 +84,7 @@ def test_existing_cluster_is_left_unchanged(tool, tmp_path):
         assert ctl("--user", f"root:{PASSWORD}", "get", "", "--from-key") == b"mine\n1\n"
         rejected = tool.call(*args, ETCD_PASSWORD="wrong")
     assert rejected.returncode == 4
-    assert "give the password by ETCD_PASSWORD" in rejected.stderr
+    assert "the password in ETCD_PASSWORD" in rejected.stderr
     files = [path for path in tool.store.rglob("*") if path.is_file()]
     assert files
     assert not [path for path in files if PASSWORD.encode() in path.read_bytes()]
@@ -93,12 +93,12 @@ def test_existing_cluster_is_left_unchanged(tool, tmp_path):
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (("--endpoints", "http://u:hush@127.0.0.1"), 2, "URL holds a password"),
-        (("--endpoints", "127.0.0.1:2379"), 2, "write each server as http://USER@HOST:2379"),
-        (("--endpoints", "https://h?certfile=a"), 2, "go with cafile"),
-        (("--endpoints", "http://h", "--nemesis", "kill"), 4, "no hold on the"),
-        (("--endpoints", "http://127.0.0.1:1"), 4, "127.0.0.1:1 does not serve"),
-        (("--option", "read-from=follower"), 2, "etcd has leader and eventual"),
+        (("--endpoints", "http://u:hush@127.0.0.1"), 2, "contains a password"),
+        (("--endpoints", "127.0.0.1:2379"), 2, "URLs of the form http://USER@HOST:2379"),
+        (("--endpoints", "https://h?certfile=a"), 2, "also require cafile"),
+        (("--endpoints", "http://h", "--nemesis", "kill"), 4, "does not control servers"),
+        (("--endpoints", "http://127.0.0.1:1"), 4, "cannot use the server at 127.0.0.1:1"),
+        (("--option", "read-from=follower"), 2, "etcd supports leader and eventual"),
         (("--option", "lease-s=1"), 2, "an integer from 2"),
     ],
 )

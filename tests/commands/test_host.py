@@ -55,7 +55,7 @@ def test_full_disk_ends_the_run_and_leaves_a_readable_history(
         tmp_path,
     )
     first, second = error_lines(completed)
-    assert "history.jsonl: cannot write: No space left on device; choose another place" in first
+    assert "history.jsonl: No space left on device. Check the free space" in first
     assert "the partial history was saved in disk/register/" in second
     assert "ended 4" in completed.stdout
     assert "UNKNOWN: " in completed.stdout
@@ -85,7 +85,7 @@ def test_unwritable_results_directory_is_reported_in_one_line(tmp_path: Path) ->
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60,
     )  # fmt: skip
     (line,) = error_lines(completed)
-    assert f"cannot make a run directory below {closed / 's'}: Permission denied" in line
+    assert f"cannot create a run directory in {closed / 's'}: Permission denied" in line
     assert completed.returncode == 4
 
 

@@ -31,7 +31,7 @@ def built() -> str:
     try:
         return ensure_image(client).id
     except HostError as error:
-        if "debootstrap" in str(error) and "or pass --base" in str(error):
+        if "debootstrap" in str(error) and "or use --base" in str(error):
             pytest.skip(str(error))
         raise
     finally:

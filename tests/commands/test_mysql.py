@@ -222,7 +222,7 @@ def test_default_settings_lose_updates_and_an_existing_server_is_left_unchanged(
     assert result["verdict"] == "invalid", result["summary"]
     assert "lost update" in result["summary"]
     report = (tool.run_directory() / "report.html").read_text()
-    assert "without innodb_snapshot_isolation a transaction changes" in report
+    assert "without innodb_snapshot_isolation, a transaction can update" in report
     assert tables() == old_tables
     files = [path for path in tool.store.rglob("*") if path.is_file()]
     assert files
@@ -406,7 +406,7 @@ def test_rejected_login_is_reported_in_one_line(
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
     assert "Access denied for user" in line
-    assert "give the password by MYSQL_PWD" in line
+    assert "set the password in MYSQL_PWD" in line
     assert "wrong" not in line
 
 
@@ -414,8 +414,8 @@ def test_unreachable_server_error_names_its_address(invoke: Any) -> None:
     result = invoke(*run("--endpoints", "mysql://u@127.0.0.1:1/db"))
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
-    assert "cannot log in at 127.0.0.1:1: " in line
-    assert "is the server running" in line
+    assert "cannot log in to 127.0.0.1:1: " in line
+    assert "check that the server is running" in line
 
 
 @pytest.mark.processes
@@ -442,7 +442,7 @@ def test_unsupported_setting_error_names_the_server_version(
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     result = invoke(*run("--nodes", "1", "--option", "innodb-snapshot-isolation=on"))
     assert result.exit_code == 4
-    assert "mariadbd Ver 10.5.29-MariaDB does not know it" in one_line(result)
+    assert "this machine has mariadbd Ver 10.5.29-MariaDB" in one_line(result)
 
 
 def test_missing_driver_error_names_its_extra(
@@ -457,23 +457,23 @@ def test_missing_driver_error_names_its_extra(
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (("--endpoints", "mysql://u:hush@127.0.0.1/db"), 2, "URL holds a password"),
-        (("--endpoints", "mysql://h/db?password=hush"), 2, "URL holds a password"),
-        (("--endpoints", "mysql://h/db?ssl-mode=REQUIRED"), 2, "there are tls=on, tls=off"),
+        (("--endpoints", "mysql://u:hush@127.0.0.1/db"), 2, "contains a password"),
+        (("--endpoints", "mysql://h/db?password=hush"), 2, "contains a password"),
+        (("--endpoints", "mysql://h/db?ssl-mode=REQUIRED"), 2, "expected tls=on, tls=off"),
         (("--endpoints", "mysql://h/db?cafile=/none.pem"), 2, "/none.pem: No such file"),
-        (("--endpoints", "mysql://h/a,mysql://h2/b"), 2, "not two databases"),
+        (("--endpoints", "mysql://h/a,mysql://h2/b"), 2, "name different databases"),
         (("--endpoints", "postgresql://h/db"), 2, "mysql://USER@HOST:3306"),
-        (("--endpoints", "mysql://u@h/db", "--nemesis", "kill"), 4, "no hold on the"),
-        (("--nodes", "1", "--on", "sim"), 4, "choose --on local"),
+        (("--endpoints", "mysql://u@h/db", "--nemesis", "kill"), 4, "does not control servers"),
+        (("--nodes", "1", "--on", "sim"), 4, "Use --on local"),
         (("--nodes", "1", "--nemesis", "clock"), 4, "control socket"),
         (
             ("--nodes", "1", "--option", "isolation=snapshot"),
             2,
             "mysql supports serializable, ",
         ),
-        (("--option", "replication=synchronous"), 2, "mysql has asynchronous, "),
-        (("--option", "read-from=follower"), 2, "mysql has leader"),
-        (("--option", "replication=galera", "--nemesis", "partition"), 4, "use --on netns"),
+        (("--option", "replication=synchronous"), 2, "mysql supports asynchronous, "),
+        (("--option", "read-from=follower"), 2, "mysql supports leader"),
+        (("--option", "replication=galera", "--nemesis", "partition"), 4, "Use --on netns"),
     ],
 )
 def test_invalid_settings_are_reported_in_one_line(

@@ -47,6 +47,6 @@ def test_server_too_old_for_sync_always_is_rejected(monkeypatch):
     nats.Nats().refuse_missing(spec)
     monkeypatch.setattr(nats, "_version", lambda program: (2, 9, 10))
     with pytest.raises(
-        NotInstalled, match=r"NATS 2\.10 or newer, and this machine has 2\.9\.10"
+        NotInstalled, match=r"NATS 2\.10 or later, but this machine has 2\.9\.10"
     ):
         nats.Nats().refuse_missing(spec)

@@ -271,9 +271,11 @@ def test_asynchronous_commits_are_lost_after_a_kill(tool: Any) -> None:
         if result["verdict"] == "invalid":
             break
     assert (completed.returncode, result["verdict"]) == (1, "invalid"), result["summary"]
-    assert result["summary"].startswith(("INVALID: a lost write", "INVALID: a stale read"))
+    assert result["summary"].startswith(("INVALID: lost write", "INVALID: stale read"))
     report = (tool.run_directory() / "report.html").read_text()
-    assert "with synchronous_commit=off a commit is acknowledged before it is on disk" in report
+    assert (
+        "with synchronous_commit=off, a commit is acknowledged before it is on disk" in report
+    )
 
 
 @pytest.mark.processes
@@ -320,7 +322,7 @@ def test_existing_server_is_left_unchanged(server: str, tool: Any) -> None:
     completed = tool.call(*run("--endpoints", endpoints, "--json"), PGPASSWORD=PASSWORD)
     result = json.loads(completed.stdout)
     assert (completed.returncode, result["verdict"]) == (0, "valid"), result["summary"]
-    assert "on 2 nodes" in result["summary"]
+    assert len(read_run(tool.run_directory()).spec.nodes) == 2
     assert result["ops"] > 100
     assert schemas() == old_schemas
     files = [path for path in tool.store.rglob("*") if path.is_file()]
@@ -337,7 +339,7 @@ def test_rejected_login_is_reported_in_one_line(
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
     assert "password authentication failed" in line
-    assert "give the password by PGPASSWORD" in line
+    assert "set the password in PGPASSWORD" in line
     assert "wrong" not in line
 
 
@@ -346,8 +348,8 @@ def test_unreachable_server_error_names_its_address(invoke: Any) -> None:
     result = invoke(*run("--endpoints", "postgresql://u@127.0.0.1:1/db"))
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
-    assert "cannot log in at 127.0.0.1:1/db: " in line
-    assert "is the server running" in line
+    assert "cannot log in to 127.0.0.1:1/db: " in line
+    assert "check that the server is running" in line
 
 
 def test_missing_driver_error_names_its_extra(
@@ -362,15 +364,19 @@ def test_missing_driver_error_names_its_extra(
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (("--endpoints", "postgresql://u:hush@127.0.0.1/db"), 2, "URL holds a password"),
-        (("--endpoints", "postgresql://u:hu/sh@127.0.0.1/db"), 2, "URL holds a password"),
-        (("--endpoints", "postgresql://u:hush@a:1,b:2/db"), 2, "URL holds a password"),
-        (("--endpoints", "postgresql://h/db?pass%77ord=hush"), 2, "URL holds a password"),
-        (("--endpoints", "host=h password=hush"), 2, "URL holds a password"),
+        (("--endpoints", "postgresql://u:hush@127.0.0.1/db"), 2, "contains a password"),
+        (("--endpoints", "postgresql://u:hu/sh@127.0.0.1/db"), 2, "contains a password"),
+        (("--endpoints", "postgresql://u:hush@a:1,b:2/db"), 2, "contains a password"),
+        (("--endpoints", "postgresql://h/db?pass%77ord=hush"), 2, "contains a password"),
+        (("--endpoints", "host=h password=hush"), 2, "contains a password"),
         (("--endpoints", "host=h"), 2, "postgresql://USER@HOST:PORT/DATABASE"),
-        (("--endpoints", "postgresql://u@h/db", "--nemesis", "kill"), 4, "no hold on the"),
-        (("--option", "read-from=follower"), 2, "PostgreSQL has leader and eventual"),
-        (("--nodes", "1", "--on", "sim"), 4, "choose --on local"),
+        (
+            ("--endpoints", "postgresql://u@h/db", "--nemesis", "kill"),
+            4,
+            "does not control servers",
+        ),
+        (("--option", "read-from=follower"), 2, "PostgreSQL supports leader and eventual"),
+        (("--nodes", "1", "--on", "sim"), 4, "Use --on local"),
         (("--nodes", "1", "--nemesis", "clock"), 4, "control socket"),
         (
             ("--nodes", "1", "--option", "isolation=snapshot"),

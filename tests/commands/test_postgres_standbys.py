@@ -48,9 +48,9 @@ def test_asynchronous_standby_loses_writes(tool: Any) -> None:
     )  # fmt: skip
     assert result["verdict"] == "invalid", result["summary"]
     # Either anomaly shows that acknowledged writes were lost. Timing decides which comes first.
-    assert result["summary"].startswith(("INVALID: a lost write", "INVALID: a stale read"))
+    assert result["summary"].startswith(("INVALID: lost write", "INVALID: stale read"))
     report = (tool.run_directory() / "report.html").read_text()
-    assert "a commit waits for no standby, and a standby that is promoted may lack it" in report
+    assert "standby, so it may be missing from a standby that is promoted" in report
 
 
 @pytest.mark.processes
@@ -83,5 +83,5 @@ def test_server_too_old_for_failover_is_rejected(
     result = invoke("run", "register", "--system", "postgres", "--nodes", "3")
     assert result.exit_code == 4
     line = one_line(result)
-    assert f"{tmp_path}: postgres (PostgreSQL) 12.22; several nodes need PostgreSQL 13" in line
-    assert "give --nodes 1" in line
+    assert f"PostgreSQL 13 or later, but {tmp_path} has postgres (PostgreSQL) 12.22" in line
+    assert "use --nodes 1" in line

@@ -75,11 +75,11 @@ def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        ("--nemesis partition", 4, "use --on netns"),
-        ("--option min-replicas-to-write=3", 2, "of 3 nodes 2 are replicas"),
-        ("--option read-from=closest", 2, "Redis has leader and eventual"),
-        ("--endpoints redis://:secret@{}", 2, "a URL holds a password"),
-        ("--endpoints redis://{}/tests", 2, "the number of a database"),
+        ("--nemesis partition", 4, "Use --on netns"),
+        ("--option min-replicas-to-write=3", 2, "only 2 of the 3 nodes are replicas"),
+        ("--option read-from=closest", 2, "Redis supports leader and eventual"),
+        ("--endpoints redis://:secret@{}", 2, "contains a password"),
+        ("--endpoints redis://{}/tests", 2, "expected a database number"),
         ("--endpoints rediss://{}?cafile=none.pem", 2, "none.pem: No such file"),
     ],
 )
@@ -101,5 +101,7 @@ def test_unreachable_server_is_reported(invoke: Any) -> None:
         )
     assert result.exit_code == 4
     line, _ = result.stderr.splitlines()  # the second line names the run directory
-    assert line.startswith(f"splitbrain: {address} does not serve: Error 111 connecting")
-    assert line.endswith("is it running, and is the address right?")
+    assert line.startswith(
+        f"splitbrain: cannot use the server at {address}: Error 111 connecting"
+    )
+    assert line.endswith("Check that it is running and that the address is correct.")

@@ -74,5 +74,5 @@ def test_unsupported_isolation_level_fails_at_startup(tool: Any) -> None:
     (tool.directory / "shop.py").write_text(PLUGIN.replace("BEGIN IMMEDIATE", "BEGIN LEVEL {}"))
     completed = tool.call("run", "bank", "--load", "shop.py", "--system", "shop", "--nodes", 3)
     assert completed.returncode == 4
-    assert "no transaction begins at isolation=serializable: " in completed.stderr
-    assert "choose another level by --option isolation" in completed.stderr
+    assert "cannot begin a transaction with isolation=serializable " in completed.stderr
+    assert "choose another level with --option isolation" in completed.stderr

@@ -143,7 +143,7 @@ def test_port_in_use_is_reported(tool: Any, one_line: Callable[[Any], str]) -> N
         port = taken.getsockname()[1]
         completed = tool.call("up", "--port-base", port - 1)
     assert completed.returncode == 4
-    assert "of 127.0.0.1 is not available: Address already in use" in one_line(completed)
+    assert "on 127.0.0.1 is not available: Address already in use" in one_line(completed)
     assert not tool.links()
 
 
@@ -159,15 +159,15 @@ def test_status_lines_show_leaders_and_node_exits(tool: Any, up: Any) -> None:
     os.kill(node, signal.SIGKILL)
     _, err = child.communicate(timeout=20)
     assert child.returncode == 4
-    assert "node n1: ended, and all others too" in err
+    assert "node n1: exited, as did all other nodes" in err
     assert not tool.links()
 
 
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (("--stores", "2", "--pd", "beside"), 2, "--pds 3 needs at least as many --stores"),
-        (("--on", "docker"), 4, "not nodes on 'docker'"),
+        (("--stores", "2", "--pd", "beside"), 2, "--pds 3 requires at least 3 --stores"),
+        (("--on", "docker"), 4, "does not support --on docker"),
         (("--pds", "2"), 2, "'2' is not one of '1', '3'"),
     ],
 )

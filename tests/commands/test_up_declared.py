@@ -57,11 +57,11 @@ def test_cluster_follows_its_spec_file_and_restarts_dead_nodes(
     assert code == 0
     for line in (
         "n1 exited: signal SIGKILL",
-        "restart n1: its process ended 2",
-        "add store n2: 1 of 2 stores are there",
-        "cluster.toml:2: replicas: 3 replicas need 3 stores or more, and stores is 1",
-        "drain store n2: 2 stores are there, and 1 are wanted",
-        "remove store n2: it holds no data any more",
+        "restart n1: its process exited 2",
+        "add store n2: the cluster has 1 of 2 stores",
+        "cluster.toml:2: replicas: 3 replicas require at least 3 stores, but stores is 1",
+        "drain store n2: the cluster has 2 stores, but needs only 1",
+        "remove store n2: it no longer holds any data",
     ):
         assert line in steps, steps
     dry_run = tool.call("up", "--spec", spec, "--dir", directory, "--dry-run")
@@ -75,9 +75,9 @@ def test_dry_run_prints_the_steps(tool: Any, tmp_path: Path) -> None:
     spec = tmp_path / "cluster.toml"
     spec.write_text('stores = 3\nsites = ["north", "south"]\n')
     steps = tool.call("up", "--spec", spec, "--dry-run").stdout.splitlines()
-    assert steps[1] == "  2  add store n2 at south: 1 of 3 stores are there"
+    assert steps[1] == "  2  add store n2 at south: the cluster has 1 of 3 stores"
     assert len(steps) == 3
     spec.write_text("stores = 2\n")
     rejected = tool.call("up", "--spec", spec)
     assert rejected.returncode == 2
-    assert "cluster.toml:1: replicas: 3 replicas need 3 stores or more" in rejected.stderr
+    assert "cluster.toml:1: replicas: 3 replicas require at least 3 stores" in rejected.stderr

@@ -166,7 +166,7 @@ def test_invalid_checker_result_is_reported_and_the_history_is_kept(
     result = run(invoke, "--time-limit 2 --seed 1 --load mine.py", "mine")
     assert result.exit_code == 4
     assert "Traceback" not in result.stderr
-    for message in ("checker theirs, Nonsense (", "mine.py:", "an invalid verdict needs at least one anomaly",
+    for message in ("checker theirs, Nonsense (", "mine.py:", "needs at least one anomaly",
                  "stats cannot be written", "the partial history was saved in"):  # fmt: skip
         assert message in result.stderr, result.stderr
     (directory,) = (tmp_path / "store" / "mine").iterdir()

@@ -52,7 +52,7 @@ from splitbrain.commands.help import Command
 )
 @click.option(
     "--all",
-    "whole",
+    "include_internal",
     is_flag=True,
     help="Include the harness's internal operations in EDN output.",
 )
@@ -63,7 +63,7 @@ def command(
     source: str,
     independent: bool | None,
     key: str | None,
-    whole: bool,
+    include_internal: bool,
 ) -> None:
     """Convert the history in a run directory or a file to EDN or JSON Lines."""
     from splitbrain.results.export import export
@@ -75,7 +75,7 @@ def command(
         source=source,
         independent=independent,
         key=key,
-        whole=whole,
+        whole=include_internal,
     )
     for note in summary.notes:
         click.echo(f"note: {note}", err=True)

@@ -60,6 +60,12 @@ _COMPLETERS: Mapping[str, Any] = {
 }
 
 
+def shown_default(setting: Setting) -> Any:
+    """Return a setting's default as the help shows it, with 60 instead of 60.0."""
+    default = setting.default
+    return int(default) if isinstance(default, float) and default.is_integer() else default
+
+
 def setting_option(setting: Setting) -> Callable[[Any], Any]:
     """Return the decorator that adds the flag for a test setting."""
     names = [setting.flag, setting.name, *(["-o"] if setting.name == "options" else [])]
@@ -70,7 +76,7 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
         *names,
         type=kind if kind in (int, float) else str,
         multiple=setting.default in ((), {}),
-        default=setting.default or None,
+        default=shown_default(setting) or None,
         show_default=bool(setting.default),
         metavar=setting.metavar or None,
         help=setting.help or None,

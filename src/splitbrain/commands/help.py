@@ -5,7 +5,7 @@ The CLI reference in the documentation is generated from the same objects.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import click
@@ -30,14 +30,39 @@ VERDICT_EXIT_CODES: Final[Mapping[int, str]] = {
 """The exit codes of the commands that produce a verdict."""
 
 
+_NO_BREAK_HYPHEN: Final = "\u2011"
+
+
+class _Formatter(click.HelpFormatter):
+    """Wraps text only at spaces, so that flags, names and paths with hyphens stay in one piece."""
+
+    def write_text(self, text: str) -> None:
+        super().write_text(text.replace("-", _NO_BREAK_HYPHEN))
+
+    def write_dl(
+        self, rows: Iterable[tuple[str, str]], col_max: int = 24, col_spacing: int = 2
+    ) -> None:
+        protected = [(term, text.replace("-", _NO_BREAK_HYPHEN)) for term, text in rows]
+        super().write_dl(protected, col_max, col_spacing)
+
+    def write(self, string: str) -> None:
+        super().write(string.replace(_NO_BREAK_HYPHEN, "-"))
+
+
+class _Context(click.Context):
+    formatter_class = _Formatter
+
+
 class Command(click.Command):
     """A command whose help groups its options, and ends with exit codes and examples.
 
     Attributes:
         groups: the flags under each heading. Without groups, all options share one heading.
-        exit_codes: the meaning of each exit code, if the command has codes of its own.
+        exit_codes: the meaning of each exit code that the help lists.
         examples: complete command lines.
     """
+
+    context_class = _Context
 
     def __init__(
         self,
@@ -60,7 +85,6 @@ class Command(click.Command):
             with formatter.section(heading):
                 formatter.write_dl(
                     [record for option in options if (record := option.get_help_record(ctx))],
-                    col_max=24,
                 )
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

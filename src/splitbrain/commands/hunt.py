@@ -21,6 +21,7 @@ from splitbrain.commands.flags import (
     SHRINK,
     STORE,
     setting_option,
+    shown_default,
 )
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveScreen, exit_with, shrunk_text
@@ -43,13 +44,11 @@ _TEST_SETTINGS = tuple(
 
 
 def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the test settings as flags without defaults, so that the hunt can tell which were given."""
+    """Add the test settings as flags without defaults, so that unset flags can be detected."""
     for setting in reversed(_TEST_SETTINGS):
         default = setting.default if setting.default in ((), {}) else None
-        shown_default = _DEFAULTS.get(setting.name, setting.default)
-        help_text = (
-            f"{setting.help} Default: {shown_default}." if shown_default else setting.help
-        )
+        shown = _DEFAULTS.get(setting.name, shown_default(setting))
+        help_text = f"{setting.help} Default: {shown}." if shown else setting.help
         optional_setting = msgspec.structs.replace(setting, default=default, help=help_text)
         command = setting_option(optional_setting)(command)
     return command
@@ -185,7 +184,9 @@ class Screen(LiveScreen):
     def finding(self, finding: Finding) -> None:
         self._print(finding_text(finding))
 
-    def end(self, request: Request, outcome: HuntResult, places: Sequence[str]) -> None:
+    def end(
+        self, request: Request, outcome: HuntResult, coverage_points: Sequence[str]
+    ) -> None:
         """Print the summary of the whole hunt."""
         from splitbrain.campaigns.hunt.findings import by_cause
 
@@ -194,16 +195,18 @@ class Screen(LiveScreen):
         self._print(f"{_effort_text(knowledge)}: {plural(finding_count, 'finding')}")
         for reason, tally in knowledge.undecided.items():
             self._print(f"undecided  {plural(tally.runs, 'run')}: {reason}")
-        if places:
-            reached = len(outcome.total.places.keys() & places)
-            self._print(f"coverage   {reached} of {len(places)} coverage points reached so far")
+        if coverage_points:
+            reached = len(outcome.total.places.keys() & coverage_points)
+            self._print(
+                f"coverage   {reached} of {len(coverage_points)} coverage points reached so far"
+            )
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
         if outcome.page is not None:
             self._print(f"page       {outcome.page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
-            click.echo(msgspec.json.encode(hunt_output(request, outcome, places)))
+            click.echo(msgspec.json.encode(hunt_output(request, outcome, coverage_points)))
 
 
 def _effort_text(knowledge: Knowledge) -> str:
@@ -213,7 +216,9 @@ def _effort_text(knowledge: Knowledge) -> str:
     )
 
 
-def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) -> HuntOutput:
+def hunt_output(
+    request: Request, outcome: HuntResult, coverage_points: Sequence[str]
+) -> HuntOutput:
     """Return the JSON object for a hunt."""
     from splitbrain.results.hunts import HuntOutput
 
@@ -228,7 +233,9 @@ def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) ->
         processor_seconds=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
         places={name: tally.runs for name, tally in knowledge.places.items()},
-        never_reached=tuple(name for name in places if name not in outcome.total.places),
+        never_reached=tuple(
+            name for name in coverage_points if name not in outcome.total.places
+        ),
         findings=tuple(knowledge.findings.values()),
         directory=str(request.directory),
     )
@@ -243,11 +250,11 @@ def figures_text(figures: Figures) -> str:
     """
     minutes, seconds = divmod(int(figures.seconds), 60)
     # Real nodes do not report coverage.
-    places = f"{plural(figures.places, 'coverage point')}, " if figures.places else ""
+    coverage = f"{plural(figures.places, 'coverage point')}, " if figures.places else ""
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "
         f"({duration_text(figures.simulated_s)} of test time), "
-        f"{places}{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
+        f"{coverage}{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
     )
 
 

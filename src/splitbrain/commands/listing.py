@@ -132,35 +132,35 @@ def _print_coverage(
             f"--directory {directory} is not a hunt directory (it has no {records.file.name})"
         )
     knowledge = records.read()
-    places = {place.name: place for place in coverage(knowledge, catalog)}
+    points = {point.name: point for point in coverage(knowledge, catalog)}
     if json_key is not None:
         entries = [
             {
                 "name": name,
                 "description": text,
-                "runs": places[name].runs if name in places else None,
+                "runs": points[name].runs if name in points else None,
             }
             for name, text in rows
         ]
-        never_reached = [name for name, place in places.items() if place.is_missed]
+        never_reached = [name for name, point in points.items() if point.is_missed]
         click.echo(
-            json.dumps({json_key: entries, "never_reached": never_reached if places else None})
+            json.dumps({json_key: entries, "never_reached": never_reached if points else None})
         )
         return
     width = max((len(name) for name, _ in rows), default=0)
     for name, text in rows:
-        visits = f"{_visits_text(places.get(name)):>14}  " if places else ""
+        visits = f"{_visits_text(points.get(name)):>14}  " if points else ""
         click.echo(f"{name:{width}}  {visits}{text}")
-    if places:
-        missed = ", ".join(name for name, place in places.items() if place.is_missed)
+    if points:
+        missed = ", ".join(name for name, point in points.items() if point.is_missed)
         hunts = f"{plural(knowledge.runs, 'run')} recorded in {records.directory}"
         click.echo(f"\nnever reached in the {hunts}: {missed or 'none'}")
 
 
-def _visits_text(place: PlaceCoverage | None) -> str:
-    if place is None or (place.prevented and not place.runs):
+def _visits_text(point: PlaceCoverage | None) -> str:
+    if point is None or (point.prevented and not point.runs):
         return ""
-    return plural(place.runs, "run") if place.runs else "never reached"
+    return plural(point.runs, "run") if point.runs else "never reached"
 
 
 def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
@@ -194,10 +194,10 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         return [row for table in tables for row in table.items()]
     if kind in ("coverage-points", "trigger-points"):
         return [
-            (place.name, _description(place))
+            (point.name, _description(point))
             for make in catalog.systems.values()
-            for place in with_defaults(make()).places.values()
-            if place.moment or kind == "coverage-points"
+            for point in with_defaults(make()).places.values()
+            if point.moment or kind == "coverage-points"
         ]
     if kind in ("drills", "experiments"):
         return [*shipped(kind).items()]
@@ -213,14 +213,14 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     return [(name, summary_of(make)) for name, make in getattr(catalog, kind).items()]
 
 
-def _description(place: CoveragePoint) -> str:
+def _description(point: CoveragePoint) -> str:
     """Describe a coverage point, including the reason if it is unreachable.
 
     >>> from splitbrain.env.coverage import CoveragePoint
     >>> _description(CoveragePoint("toy-late", "a reply is late", prevented="replies are instant"))
     'a reply is late (unreachable: replies are instant)'
     """
-    return place.description + (f" (unreachable: {place.prevented})" if place.prevented else "")
+    return point.description + (f" (unreachable: {point.prevented})" if point.prevented else "")
 
 
 def summary_of(factory: object, product: str = "") -> str:

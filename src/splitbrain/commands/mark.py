@@ -47,5 +47,5 @@ def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None
     else:
         begin(run, fault)
         # Resolve the path, because store/latest may point to another run by then.
-        again = shlex.join(["splitbrain", "mark", str(run.resolve()), fault, "--over"])
-        click.echo(f"marked {fault} as active; to end it, run {again}")
+        end_command = shlex.join(["splitbrain", "mark", str(run.resolve()), fault, "--over"])
+        click.echo(f"marked {fault} as active; to end it, run {end_command}")

@@ -81,7 +81,7 @@ def split_list(value: object) -> tuple[str, ...]:
     >>> split_list("leader, minority"), split_list(3)
     (('leader', 'minority'), ('3',))
     """
-    return tuple(word for word in (part.strip() for part in str(value).split(",")) if word)
+    return tuple(item for item in (part.strip() for part in str(value).split(",")) if item)
 
 
 def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[str, float]:
@@ -395,8 +395,8 @@ def _with_type(declared: Option, annotation: Any) -> Option:
     changes: dict[str, Any] = {"type": get_origin(annotation) or annotation}
     if changes["type"] is Literal:
         changes |= {"type": str, "one_of": get_args(annotation)}
-    elif changes["type"] is tuple and get_origin(word := get_args(annotation)[0]) is Literal:
-        changes["some_of"] = get_args(word)
+    elif changes["type"] is tuple and get_origin(item := get_args(annotation)[0]) is Literal:
+        changes["some_of"] = get_args(item)
     elif annotation is bool:
         changes["one_of"] = ("true", "false")
     elif annotation in (int, float):

@@ -132,7 +132,7 @@ def _check_all_orders(events: OrderedEvents, model_check: _ModelCheck) -> Checke
     for order in events.orders[1:]:
         other_result = _check_order(order, model_check).result
         if other_result.verdict == UNKNOWN:
-            note = f"{_order_conflict(events, verdict, 'not decided')}: {other_result.summary}"
+            note = f"{_order_conflict(events, verdict, 'undecided')}: {other_result.summary}"
             return msgspec.structs.replace(outcome, notes=(note,))
         if other_result.verdict != verdict:
             return _undecided(outcome, _order_conflict(events, verdict, other_result.verdict))

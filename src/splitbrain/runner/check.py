@@ -234,11 +234,9 @@ def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> 
 def _unread_result(path: Path, history: Path, options: CheckOptions, resource: str) -> Checked:
     """Return the result for a history that could not be read within the budget."""
     size = history.stat().st_size / 1e6
-    remedy = "--budget-mb" if resource == "memory" else "--budget-seconds"
     result = Result(
         verdict=UNKNOWN,
-        summary=f"the budget ran out while reading {history.name} ({size:,.0f} MB); allow more "
-        f"{resource} with {remedy}, or split the history by key",
+        summary=f"the checker ran out of {resource} while reading {history.name} ({size:,.0f} MB)",
         reason="budget",
     )
     _write_report(History(), result, path, options)

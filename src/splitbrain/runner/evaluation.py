@@ -304,7 +304,7 @@ def _check_within(
 
 
 def over_budget(spent: BudgetExhausted) -> Result:
-    summary = f"undecided within the budget: allow more {spent}"
+    summary = f"the checker ran out of {spent}"
     return Result(verdict=UNKNOWN, summary=summary, reason="budget")
 
 

@@ -178,7 +178,7 @@ class _Execution:
         self._stopper: StopOnAnomaly | None = None
         self._seconds = 0.0
         self._interrupted = False
-        self._places: Mapping[str, int] = {}
+        self._coverage: Mapping[str, int] = {}
         self._digest = ""
 
     def record_in_memory(self) -> StoredRun:
@@ -250,7 +250,7 @@ class _Execution:
                 raise Abandoned(
                     "the run was aborted by a second signal; all faults were healed"
                 ) from error
-        self._seconds, self._places = end.time_s, info.visits.counts
+        self._seconds, self._coverage = end.time_s, info.visits.counts
         self._interrupted = end.interrupted and not (stopper and stopper.stopped)
 
     def check(self, recording: StoredRun, *, find_triggers: bool) -> RunResult:
@@ -316,7 +316,7 @@ class _Execution:
             if is_complete
             else 0.0,
             exceptions=tuple(uncaught_exceptions(history, recording.events)),
-            places=self._places,
+            places=self._coverage,
             digest=self._digest,
             in_memory=None if directory else recording,
         )
