@@ -1,6 +1,6 @@
-"""``connect`` without a cluster, and to one whose regions change.
+"""Tests of ``connect`` with no cluster, and with a cluster whose regions change.
 
-docs/clusters.md has more examples, which are run as tests.
+The examples in docs/minitikv/client.md also run as tests.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ async def wait_until(condition: Callable[[], Awaitable[bool]]) -> None:
 
 
 async def wait_for_no_tasks() -> None:
-    """Wait until this is the only task; gRPC takes a moment to end a cancelled call."""
+    """Wait until this is the only task. gRPC takes a moment to finish a canceled call."""
 
     async def is_last_task() -> bool:
         return asyncio.all_tasks() == {asyncio.current_task()}
@@ -37,13 +37,13 @@ async def wait_for_no_tasks() -> None:
 @pytest.mark.parametrize(
     ("endpoints", "error", "message"),
     [
-        (["127.0.0.1:2"], HostError, "no placement driver serves at 127.0.0.1:2: "),
-        ("127.0.0.1:2379", RequestError, "'127.0.0.1:2379'; give a list of HOST:PORT"),
-        (["127.0.0.1:2379", "http://h:1"], RequestError, "'http://h:1'; give a list"),
-        ([], RequestError, "none; give a list"),
+        (["127.0.0.1:2"], HostError, "cannot connect to a placement driver at 127.0.0.1:2: "),
+        ("127.0.0.1:2379", RequestError, r"\('127.0.0.1:2379'\): expected a list of HOST:PORT"),
+        (["127.0.0.1:2379", "http://h:1"], RequestError, r"\('http://h:1'\): expected a list"),
+        ([], RequestError, r"\(none\): expected a list"),
     ],
 )
-def test_what_cannot_be_reached_is_one_error_and_leaves_nothing(
+def test_bad_endpoints_raise_one_error_and_leak_no_tasks(
     endpoints: Any, error: type[Exception], message: str
 ) -> None:
     async def main() -> None:
@@ -56,17 +56,17 @@ def test_what_cannot_be_reached_is_one_error_and_leaves_nothing(
 
 
 @pytest.mark.processes
-def test_a_client_that_follows_hears_of_a_split_before_it_asks(tmp_path: Path) -> None:
+def test_follow_topology_learns_of_a_split_before_the_next_request(tmp_path: Path) -> None:
     async def region_count() -> int:
         return len((await cluster.ask("n1", "pd-regions"))["regions"])
 
     async def read(follows: bool, keys: list[bytes], split_keys: list[bytes]) -> int:
-        """The number of requests for reading keys after their region was split."""
+        """Return the number of requests needed to read keys after their region splits."""
         async with connect([cluster.addresses["n1"]], follow_topology=follows) as client:
             cluster_client = client.txn.regions
 
             async def is_split() -> bool:
-                """Whether PD knows the split, and the client, too, if it follows."""
+                """Return whether PD, and a subscribed client, have seen the split."""
                 return (
                     await region_count() == regions
                     and len(cluster_client.cache) >= regions * follows

@@ -1,12 +1,13 @@
-"""Clients that other people wrote, in environments and processes of their own, against our nodes.
+"""Runs third-party clients against minitikv, each in its own environment and process.
 
-Each is installed from PyPI into a virtual environment in pytest's cache, once; where that cannot be
-done, its tests are skipped with pip's reason.  A script beside this file runs there and takes commands
-on stdin, one JSON object a line, and answers each on stdout:
+Each client is installed once from PyPI into a virtual environment in pytest's cache. If that fails,
+its tests are skipped with pip's error. An adapter script from this directory runs in that
+environment. It reads commands from stdin, one JSON object per line, and writes each response to
+stdout:
 
-    {"id": 1, "verb": "put", "arguments": ["6b", "76"]}       bytes are in hex
+    {"id": 1, "verb": "put", "arguments": ["6b", "76"]}       bytes are hex-encoded
     {"id": 1, "result": null}
-    {"id": 2, "error": "...", "unknown": true}                 may have been done all the same
+    {"id": 2, "error": "...", "unknown": true}                 may still have taken effect
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ import pytest
 
 HERE = Path(__file__).parent
 INSTALL_S = 240
-missing: dict[str, str] = {}  # why a client could not be installed; asked once a process
+missing: dict[str, str] = {}  # installation errors, so that each process tries only once
 
-# Name -> (what pip installs, the script that speaks for it and its first arguments).
+# Name -> (pip requirement, (adapter script, its initial arguments)).
 CLIENTS = {
     "rust": ("tikv-client==0.0.4", ("rust_client.py", "raw")),
     "rust-txn": ("tikv-client==0.0.4", ("rust_client.py", "txn")),
@@ -38,7 +39,7 @@ CLIENTS = {
 
 
 class ForeignError(Exception):
-    """The foreign client reported an error; ``unknown``: the operation may have been done."""
+    """The third-party client reported an error. If ``unknown``, it may have taken effect."""
 
     def __init__(self, text: str, *, unknown: bool) -> None:
         super().__init__(text)
@@ -46,7 +47,7 @@ class ForeignError(Exception):
 
 
 def plain(value: Any) -> Any:
-    """Bytes of a command, in hex."""
+    """Hex-encode the bytes in a command's arguments."""
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, (list, tuple)):
@@ -55,7 +56,7 @@ def plain(value: Any) -> Any:
 
 
 class Foreign:
-    """A running script."""
+    """A running adapter script."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
         self._process = process
@@ -64,7 +65,7 @@ class Foreign:
         self._reader = asyncio.create_task(self._read())
 
     async def __call__(self, verb: str, *arguments: Any, within_s: float = 30.0) -> Any:
-        """Run one command; ForeignError if it failed."""
+        """Run one command. Raise ForeignError if it fails."""
         number = next(self._numbers)
         future = asyncio.get_running_loop().create_future()
         self._waiting[number] = future
@@ -76,20 +77,22 @@ class Foreign:
     async def _read(self) -> None:
         assert self._process.stdout is not None
         while line := await self._process.stdout.readline():
-            told = json.loads(line)
-            future = self._waiting.pop(told["id"])
-            if future.done():  # nobody has waited for so long
+            response = json.loads(line)
+            future = self._waiting.pop(response["id"])
+            if future.done():  # the caller has timed out
                 continue
-            if "error" in told:
-                future.set_exception(ForeignError(told["error"], unknown=told["unknown"]))
+            if "error" in response:
+                future.set_exception(
+                    ForeignError(response["error"], unknown=response["unknown"])
+                )
             else:
-                future.set_result(told["result"])
+                future.set_result(response["result"])
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(AssertionError("the foreign client's process has ended"))
+                future.set_exception(AssertionError("the third-party client's process exited"))
 
     async def kill(self) -> None:
-        """SIGKILL to the client's process, by its pid."""
+        """Send SIGKILL to the client's process."""
         self._process.kill()
         await self._process.wait()
 
@@ -101,34 +104,34 @@ class Foreign:
 
 
 def installed(cache: Path, requirement: str) -> Path:
-    """The python of an environment with this package; skips where it cannot be made."""
+    """Return the interpreter of an environment with this package, or skip the test."""
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
-    place = cache / f"{requirement.replace('==', '-')}-py{version}"
-    with place.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # one of several workers makes it
-        if not (place / ".installed").exists() and requirement not in missing:
-            missing[requirement] = install(requirement, place)
+    directory = cache / f"{requirement.replace('==', '-')}-py{version}"
+    with directory.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # only one pytest worker creates the environment
+        if not (directory / ".installed").exists() and requirement not in missing:
+            missing[requirement] = install(requirement, directory)
     if reason := missing.get(requirement):
-        pytest.skip(f"{requirement} cannot be installed here: {reason}")
-    return place / "bin" / "python"
+        pytest.skip(f"cannot install {requirement}: {reason}")
+    return directory / "bin" / "python"
 
 
-def install(requirement: str, place: Path) -> str:
-    """Make an environment; why it could not be made, or empty."""
-    shutil.rmtree(place, ignore_errors=True)
-    python = str(place / "bin" / "python")
+def install(requirement: str, directory: Path) -> str:
+    """Create an environment. Return an error message, or an empty string on success."""
+    shutil.rmtree(directory, ignore_errors=True)
+    python = str(directory / "bin" / "python")
     options = ["-q", "--only-binary=:all:", "--retries", "1", "--timeout", "10"]
     pip = [python, "-m", "pip", "install", *options, requirement]
-    for command in ([sys.executable, "-m", "venv", str(place)], pip):
+    for command in ([sys.executable, "-m", "venv", str(directory)], pip):
         try:
             ran = subprocess.run(
                 command, capture_output=True, text=True, timeout=INSTALL_S, check=False
             )
         except subprocess.TimeoutExpired:
-            return f"not within {INSTALL_S} s"
+            return f"timed out after {INSTALL_S} s"
         if ran.returncode:
             return " ".join((ran.stderr or ran.stdout).strip().splitlines()[-1:])
-    (place / ".installed").touch()
+    (directory / ".installed").touch()
     return ""
 
 
@@ -137,15 +140,15 @@ Opened = Callable[..., contextlib.AbstractAsyncContextManager[Foreign]]
 
 @pytest.fixture
 def foreign(request: pytest.FixtureRequest) -> Opened:
-    """``async with foreign("rust", addresses) as call``: a client that has connected."""
+    """Open a connected client with ``async with foreign("rust", addresses) as call``."""
     cache = request.config.cache
     assert cache is not None
-    place = cache.mkdir("interop")
+    directory = cache.mkdir("interop")
 
     @contextlib.asynccontextmanager
     async def opened(name: str, addresses: list[str]) -> AsyncIterator[Foreign]:
         requirement, (script, *first) = CLIENTS[name]
-        python = await asyncio.to_thread(installed, place, requirement)
+        python = await asyncio.to_thread(installed, directory, requirement)
         process = await asyncio.create_subprocess_exec(
             str(python),
             str(HERE / script),

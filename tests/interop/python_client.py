@@ -1,6 +1,6 @@
-"""Runs in the environment of PyPI's ``tikv-python``, a raw client in Python alone.
+"""The adapter for PyPI's ``tikv-python``, a pure-Python raw client.
 
-Commands on stdin, answers on stdout; see conftest.  They are handled side by side, in threads.
+See conftest for the protocol. Commands run concurrently in threads.
 """
 
 import json
@@ -11,73 +11,76 @@ from concurrent.futures import ThreadPoolExecutor
 from tikv import RawClient, UndeterminedError
 
 
-def data(value):
+def from_hex(value):
     return None if value is None else bytes.fromhex(value)
 
 
-def told(value):
+def to_json(value):
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, (list, tuple)):
-        return [told(one) for one in value]
+        return [to_json(one) for one in value]
     return value
 
 
 class Raw:
-    """What a test may ask of a raw cluster."""
+    """The commands for a raw cluster."""
 
     def __init__(self, addresses):
-        # With atomic=True all writes agree with compare-and-swap.
+        # atomic=True makes all writes consistent with compare-and-swap.
         self.client = RawClient(addresses, atomic=True)
         self.loose = RawClient(addresses)
 
     def put(self, key, value):
-        self.client.put(data(key), data(value))
+        self.client.put(from_hex(key), from_hex(value))
 
     def get(self, key):
-        return self.client.get(data(key))
+        return self.client.get(from_hex(key))
 
     def delete(self, key):
-        self.client.delete(data(key))
+        self.client.delete(from_hex(key))
 
     def scan(self, start, end, limit):
-        return list(self.client.scan(data(start), data(end), limit=limit))
+        return list(self.client.scan(from_hex(start), from_hex(end), limit=limit))
 
     def scan_down(self, start, end, limit):
-        return list(self.client.scan(data(start), data(end), limit=limit, reverse=True))
+        return list(self.client.scan(from_hex(start), from_hex(end), limit=limit, reverse=True))
 
     def scan_keys(self, start, end, limit):
-        return list(self.client.scan_keys(data(start), data(end), limit=limit))
+        return list(self.client.scan_keys(from_hex(start), from_hex(end), limit=limit))
 
     def batch_put(self, pairs):
-        self.client.put_many([(data(key), data(value)) for key, value in pairs])
+        self.client.put_many([(from_hex(key), from_hex(value)) for key, value in pairs])
 
     def batch_get(self, keys):
-        return sorted(self.client.get_many([data(key) for key in keys]).items())
+        return sorted(self.client.get_many([from_hex(key) for key in keys]).items())
 
     def batch_delete(self, keys):
-        self.client.delete_many([data(key) for key in keys])
+        self.client.delete_many([from_hex(key) for key in keys])
 
     def delete_range(self, start, end):
-        self.loose.delete_range(data(start), data(end))
+        self.loose.delete_range(from_hex(start), from_hex(end))
 
     def swap(self, key, expected, new):
-        return list(self.client.compare_and_swap(data(key), data(expected), data(new)))
+        return list(
+            self.client.compare_and_swap(from_hex(key), from_hex(expected), from_hex(new))
+        )
 
-    def put_for_a_time(self, key, value, seconds):
-        self.client.put(data(key), data(value), ttl=seconds)
+    def put_with_ttl(self, key, value, seconds):
+        self.client.put(from_hex(key), from_hex(value), ttl=seconds)
 
     def ttl(self, key):
-        return self.client.ttl(data(key))
+        return self.client.ttl(from_hex(key))
 
 
 def handle(target, line, lock):
     command = json.loads(line)
     try:
         result = getattr(target, command["verb"])(*command["arguments"])
-        answer = {"id": command["id"], "result": told(result)}
-    except Exception as error:  # noqa: BLE001  the test is told, and judges
-        # Only of compare-and-swap is it told apart; other writes are sent again until they end.
+        answer = {"id": command["id"], "result": to_json(result)}
+    except Exception as error:  # noqa: BLE001 - reported to the test
+        # The client distinguishes unknown outcomes only for compare-and-swap. It retries other
+        # writes, so their errors are always indeterminate.
         unknown = isinstance(error, UndeterminedError) or command["verb"] != "swap"
         answer = {"id": command["id"], "error": repr(error), "unknown": unknown}
     with lock:

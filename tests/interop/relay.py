@@ -1,6 +1,7 @@
-"""Stands between clients and stores, and holds the calls that a test wants held.
+"""A relay between clients and stores that can hold back selected calls.
 
-A store advertises its relay's address, listens at another, and is dialled there by other nodes.
+Each store advertises its relay's address but listens on another, which the other nodes dial
+directly.
 """
 
 from __future__ import annotations
@@ -26,10 +27,10 @@ _LOCKING: dict[str, Any] = {
 
 
 class RelayedCluster(WholeCluster):
-    """Clients come to its stores by relays alone.
+    """A cluster whose stores are reachable by clients only through relays.
 
     Attributes:
-        behind: where each store listens.
+        behind: the address on which each store actually listens.
     """
 
     def __init__(self, directory: Path, mode: str) -> None:
@@ -37,16 +38,16 @@ class RelayedCluster(WholeCluster):
         self.behind = {store: f"127.0.0.1:{find_port()}" for store in self.nodes}
 
     def config(self, node: str, **more: Any) -> dict[str, Any]:
-        told = {**super().config(node, **more), "dial": self.behind}
-        return {**told, "listen": self.behind[node]} if node in self.behind else told
+        config = {**super().config(node, **more), "dial": self.behind}
+        return {**config, "listen": self.behind[node]} if node in self.behind else config
 
 
 class Relay:
-    """``async with Relay(cluster) as relay``: one for all stores.
+    """The relays for all stores. Use as ``async with Relay(cluster) as relay``.
 
     Attributes:
-        lock_ttl_ms: the longest time to live of a lock asked for since ``hold_commits``.
-        held: set once a commit is held, which its store will never see.
+        lock_ttl_ms: the longest lock TTL requested since ``hold_commits``.
+        held: set once a commit request is held. Its store never receives it.
     """
 
     def __init__(self, cluster: RelayedCluster) -> None:
@@ -62,7 +63,7 @@ class Relay:
         for store, behind in self._cluster.behind.items():
             channel = grpc.aio.insecure_channel(behind)
             server = grpc.aio.server()
-            server.add_generic_rpc_handlers([_Passing(self, channel)])
+            server.add_generic_rpc_handlers([_Forwarder(self, channel)])
             server.add_insecure_port(self._cluster.addresses[store])
             await server.start()
             self._channels.append(channel)
@@ -76,17 +77,17 @@ class Relay:
             await channel.close()
 
     def hold_commits(self, after: int) -> None:
-        """Of transactions that prewrite from now on, hold all requests to commit but ``after``."""
+        """Allow ``after`` commit requests from new transactions, then hold all further ones."""
         self._let_through, self.lock_ttl_ms = after, 0
         self._started.clear()
         self.held.clear()
 
     def let_all_through(self) -> None:
-        """From now on; what is held stays so."""
+        """Stop holding new requests. Those that are already held stay held."""
         self._let_through = None
 
-    async def look(self, method: str, request: bytes) -> None:
-        """A call has come; returns when it may go on."""
+    async def inspect(self, method: str, request: bytes) -> None:
+        """Inspect a call, and return when it may proceed."""
         if self._let_through is None:
             return
         name = method.rpartition("/")[2]
@@ -95,17 +96,17 @@ class Relay:
             self.lock_ttl_ms = max(self.lock_ttl_ms, locking.lock_ttl)
             self._started.add(locking.start_version)
         elif name == "KvCommit":
-            # Another's may still be committing its secondary keys.
+            # An earlier transaction may still be committing its secondary keys.
             if kvrpcpb.CommitRequest.FromString(request).start_version not in self._started:
                 return
             self._let_through -= 1
             if self._let_through < 0:
                 self.held.set()
-                await asyncio.Event().wait()  # until the client is gone
+                await asyncio.Event().wait()  # blocks until the client disconnects
 
 
-class _Passing(grpc.GenericRpcHandler):  # type: ignore[misc]
-    """One store's calls, as bytes."""
+class _Forwarder(grpc.GenericRpcHandler):  # type: ignore[misc]
+    """Forwards one store's calls as raw bytes."""
 
     def __init__(self, relay: Relay, channel: Any) -> None:
         self._relay = relay
@@ -115,7 +116,7 @@ class _Passing(grpc.GenericRpcHandler):  # type: ignore[misc]
         method = details.method
 
         async def answer(request: bytes, context: Any) -> Any:
-            await self._relay.look(method, request)
+            await self._relay.inspect(method, request)
             try:
                 return await self._channel.unary_unary(method)(request, timeout=30)
             except grpc.aio.AioRpcError as error:

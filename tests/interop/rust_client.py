@@ -1,8 +1,8 @@
-"""Runs in the environment of PyPI's ``tikv-client``, a wrapper of TiKV's client in Rust.
+"""The adapter for PyPI's ``tikv-client``, which wraps TiKV's Rust client.
 
     rust_client.py raw|txn ADDRESS...
 
-Commands on stdin, answers on stdout; see conftest.  They are handled side by side.
+See conftest for the protocol. Commands run concurrently.
 """
 
 import asyncio
@@ -13,54 +13,54 @@ import sys
 from tikv_client.asynchronous import RawClient, TransactionClient
 
 
-def data(value):
+def from_hex(value):
     return None if value is None else bytes.fromhex(value)
 
 
-def told(value):
+def to_json(value):
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, (list, tuple)):
-        return [told(one) for one in value]
+        return [to_json(one) for one in value]
     return value
 
 
 class Raw:
-    """What a test may ask of a raw cluster."""
+    """The commands for a raw cluster."""
 
     def __init__(self, client):
         self.client = client
 
     async def put(self, key, value):
-        await self.client.put(data(key), data(value))
+        await self.client.put(from_hex(key), from_hex(value))
 
     async def get(self, key):
-        return await self.client.get(data(key))
+        return await self.client.get(from_hex(key))
 
     async def delete(self, key):
-        await self.client.delete(data(key))
+        await self.client.delete(from_hex(key))
 
     async def scan(self, start, end, limit):
-        return await self.client.scan(data(start), data(end), limit)
+        return await self.client.scan(from_hex(start), from_hex(end), limit)
 
     async def scan_keys(self, start, end, limit):
-        return await self.client.scan_keys(data(start), data(end), limit)
+        return await self.client.scan_keys(from_hex(start), from_hex(end), limit)
 
     async def batch_put(self, pairs):
-        await self.client.batch_put({data(key): data(value) for key, value in pairs})
+        await self.client.batch_put({from_hex(key): from_hex(value) for key, value in pairs})
 
     async def batch_get(self, keys):
-        return sorted(await self.client.batch_get([data(key) for key in keys]))
+        return sorted(await self.client.batch_get([from_hex(key) for key in keys]))
 
     async def batch_delete(self, keys):
-        await self.client.batch_delete([data(key) for key in keys])
+        await self.client.batch_delete([from_hex(key) for key in keys])
 
     async def delete_range(self, start, end):
-        await self.client.delete_range(data(start), data(end))
+        await self.client.delete_range(from_hex(start), from_hex(end))
 
 
 class Txn:
-    """What a test may ask of a transactional cluster; transactions have numbers."""
+    """The commands for a transactional cluster. Transactions are identified by number."""
 
     def __init__(self, client):
         self.client = client
@@ -76,28 +76,28 @@ class Txn:
         return number
 
     async def get(self, number, key):
-        return await self.open[number].get(data(key))
+        return await self.open[number].get(from_hex(key))
 
     async def get_for_update(self, number, key):
-        return await self.open[number].get_for_update(data(key))
+        return await self.open[number].get_for_update(from_hex(key))
 
     async def batch_get(self, number, keys):
-        return sorted(await self.open[number].batch_get([data(key) for key in keys]))
+        return sorted(await self.open[number].batch_get([from_hex(key) for key in keys]))
 
     async def scan(self, number, start, end, limit):
-        return list(await self.open[number].scan(data(start), data(end), limit))
+        return list(await self.open[number].scan(from_hex(start), from_hex(end), limit))
 
     async def put(self, number, key, value):
-        await self.open[number].put(data(key), data(value))
+        await self.open[number].put(from_hex(key), from_hex(value))
 
     async def insert(self, number, key, value):
-        await self.open[number].insert(data(key), data(value))
+        await self.open[number].insert(from_hex(key), from_hex(value))
 
     async def delete(self, number, key):
-        await self.open[number].delete(data(key))
+        await self.open[number].delete(from_hex(key))
 
     async def lock(self, number, keys):
-        await self.open[number].lock_keys([data(key) for key in keys])
+        await self.open[number].lock_keys([from_hex(key) for key in keys])
 
     async def commit(self, number):
         await self.open[number].commit()
@@ -110,9 +110,9 @@ async def handle(target, line):
     command = json.loads(line)
     try:
         result = await getattr(target, command["verb"])(*command["arguments"])
-        answer = {"id": command["id"], "result": told(result)}
-    except Exception as error:  # noqa: BLE001  the test is told, and judges
-        # The wrapper has one class for all errors: none says that nothing was done.
+        answer = {"id": command["id"], "result": to_json(result)}
+    except Exception as error:  # noqa: BLE001 - reported to the test
+        # The wrapper uses one class for all errors, so no error proves that nothing happened.
         answer = {"id": command["id"], "error": str(error), "unknown": True}
     print(json.dumps(answer), flush=True)
 

@@ -1,7 +1,7 @@
-"""TiKV's own client is killed in the middle of a commit; another one soon has its keys.
+"""If TiKV's own client is killed during a commit, another client can soon use its keys.
 
-It resolves no lock before its time is over: 3 s after the prewrite of an optimistic transaction, 20 s
-after the locking of a pessimistic one.
+This client does not resolve a lock until its TTL expires: 3 s after an optimistic prewrite, or 20 s
+after a pessimistic lock.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ KEYS = [b"k%02d" % number for number in range(20)]
 
 
 async def write(call: Any, pessimistic: bool, value: bytes) -> None:
-    """All keys in one transaction."""
+    """Write all keys in one transaction."""
     number = await call("begin", pessimistic)
     try:
         for key in KEYS:
@@ -37,7 +37,7 @@ async def write(call: Any, pessimistic: bool, value: bytes) -> None:
 
 
 async def read(call: Any) -> set[bytes]:
-    """The values of all keys in one snapshot."""
+    """Read all keys in one snapshot, and return their distinct values."""
     number = await call("begin", False)
     try:
         pairs = await call("batch_get", number, KEYS)
@@ -48,21 +48,21 @@ async def read(call: Any) -> set[bytes]:
 
 
 async def split(cluster: RelayedCluster, key: bytes) -> None:
-    """Cut the first region in two."""
+    """Split the initial region in two."""
     keys = [encode_key(key).hex()]
     async with asyncio.timeout(15):
         while True:
             for member in cluster.members:
-                with contextlib.suppress(ValueError):  # it does not lead
-                    told = await cluster.ask(member, "pd-regions")
-                    if len(told["regions"]) == 2:
+                with contextlib.suppress(ValueError):  # this member is not the leader
+                    response = await cluster.ask(member, "pd-regions")
+                    if len(response["regions"]) == 2:
                         return
                     await cluster.ask(member, "pd-split-region", region=1, keys=keys)
             await asyncio.sleep(0.1)
 
 
-async def insist(deadline_s: float, work: Any, *arguments: Any) -> Any:
-    """Again and again until it is done; the deadline is by the monotonic clock."""
+async def retry(deadline_s: float, work: Any, *arguments: Any) -> Any:
+    """Retry until the operation succeeds or the monotonic deadline passes."""
     while True:
         try:
             async with asyncio.timeout_at(deadline_s):
@@ -72,13 +72,13 @@ async def insist(deadline_s: float, work: Any, *arguments: Any) -> Any:
 
 
 @pytest.mark.parametrize("pessimistic", [False, True], ids=["optimistic", "pessimistic"])
-def test_keys_of_a_client_killed_in_its_commit_are_free_again(
+def test_keys_of_a_client_killed_during_commit_become_available(
     pessimistic: bool, foreign: Any, tmp_path: Path
 ) -> None:
-    """Before the primary is committed nothing of it may stay; after that, all of it must."""
+    """The transaction takes effect completely if its primary committed, and otherwise not at all."""
 
     async def die(cluster: RelayedCluster, relay: Relay, value: bytes, commits: int) -> None:
-        """Commit, and be killed when so many requests to commit have been answered."""
+        """Start a commit, and kill the client after ``commits`` commit requests have passed."""
         async with foreign("rust-txn", cluster.pd) as doomed:
             relay.hold_commits(after=commits)
             writing = asyncio.create_task(write(doomed, pessimistic, value))
@@ -90,7 +90,7 @@ def test_keys_of_a_client_killed_in_its_commit_are_free_again(
 
     async def main(cluster: RelayedCluster) -> None:
         async with Relay(cluster) as relay:
-            await cluster.serves()
+            await cluster.start_serving()
             await split(cluster, KEYS[10])
             async with foreign("rust-txn", cluster.pd) as call:
                 await write(call, False, b"old")
@@ -98,9 +98,9 @@ def test_keys_of_a_client_killed_in_its_commit_are_free_again(
                     await die(cluster, relay, b"new", commits)
                     assert relay.lock_ttl_ms > 0
                     deadline_s = time.monotonic() + relay.lock_ttl_ms / 1000 + 2
-                    assert await insist(deadline_s, read, call) == {left}
-                    await insist(deadline_s, write, call, pessimistic, b"next")
-                    assert await insist(deadline_s, read, call) == {b"next"}
+                    assert await retry(deadline_s, read, call) == {left}
+                    await retry(deadline_s, write, call, pessimistic, b"next")
+                    assert await retry(deadline_s, read, call) == {b"next"}
 
     cluster = RelayedCluster(tmp_path, "txn")
     try:

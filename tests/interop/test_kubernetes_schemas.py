@@ -1,4 +1,4 @@
-"""What we give to Kubernetes, held against its own schemas, which a package from PyPI has."""
+"""Validates the generated Kubernetes objects against the schemas in a PyPI package."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ for item in json.load(sys.stdin):
 
 
 @pytest.mark.interop
-def test_objects_fit_the_schemas_of_kubernetes(request: pytest.FixtureRequest) -> None:
-    """Strictly: a field that is misspelt fails."""
+def test_objects_match_the_kubernetes_schemas(request: pytest.FixtureRequest) -> None:
+    """Validation is strict, so a misspelled field fails."""
     owner = objects.Owner(name="demo", namespace="default", uid="1")
     resources = Resources(requests={"memory": "1Gi"})
     spec = ResourceSpec(sites=("north", "south"), cpus=0.5, disk="20G", resources=resources)

@@ -1,4 +1,4 @@
-"""The placement driver in three processes, asked by our client and by TiKV's, while its leader dies."""
+"""A three-process placement driver with minitikv's and TiKV's clients, across leader failures."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ pytestmark = [pytest.mark.processes, pytest.mark.interop]
 
 NODES = ("n1", "n2", "n3")
 REGION = Region(1, peers=tuple(Peer(number, number) for number in (1, 2, 3)))
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 
 
 @pytest.fixture
 def driver(tmp_path: Path) -> Iterator[Cluster]:
-    """Three processes that run nothing but a member each."""
+    """Start three processes that each run only a PD member."""
     cluster = Cluster(tmp_path)
     for node in NODES:
         member = {"node": node, "nodes": NODES, "scale": 1 / 3, "cluster_id": 7}
@@ -48,8 +48,8 @@ def driver(tmp_path: Path) -> Iterator[Cluster]:
 
 
 async def ask(caller: GrpcCaller, request: Any) -> tuple[str, Any]:
-    """The answer of whoever leads, and who that was."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Send a request to the current leader, and return the leader and its response."""
+    deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         for node in NODES:
             try:
@@ -59,11 +59,11 @@ async def ask(caller: GrpcCaller, request: Any) -> tuple[str, Any]:
             if not isinstance(answer.error, PdNotLeader | PdBusy):
                 return node, answer
         await asyncio.sleep(0.05)
-    raise AssertionError(f"nobody answers {request}")
+    raise AssertionError(f"no member responded to {request}")
 
 
-async def found(caller: GrpcCaller) -> str:
-    """Found a cluster of one region on three stores; who leads PD."""
+async def bootstrap(caller: GrpcCaller) -> str:
+    """Bootstrap a cluster with one region on three stores, and return PD's leader."""
     stores = [StoreMeta(number, node) for number, node in enumerate(NODES, start=1)]
     leader, answer = await ask(caller, pd.Bootstrap(stores[0], REGION))
     assert answer.error is None
@@ -79,10 +79,10 @@ async def stamp(caller: GrpcCaller) -> int:
     return compose_ts(answer.physical, answer.logical)
 
 
-def test_it_goes_on_after_its_leader(driver: Cluster) -> None:
+def test_pd_keeps_serving_after_its_leader_is_killed(driver: Cluster) -> None:
     async def main() -> None:
         caller = GrpcCaller(driver.addresses, NODES)
-        leader = await found(caller)
+        leader = await bootstrap(caller)
         _, placed = await ask(caller, pd.GetRegion(b"k", cluster_id=7))
         assert placed.region.region == REGION
         _, missing = await ask(caller, pd.GetRegionById(9))
@@ -110,12 +110,12 @@ def test_tikvs_client_gets_timestamps_from_the_next_leader(
 ) -> None:
     async def main() -> None:
         caller = GrpcCaller(driver.addresses, NODES)
-        leader = await found(caller)
+        leader = await bootstrap(caller)
         async with foreign("rust-txn", list(driver.addresses.values())) as call:
             before = await call("timestamp")
             assert int(await call("timestamp")) > int(before)
             driver.kill(leader)
-            deadline = time.monotonic() + PATIENCE_S
+            deadline = time.monotonic() + TIMEOUT_S
             while True:
                 try:
                     after = await call("timestamp")
@@ -130,9 +130,9 @@ def test_tikvs_client_gets_timestamps_from_the_next_leader(
 
 
 class Stores:
-    """Four stores that speak ``pdpb`` and nothing else; one region, led on store 1.
+    """Four fake stores that use only ``pdpb``, with one region led by store 1.
 
-    They do what they are told, at once: nothing is replicated.
+    They apply PD's operator steps immediately and replicate nothing.
     """
 
     HEADER = pdpb.RequestHeader(cluster_id=7)
@@ -143,31 +143,31 @@ class Stores:
         }
         self.leader = "n1"
         self.region = metapb.Region()
-        self.told: list[str] = []
+        self.steps: list[str] = []
 
     async def ask(self, name: str, request: Any, answer: Any) -> Any:
-        """The leader's answer to a call."""
+        """Call a method on PD's leader and return the response."""
         data = request.SerializeToString()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while True:
                 for node in (self.leader, *self._channels):
                     method = self._channels[node].unary_unary(f"/pdpb.PD/{name}")
                     try:
-                        told = answer.FromString(await method(data, timeout=1.0))
+                        response = answer.FromString(await method(data, timeout=1.0))
                     except grpc.RpcError:
                         continue
-                    assert not told.header.HasField("error"), told
+                    assert not response.header.HasField("error"), response
                     self.leader = node
-                    return told
+                    return response
                 await asyncio.sleep(0.05)
 
-    async def found(self) -> None:
-        """Bootstrap as TiKV's first store does: ids first, a region of one peer."""
-        asked = pdpb.IsBootstrappedRequest(header=self.HEADER)
+    async def bootstrap(self) -> None:
+        """Bootstrap as TiKV's first store does: allocate IDs, then create a one-peer region."""
+        request = pdpb.IsBootstrappedRequest(header=self.HEADER)
         assert not (
-            await self.ask("IsBootstrapped", asked, pdpb.IsBootstrappedResponse)
+            await self.ask("IsBootstrapped", request, pdpb.IsBootstrappedResponse)
         ).bootstrapped
-        allocate = pdpb.AllocIDRequest(header=self.HEADER)  # no count, as TiKV asks
+        allocate = pdpb.AllocIDRequest(header=self.HEADER)  # TiKV omits the count
         ids = [(await self.ask("AllocID", allocate, pdpb.AllocIDResponse)).id for _ in range(2)]
         self.region = metapb.Region(
             id=ids[0],
@@ -182,8 +182,8 @@ class Stores:
             await self.ask("PutStore", put, pdpb.PutStoreResponse)
 
     async def beat(self, until: Callable[[], bool]) -> None:
-        """Send heartbeats to whoever leads PD, and obey."""
-        async with asyncio.timeout(PATIENCE_S):
+        """Send heartbeats to PD's leader and apply the steps that it returns."""
+        async with asyncio.timeout(TIMEOUT_S):
             while not until():
                 for number in range(1, 5):
                     stats = pdpb.StoreStats(store_id=number, capacity=100, available=90)
@@ -196,7 +196,7 @@ class Stores:
                         await self._beat_once(stream)
                         await asyncio.sleep(0.05)
                 except grpc.RpcError:
-                    continue  # PD's leader is another
+                    continue  # PD's leader has changed
                 finally:
                     stream.cancel()
 
@@ -209,14 +209,17 @@ class Stores:
         data = await stream.read()
         if data is grpc.aio.EOF:
             raise grpc.RpcError
-        told = pdpb.RegionHeartbeatResponse.FromString(data)
-        assert not told.header.HasField("error"), told
-        assert (told.region_id, told.target_peer) == (self.region.id, leader)
-        if told.HasField("change_peer") and told.region_epoch == self.region.region_epoch:
-            self._change(told.change_peer)
+        response = pdpb.RegionHeartbeatResponse.FromString(data)
+        assert not response.header.HasField("error"), response
+        assert (response.region_id, response.target_peer) == (self.region.id, leader)
+        if (
+            response.HasField("change_peer")
+            and response.region_epoch == self.region.region_epoch
+        ):
+            self._change(response.change_peer)
 
     def _change(self, change: pdpb.ChangePeer) -> None:
-        self.told.append(eraftpb.ConfChangeType.Name(change.change_type))
+        self.steps.append(eraftpb.ConfChangeType.Name(change.change_type))
         kept = [peer for peer in self.region.peers if peer.id != change.peer.id]
         if change.change_type != eraftpb.RemoveNode:
             learns = change.change_type == eraftpb.AddLearnerNode
@@ -233,17 +236,17 @@ class Stores:
             await channel.close()
 
 
-def test_stores_that_speak_pdpb_alone_are_served(driver: Cluster) -> None:
-    """They found a cluster, PD completes the region's replicas, also after its leader was killed."""
+def test_stores_that_use_only_pdpb_are_supported(driver: Cluster) -> None:
+    """The stores bootstrap a cluster, and PD adds the missing replicas despite a leader kill."""
 
     async def main() -> None:
         stores = Stores(driver.addresses)
-        await stores.found()
-        await stores.beat(lambda: len(stores.told) >= 2)
+        await stores.bootstrap()
+        await stores.beat(lambda: len(stores.steps) >= 2)
         driver.kill(stores.leader)
         voters = [metapb.Voter] * 3
         await stores.beat(lambda: [peer.role for peer in stores.region.peers] == voters)
-        assert stores.told == ["AddLearnerNode", "AddNode"] * 2
+        assert stores.steps == ["AddLearnerNode", "AddNode"] * 2
         split = pdpb.AskBatchSplitRequest(
             header=Stores.HEADER, region=stores.region, split_count=2
         )

@@ -1,6 +1,7 @@
-"""Raw clients of other people against what ``splitbrain up --mode raw`` starts; its leader dies, too.
+"""Third-party raw clients against a ``splitbrain up --mode raw`` cluster, with leader failures.
 
-They are told the addresses of the placement driver, and find the three stores by its three members.
+The clients are given only the addresses of the three PD members, and discover the three stores from
+them.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from .whole import WholeCluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.interop]
 
-T_S = 3.0  # the election timeout at scale 1
-PATIENCE_S = 5 * T_S
+ELECTION_TIMEOUT_S = 3.0  # the election timeout at scale 1
+TIMEOUT_S = 5 * ELECTION_TIMEOUT_S
 BOTH = pytest.mark.parametrize("name", ["rust", "python"])
 
 
@@ -28,28 +29,28 @@ Body = Callable[[Any, str], Coroutine[Any, Any, None]]
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WholeCluster]:
-    """A cluster for all tests that harm nobody."""
-    made = WholeCluster(tmp_path_factory.mktemp("raw"), "raw")
+    """A shared cluster for the tests that do not inject faults."""
+    instance = WholeCluster(tmp_path_factory.mktemp("raw"), "raw")
     try:
-        asyncio.run(made.serves())
-        yield made
+        asyncio.run(instance.start_serving())
+        yield instance
     finally:
-        made.close()
+        instance.close()
 
 
 @pytest.fixture
-def mortal(tmp_path: Path) -> Iterator[WholeCluster]:
-    """A cluster of one's own, not yet started; its election timeout is T."""
-    made = WholeCluster(tmp_path, "raw", scale=1.0)
-    yield made
-    made.close()
+def dedicated(tmp_path: Path) -> Iterator[WholeCluster]:
+    """A dedicated cluster, not yet started, with an election timeout of ``ELECTION_TIMEOUT_S``."""
+    instance = WholeCluster(tmp_path, "raw", scale=1.0)
+    yield instance
+    instance.close()
 
 
 def run(cluster: WholeCluster, foreign: Any, name: str, body: Body) -> None:
-    """Run ``body`` with a client of a cluster without keys, and the store that leads."""
+    """Run ``body`` with a client of an empty cluster and the name of the leader store."""
 
     async def main() -> None:
-        leader = await (cluster.leader() if cluster.processes else cluster.serves())
+        leader = await (cluster.leader() if cluster.processes else cluster.start_serving())
         async with foreign(name, cluster.pd) as call:
             await call("delete_range", b"a", b"z")
             await body(call, leader)
@@ -58,7 +59,9 @@ def run(cluster: WholeCluster, foreign: Any, name: str, body: Body) -> None:
 
 
 @BOTH
-def test_single_keys_scans_and_batches(served: WholeCluster, foreign: Any, name: str) -> None:
+def test_single_key_operations_scans_and_batches_work(
+    served: WholeCluster, foreign: Any, name: str
+) -> None:
     async def body(call: Any, _: str) -> None:
         assert await call("get", b"k") is None
         await call("put", b"k", b"v")
@@ -90,10 +93,12 @@ def test_single_keys_scans_and_batches(served: WholeCluster, foreign: Any, name:
     run(served, foreign, name, body)
 
 
-def test_keys_are_swapped_and_have_no_time_to_live(served: WholeCluster, foreign: Any) -> None:
+def test_compare_and_swap_works_and_ttls_are_rejected(
+    served: WholeCluster, foreign: Any
+) -> None:
     async def body(call: Any, _: str) -> None:
-        for verb in (("put_for_a_time", b"k", b"v", 9), ("ttl", b"k")):
-            with pytest.raises(ForeignError, match="no time to live"):
+        for verb in (("put_with_ttl", b"k", b"v", 9), ("ttl", b"k")):
+            with pytest.raises(ForeignError, match="does not support a time to live"):
                 await call(*verb)
         assert await call("swap", b"k", None, b"1") == [True, None]
         assert await call("swap", b"k", None, b"2") == [False, b"1".hex()]
@@ -103,12 +108,12 @@ def test_keys_are_swapped_and_have_no_time_to_live(served: WholeCluster, foreign
     run(served, foreign, "python", body)
 
 
-# -- while the leader dies -----------------------------------------------------------------------
+# -- leader failure ------------------------------------------------------------------------------
 
 
-async def insist(call: Any, *command: Any) -> Any:
-    """Repeat a command that may be repeated, for as long as a fail-over may take."""
-    deadline = time.monotonic() + PATIENCE_S
+async def retry(call: Any, *command: Any) -> Any:
+    """Retry an idempotent command for as long as a failover can take."""
+    deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:
             return await call(*command)
@@ -120,10 +125,10 @@ async def insist(call: Any, *command: Any) -> Any:
 
 @pytest.mark.deep
 @BOTH
-def test_what_was_acknowledged_survives_the_leader(
-    mortal: WholeCluster, foreign: Any, name: str
+def test_acknowledged_writes_survive_a_leader_kill(
+    dedicated: WholeCluster, foreign: Any, name: str
 ) -> None:
-    """Four writers, each with a key of its own, count up before, during and after the kill."""
+    """Four writers each count up on a separate key before, during and after the kill."""
 
     async def body(call: Any, leader: str) -> None:
         acknowledged: dict[bytes, int] = {}
@@ -134,14 +139,14 @@ def test_what_was_acknowledged_survives_the_leader(
             while after < 5:
                 number += 1
                 after += killed.is_set()
-                await insist(call, "put", key, b"%d" % number)
+                await retry(call, "put", key, b"%d" % number)
                 acknowledged[key] = number
                 if number == 20:
                     begun.set()
 
         async def kill() -> None:
             await begun.wait()
-            mortal.kill(leader)
+            dedicated.kill(leader)
             killed.set()
 
         keys = [b"key%d" % number for number in range(4)]
@@ -150,9 +155,9 @@ def test_what_was_acknowledged_survives_the_leader(
             for key in keys:
                 group.create_task(count(key))
         for key in keys:
-            assert await insist(call, "get", key) == (b"%d" % acknowledged[key]).hex()
-        mortal.start(leader)  # and the cluster is whole again
-        await mortal.ready(leader)
-        await insist(call, "put", b"last", b"1")
+            assert await retry(call, "get", key) == (b"%d" % acknowledged[key]).hex()
+        dedicated.start(leader)  # restores the full cluster
+        await dedicated.ready(leader)
+        await retry(call, "put", b"last", b"1")
 
-    run(mortal, foreign, name, body)
+    run(dedicated, foreign, name, body)

@@ -1,4 +1,4 @@
-"""TiKV's own client of transactions against stores of ours."""
+"""TiKV's own transactional client against minitikv's stores."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from tests.cluster.rpc.processes import Cluster
 
 from .conftest import ForeignError
-from .whole import founded
+from .whole import wait_for_bootstrap
 
 pytestmark = [pytest.mark.processes, pytest.mark.interop]
 
 MODES = pytest.mark.parametrize("pessimistic", [False, True], ids=["optimistic", "pessimistic"])
-PATIENCE_S = 15.0
+TIMEOUT_S = 15.0
 
 Body = Callable[[Any, Cluster], Coroutine[Any, Any, None]]
 
 
 async def started(cluster: Cluster) -> Cluster:
-    """With a member of the placement driver beside each store."""
+    """Start the cluster with a PD member on each store's node."""
     nodes = cluster.nodes
     for node in nodes:
         driver = {"node": node, "nodes": nodes, "scale": 1 / 3, "replicas": len(nodes)}
@@ -34,7 +34,7 @@ async def started(cluster: Cluster) -> Cluster:
     for node in nodes:
         await cluster.ready(node)
     caller = GrpcCaller(cluster.addresses, nodes)
-    await founded(caller, nodes)
+    await wait_for_bootstrap(caller, nodes)
     await caller.close()
     return cluster
 
@@ -43,16 +43,16 @@ async def started(cluster: Cluster) -> Cluster:
 def cluster(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
-    made = Cluster(tmp_path_factory.mktemp("txn"), request.param)
+    instance = Cluster(tmp_path_factory.mktemp("txn"), request.param)
     try:
-        yield asyncio.run(started(made))
+        yield asyncio.run(started(instance))
     finally:
-        made.close()
+        instance.close()
 
 
 @pytest.fixture
 def run(cluster: Cluster, foreign: Any) -> Callable[[Body], None]:
-    """Runs a body with a client that has connected to stores without keys."""
+    """Return a function that runs a test body with a client of the emptied shared cluster."""
 
     async def main(body: Body) -> None:
         async with foreign("rust-txn", list(cluster.addresses.values())) as call:
@@ -66,17 +66,17 @@ def run(cluster: Cluster, foreign: Any) -> Callable[[Body], None]:
 
 
 @pytest.fixture
-def mortal(foreign: Any, tmp_path: Path) -> Iterator[Callable[[Body], None]]:
-    """The same with three stores of one's own."""
-    made = Cluster(tmp_path, 3)
+def dedicated(foreign: Any, tmp_path: Path) -> Iterator[Callable[[Body], None]]:
+    """Yield a function that runs a test body against a dedicated three-store cluster."""
+    instance = Cluster(tmp_path, 3)
 
     async def main(body: Body) -> None:
-        await started(made)
-        async with foreign("rust-txn", list(made.addresses.values())) as call:
-            await body(call, made)
+        await started(instance)
+        async with foreign("rust-txn", list(instance.addresses.values())) as call:
+            await body(call, instance)
 
     yield lambda body: asyncio.run(main(body))
-    made.close()
+    instance.close()
 
 
 async def write(call: Any, pessimistic: bool, **pairs: str) -> None:
@@ -87,7 +87,7 @@ async def write(call: Any, pessimistic: bool, **pairs: str) -> None:
 
 
 async def read(call: Any, *keys: str) -> list[str | None]:
-    """Values in one fresh snapshot."""
+    """Read the keys in a new snapshot."""
     number = await call("begin", False)
     values = [await call("get", number, key.encode()) for key in keys]
     await call("rollback", number)
@@ -95,7 +95,7 @@ async def read(call: Any, *keys: str) -> list[str | None]:
 
 
 @MODES
-def test_what_is_committed_is_read(run: Any, pessimistic: bool) -> None:
+def test_only_committed_writes_are_visible(run: Any, pessimistic: bool) -> None:
     async def body(call: Any, cluster: Cluster) -> None:
         await write(call, pessimistic, a="1", b="2")
         assert await read(call, "a", "b", "c") == ["1", "2", None]
@@ -114,7 +114,7 @@ def test_what_is_committed_is_read(run: Any, pessimistic: bool) -> None:
     run(body)
 
 
-def test_a_snapshot_stays_as_it_was(run: Any) -> None:
+def test_snapshot_does_not_see_later_commits(run: Any) -> None:
     async def body(call: Any, _: Cluster) -> None:
         await write(call, False, **{f"k{number}": "old" for number in range(8)})
         number = await call("begin", False)
@@ -150,7 +150,7 @@ async def insert_and_commit(call: Any, number: int, key: bytes) -> None:
 
 
 @MODES
-def test_an_insert_wants_the_key_to_be_absent(run: Any, pessimistic: bool) -> None:
+def test_insert_requires_the_key_to_be_absent(run: Any, pessimistic: bool) -> None:
     async def body(call: Any, _: Cluster) -> None:
         await write(call, False, k="0")
         number = await call("begin", pessimistic)
@@ -164,8 +164,8 @@ def test_an_insert_wants_the_key_to_be_absent(run: Any, pessimistic: bool) -> No
     run(body)
 
 
-def test_counters_under_locks_lose_nothing(run: Any) -> None:
-    """Five at a time wait for each other's pessimistic locks, and sum up exactly."""
+def test_increments_under_pessimistic_locks_are_not_lost(run: Any) -> None:
+    """Five concurrent clients wait for each other's locks, and the final count is exact."""
 
     async def body(call: Any, cluster: Cluster) -> None:
         await write(call, False, n="0")
@@ -190,7 +190,7 @@ def test_counters_under_locks_lose_nothing(run: Any) -> None:
 
 
 class Bank:
-    """Five accounts of ten; transfers may fail, and every snapshot has fifty."""
+    """Five accounts with a balance of 10. Transfers may fail, but every snapshot totals 50."""
 
     accounts = tuple(f"a{number}" for number in range(5))
 
@@ -222,8 +222,8 @@ class Bank:
             await self.audit()
 
     async def audit(self) -> None:
-        """One snapshot, as soon as there can be one."""
-        deadline = time.monotonic() + PATIENCE_S
+        """Check the total in one snapshot, retrying until the read succeeds."""
+        deadline = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 values = await read(self.call, *self.accounts)
@@ -234,18 +234,18 @@ class Bank:
         assert sum(int(value or 0) for value in values) == 50
 
 
-def test_a_bank_keeps_its_total(mortal: Any) -> None:
+def test_a_bank_keeps_its_total(dedicated: Any) -> None:
     async def body(call: Any, _: Cluster) -> None:
         bank = Bank(call)
         await write(call, False, **dict.fromkeys(bank.accounts, "10"))
         await asyncio.gather(bank.audits(10), *(bank.transfers(one, 10) for one in range(4)))
         assert bank.done > 5
 
-    mortal(body)
+    dedicated(body)
 
 
 @pytest.mark.deep
-def test_a_bank_keeps_its_total_while_the_leader_dies(mortal: Any) -> None:
+def test_a_bank_keeps_its_total_while_the_leader_dies(dedicated: Any) -> None:
     async def body(call: Any, cluster: Cluster) -> None:
         bank = Bank(call)
         await write(call, False, **dict.fromkeys(bank.accounts, "10"))
@@ -256,30 +256,30 @@ def test_a_bank_keeps_its_total_while_the_leader_dies(mortal: Any) -> None:
         cluster.kill(await cluster.leader())
         await running
         before = bank.done
-        deadline = time.monotonic() + PATIENCE_S
-        while bank.done == before:  # this client gives up soon, and may have to be asked again
-            assert time.monotonic() < deadline, "service is not back"
+        deadline = time.monotonic() + TIMEOUT_S
+        while bank.done == before:  # this client gives up quickly, so it may need retries
+            assert time.monotonic() < deadline, "the cluster did not recover"
             await asyncio.gather(bank.audits(1), *(bank.transfers(one, 10) for one in range(4)))
         await bank.audit()
 
-    mortal(body)
+    dedicated(body)
 
 
-def test_two_that_wait_for_each_other_do_not_wait_for_ever(run: Any) -> None:
+def test_deadlock_is_detected(run: Any) -> None:
     async def body(call: Any, _: Cluster) -> None:
-        told: list[str] = []
+        errors: list[str] = []
 
         async def lock_also(number: int, key: bytes) -> None:
             try:
                 await call("lock", number, [key])
             except ForeignError as error:
-                told.append(str(error))
+                errors.append(str(error))
             await call("rollback", number)
 
         one, two = await call("begin", True), await call("begin", True)
         await call("lock", one, [b"a"])
         await call("lock", two, [b"b"])
         await asyncio.gather(lock_also(one, b"b"), lock_also(two, b"a"))
-        assert any("eadlock" in text for text in told), told
+        assert any("eadlock" in text for text in errors), errors
 
     run(body)

@@ -1,4 +1,4 @@
-"""What ``splitbrain up`` starts, each node a process that a test may kill by itself."""
+"""The cluster that ``splitbrain up`` starts, with nodes that a test can kill individually."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.systems.minitikv.up.cluster import Shape
 from tests.cluster.rpc.processes import Cluster, find_port
 
-__all__ = ["WholeCluster", "founded"]
+__all__ = ["WholeCluster", "wait_for_bootstrap"]
 
-_FOUNDED_S = 15.0
+_BOOTSTRAP_TIMEOUT_S = 15.0
 
 
 class WholeCluster(Cluster):
-    """Three stores, and three members of the placement driver.
+    """Three stores and three placement driver members.
 
     Attributes:
-        members: names of the latter; ``nodes`` are the stores.
+        members: the names of the PD members. ``nodes`` has the names of the stores.
     """
 
     def __init__(self, directory: Path, mode: str, scale: float = 1 / 3) -> None:
@@ -51,11 +51,11 @@ class WholeCluster(Cluster):
 
     @property
     def pd(self) -> list[str]:
-        """Addresses of the placement driver, as clients are given them."""
+        """The placement driver addresses to give to clients."""
         return [self.addresses[member] for member in self.members]
 
-    async def serves(self) -> str:
-        """Start all nodes; the store that leads, once the placement driver knows it."""
+    async def start_serving(self) -> str:
+        """Start all nodes, and return the leader store once the placement driver reports one."""
         nodes = (*self.nodes, *self.members)
         for node in nodes:
             self.start(node)
@@ -64,15 +64,15 @@ class WholeCluster(Cluster):
         leader = await self.leader()
         caller = GrpcCaller(self.addresses, self.nodes)
         try:
-            await founded(caller, self.members)
+            await wait_for_bootstrap(caller, self.members)
         finally:
             await caller.close()
         return leader
 
 
-async def founded(caller: GrpcCaller, members: tuple[str, ...]) -> str:
-    """The member that leads, once it can say who leads the first region."""
-    deadline = time.monotonic() + _FOUNDED_S
+async def wait_for_bootstrap(caller: GrpcCaller, members: tuple[str, ...]) -> str:
+    """Wait until PD reports a leader for the first region, and return PD's leader."""
+    deadline = time.monotonic() + _BOOTSTRAP_TIMEOUT_S
     while time.monotonic() < deadline:
         for member in members:
             with contextlib.suppress(OSError, EOFError):
@@ -80,4 +80,4 @@ async def founded(caller: GrpcCaller, members: tuple[str, ...]) -> str:
                 if answer.error is None and answer.region.leader is not None:
                     return member
         await asyncio.sleep(0.05)
-    raise AssertionError("the placement driver knows of no region")
+    raise AssertionError("the placement driver did not report a region in time")

@@ -1,21 +1,21 @@
-"""minitikv, the bundled reference cluster: a small TiKV, written to be read.
+"""minitikv, the bundled reference cluster: a small TiKV-like store, written for readability.
 
     raft       the consensus core
-    storage    a store's log, and the state machine of a region
-    store      the store, which joins the two
-    mvcc       the rules of transactions
-    pd         the placement driver
-    messages   requests, replies, and messages between nodes
-    client     the client
+    storage    a store's log and a region's state machine
+    store      the store, which combines Raft and storage
+    mvcc       the transaction rules
+    pd         the placement driver (PD)
+    messages   requests, replies and messages between nodes
+    client     the raw and transactional clients
     rpc        TiKV's protocol over gRPC
-    frontends  MySQL's and MongoDB's protocols
-    edge       proxies for devices with an unreliable link
+    frontends  the MySQL and MongoDB protocols
+    edge       proxies for devices with an unreliable network link
     bugs       seeded bugs, which test splitbrain's checkers
     factory    creates a node for any Env
-    node       the process of a real node
+    node       runs a node as a real process
 
-The public names are those of the client as a library (see ``connection``).  They are loaded lazily, so
-that simulations do not load gRPC.
+This package exports the client library (see ``connection``). The names are imported lazily, so that
+simulations do not load gRPC.
 """
 
 from __future__ import annotations

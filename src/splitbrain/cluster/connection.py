@@ -1,4 +1,4 @@
-"""minitikv's client as a library for asyncio, which needs only addresses of the placement driver.
+"""minitikv's asyncio client library. It only needs the address of the placement driver (PD).
 
     from splitbrain.cluster import TxnOptions, connect
 
@@ -7,12 +7,13 @@
             await txn.put(b"k", b"v")
         await client.txn.run(body, TxnOptions(isolation="serializable"))
 
-This is for a cluster in transactional mode.  In raw mode use ``await client.raw.put(b"k", b"v")``.  A
-cluster has one mode, and refuses operations of the other one (``Definite``, mismatch-mode).
+This example needs a cluster in transactional mode. In raw mode, use ``await client.raw.put(b"k",
+b"v")``. A cluster runs in one mode and rejects operations of the other mode with ``Definite`` (code
+mismatch-mode).
 
-Every operation returns (it happened), or raises ``Definite`` (it certainly did not) or
-``Undetermined`` (nobody knows).  Both are in ``splitbrain.errors``; ``client.raw`` and ``client.txn``
-list their codes.
+An operation that returns has taken effect. Otherwise it raises ``Definite`` (it did not take
+effect) or ``Undetermined`` (the outcome is unknown). Both are defined in ``splitbrain.errors``. The
+modules ``client.raw`` and ``client.txn`` list the error codes.
 """
 
 from __future__ import annotations
@@ -62,14 +63,14 @@ _ADDRESS = re.compile(r"[^\s:/]+:\d{1,5}")
 
 
 class DiscoveredCluster(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster that was found.
+    """The addresses and properties of a cluster, as reported by PD.
 
     Attributes:
-        cluster_id: PD requires it in each request.
-        members: the members of PD, name to host:port.
-        stores: the stores, name to host:port; store 4 is called ``store-4``.
-        tls: the files for TLS; None: without TLS.
-        is_minitikv: it is a minitikv, which has more requests than a TiKV.
+        cluster_id: the ID that PD requires in every request.
+        members: maps the name of each PD member to its host:port.
+        stores: maps the name of each store to its host:port. Store 4 is named ``store-4``.
+        tls: the TLS files, or None for plaintext connections.
+        is_minitikv: whether the cluster is minitikv, which supports more requests than TiKV.
     """
 
     cluster_id: int
@@ -83,10 +84,10 @@ class DiscoveredCluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterCaller(GrpcCaller):
-    """A caller for a cluster that may get more stores.
+    """A caller that learns the addresses of stores that join the cluster later.
 
     Attributes:
-        stores: name to host:port, including stores that PD has reported later.
+        stores: maps the name of each store known so far to its host:port.
     """
 
     def __init__(self, cluster: DiscoveredCluster) -> None:
@@ -96,16 +97,16 @@ class ClusterCaller(GrpcCaller):
         self.stores = dict(cluster.stores)
 
     async def call(self, node: str, request: Any, *, timeout_s: float) -> Any:
-        answer = await super().call(node, request, timeout_s=timeout_s)
-        if isinstance(answer, GetAllStoresReply):
-            addresses = {store.node: store.address for store in answer.stores}
+        response = await super().call(node, request, timeout_s=timeout_s)
+        if isinstance(response, GetAllStoresReply):
+            addresses = {store.node: store.address for store in response.stores}
             self.learn(addresses)
             self.stores = {**addresses, **self.stores}
-        return answer
+        return response
 
 
 def is_address(text: str) -> bool:
-    """Whether this is HOST:PORT.
+    """Return whether ``text`` has the form HOST:PORT.
 
     >>> is_address("10.0.0.1:2379"), is_address("http://10.0.0.1:2379"), is_address("10.0.0.1")
     (True, False, False)
@@ -116,14 +117,14 @@ def is_address(text: str) -> bool:
 async def discover(
     endpoints: Sequence[str], pacer: Pacer, timeout_s: float, tls: Tls | None = None
 ) -> DiscoveredCluster:
-    """Query the endpoints in turn until one knows a leader of PD and a store.
+    """Query the endpoints in turn until one reports a PD leader and at least one store.
 
     Raises:
-        HostError: none did in time.
-        RequestError: a file of ``tls`` is invalid.
+        HostError: discovery did not succeed within ``timeout_s``.
+        RequestError: one of the TLS files is invalid.
     """
     end_ns = pacer.monotonic_ns() + int(timeout_s * 1e9)
-    problem = "no answer"
+    problem = "no response"
     while True:
         for endpoint in endpoints:
             try:
@@ -133,17 +134,18 @@ async def discover(
                 continue
             if cluster.stores:
                 return cluster
-            problem = f"{endpoint}: the cluster has no store"
+            problem = f"the cluster at {endpoint} has no stores"
         if pacer.monotonic_ns() >= end_ns:
             endpoint_list = ", ".join(endpoints)
             raise HostError(
-                f"no placement driver serves at {endpoint_list}: {problem}{await _hint(endpoints, tls)}"
+                f"cannot connect to a placement driver at {endpoint_list}: "
+                f"{problem}{await _hint(endpoints, tls)}"
             )
         await pacer.sleep(0.2)
 
 
 async def _hint(endpoints: Sequence[str], tls: Tls | None) -> str:
-    """A hint for the error: a server that accepts connections without an answer may require TLS."""
+    """Return a hint about TLS if an endpoint accepts TCP connections, or an empty string."""
     for endpoint in endpoints:
         host, _, port = endpoint.rpartition(":")
         try:
@@ -153,8 +155,14 @@ async def _hint(endpoints: Sequence[str], tls: Tls | None) -> str:
             continue
         writer.close()
         if tls is None:
-            return f"; {endpoint} listens: if it wants TLS, give ca, cert and key"
-        return f"; {endpoint} listens: does its certificate fit {tls.ca} and this address?"
+            return (
+                f". {endpoint} accepts TCP connections; if it requires TLS, set ca, cert and "
+                "key"
+            )
+        return (
+            f". {endpoint} accepts TCP connections; check that its certificate is signed by "
+            f"{tls.ca} and is valid for this address"
+        )
     return ""
 
 
@@ -168,18 +176,18 @@ async def _query(endpoint: str, tls: Tls | None) -> DiscoveredCluster:
         raise ConnectionError(f"{endpoint}: {getattr(reply, 'error', reply)}")
     members = {member.name: member.address or endpoint for member in reply.members}
     if reply.leader not in members:
-        raise ConnectionError(f"{endpoint}: its placement driver has no leader")
+        raise ConnectionError(f"the placement driver at {endpoint} has no leader")
     caller = GrpcCaller(members, foreign=(reply.cluster_id, NumberedNames()), tls=tls)
     try:
-        answer: Any = await caller.call(
+        response: Any = await caller.call(
             reply.leader, GetAllStores(exclude_tombstone=True), timeout_s=_ATTEMPT_TIMEOUT_S
         )
         is_minitikv = await _is_minitikv(caller, reply.leader)
     finally:
         await caller.close()
-    if answer.error is not None:
-        raise ConnectionError(f"{endpoint}: {answer.error}")
-    stores = {store.node: store.address for store in answer.stores}
+    if response.error is not None:
+        raise ConnectionError(f"{endpoint}: {response.error}")
+    stores = {store.node: store.address for store in response.stores}
     return DiscoveredCluster(
         cluster_id=reply.cluster_id,
         members=members,
@@ -190,7 +198,7 @@ async def _query(endpoint: str, tls: Tls | None) -> DiscoveredCluster:
 
 
 async def _is_minitikv(caller: GrpcCaller, member: str) -> bool:
-    """Whether this member serves minitikv's own requests; a TiKV's PD does not."""
+    """Return whether the PD member supports minitikv's additional requests."""
     try:
         await caller.call(member, GetClusterInfo(), timeout_s=_ATTEMPT_TIMEOUT_S)
     except (ConnectionError, EOFError):
@@ -208,16 +216,16 @@ _REGIONS_MAX = 1000
 async def kind_of_keys(
     caller: Caller, pacer: Pacer, members: Sequence[str], stream: Stream, options: ClientOptions
 ) -> KeyKind | None:
-    """The kind of the cluster's keys; None: it has no keys.
+    """Detect whether the cluster holds raw or transactional keys. Return None if it is empty.
 
-    It follows from the bounds of regions, PD's safe point, or the keys themselves.
+    Detection uses the region boundaries, then PD's GC safe point, then the keys themselves.
 
-    A TiKV (API V1) has transactional or raw keys.  They must not be mixed in one cluster: if a region
-    is split at a raw key, transactional clients cannot decode its bound, and garbage collection does
-    not know raw keys.
+    With TiKV's API V1, a cluster must not mix the two kinds. Transactional clients cannot decode
+    the boundary of a region that was split at a raw key, and garbage collection does not recognize
+    raw keys.
 
     Raises:
-        Definite: the cluster does not answer.
+        Definite: the cluster did not respond.
     """
     regions = RegionClient(caller, pacer, members, stream, options, encoded=False)
     try:
@@ -234,32 +242,32 @@ async def kind_of_keys(
 
 
 async def _has_versions(regions: RegionClient) -> bool:
-    """Whether a transaction would find a key or a lock."""
+    """Return whether a transactional scan finds a key or a lock."""
     scan = Scan(b"", b"", TS_MAX, limit=1)
     try:
         reply = await regions.ask(b"", scan, regions.new_budget())
     except RetriesExhausted:
         raise
-    except Definite:  # it refuses transactions
+    except Definite:  # the cluster rejects transactional requests
         return False
     return bool(reply.pairs) or reply.error is not None
 
 
 async def _has_raw_keys(regions: RegionClient) -> bool:
-    """Whether there is a raw key; a key that a transaction has stored does not count."""
+    """Return whether the cluster has a raw key, ignoring keys written by transactions."""
     try:
         reply = await regions.ask(
             b"", RawScan(b"", limit=1, key_only=True), regions.new_budget()
         )
     except RetriesExhausted:
         raise
-    except Definite:  # it refuses raw requests
+    except Definite:  # the cluster rejects raw requests
         return False
     return any(not _is_encoded(key[:-8]) for key, _ in reply.pairs)
 
 
 def _is_encoded(key: bytes) -> bool:
-    r"""Whether this is the encoded key of a transactional cluster.
+    r"""Return whether ``key`` is in the encoding that transactional clusters use.
 
     >>> _is_encoded(b"abc" + bytes(5) + b"\xfa"), _is_encoded(b"abc")
     (True, False)
@@ -278,11 +286,14 @@ _OPTIONS = ClientOptions(op_timeout_s=5.0, trust_refusals=False)
 
 
 class Client:
-    """One client; any number of tasks may use it at a time.  Made by :func:`connect`.
+    """A client for a minitikv or TiKV cluster. Create one with :func:`connect`.
+
+    Any number of tasks can use one client concurrently.
 
     Attributes:
-        raw: operations on single keys and batches, in raw mode.
-        txn: transactions, in transactional mode; ``run`` retries one after a conflict.
+        raw: single-key operations, scans and batches, for a cluster in raw mode.
+        txn: transactions, for a cluster in transactional mode. ``txn.run`` runs a function in a
+            transaction and retries it after a conflict.
     """
 
     def __init__(self, cluster: DiscoveredCluster, options: ClientOptions) -> None:
@@ -319,17 +330,19 @@ class Client:
         pessimistic: bool | None = None,
         version: int = 0,
     ) -> AsyncIterator[Transaction]:
-        """A transaction that is committed at the end of the block, or rolled back by an exception.
+        """Begin a transaction for the duration of an ``async with`` block.
 
-        The block may end it earlier by ``commit`` or ``rollback``.
+        The transaction commits when the block ends, and rolls back if the block raises an
+        exception. To end it earlier, call its ``commit`` or ``rollback`` method.
 
         Args:
-            pessimistic: replaces the value in ``options``.
-            version: makes the transaction read-only, at this timestamp.
+            options: the transaction's settings.
+            pessimistic: if not None, overrides ``options.pessimistic``.
+            version: if not 0, the transaction is read-only and reads at this timestamp.
 
         Raises:
-            Definite: it is not committed, and never will be.
-            Undetermined: it may be committed; only the commit raises this.
+            Definite: the transaction did not commit and never will.
+            Undetermined: the transaction may have committed. Only the commit raises this.
         """
         if pessimistic is not None:
             options = msgspec.structs.replace(options, pessimistic=pessimistic)
@@ -343,7 +356,7 @@ class Client:
             await txn.commit()
 
     def follow(self) -> None:
-        """Learn at once of regions that split, merge and move; see ``pd_client.follow``."""
+        """Subscribe to region splits, merges and moves, to keep the region cache up to date."""
         regions, caches = self._regions, (self._regions.cache, self.txn.regions.cache)
         wait_s = FOLLOW_WAIT_S + self._options.pd_timeout_s
         pd = PdClient(self._caller, self._pacer, self._members, timeout_s=wait_s)
@@ -352,10 +365,11 @@ class Client:
         )
 
     async def close(self) -> None:
-        """Finish background work, for at most the timeout of an operation, and close the client.
+        """Wait for background work to finish, then close the client.
 
-        Otherwise the locks that remain after a commit or rollback would block other transactions until
-        they expire.
+        Background work removes the locks that remain after a commit or rollback. These locks would
+        otherwise block other transactions until they expire. The wait is limited to
+        ``op_timeout_s``.
         """
         try:
             with contextlib.suppress(TimeoutError):
@@ -375,20 +389,25 @@ async def connect(
     follow_topology: bool = False,
     tls: Tls | None = None,
 ) -> AsyncIterator[Client]:
-    """A client of the cluster whose placement driver has these addresses; closed with the block.
+    """Connect to a cluster through its placement driver (PD) and yield a :class:`Client`.
+
+    Use it with ``async with``. The client is closed when the block ends.
 
     Args:
-        endpoints: HOST:PORT of one or more members; the client finds the others.
-        options: by default operations have 5 s.  Some refusals of a real TiKV do not prove that a write
-            was not applied; by default they count as undetermined (``trust_refusals=False``).
-        timeout_s: how long to look for a member that answers.
-        follow_topology: minitikv's PD reports each region that changes; otherwise the client learns it
-            from the first store that refuses a request.
-        tls: the files for a cluster with TLS.
+        endpoints: the HOST:PORT addresses of one or more PD members. The client discovers the other
+            members and the stores.
+        options: timeouts and retry settings. The default sets ``op_timeout_s=5.0`` and
+            ``trust_refusals=False``, because some errors from a real TiKV do not prove that a write
+            was not applied.
+        timeout_s: how long to keep trying to reach a PD member, in seconds.
+        follow_topology: subscribe to region changes from minitikv's PD. Without this, the client
+            only learns of a change when a store rejects a request.
+        tls: the certificate files, if the cluster uses TLS.
 
     Raises:
-        RequestError: there is no endpoint, one is no address, or a file of ``tls`` is invalid.
-        HostError: no placement driver answers at any endpoint, or it knows no store.
+        RequestError: ``endpoints`` is empty or contains an invalid address, or one of the TLS files
+            is invalid.
+        HostError: no PD member responded in time, or the cluster has no stores.
     """
     invalid = (
         [endpoints]
@@ -397,7 +416,10 @@ async def connect(
     )
     if invalid or not endpoints:
         value = repr(invalid[0]) if invalid else "none"
-        raise RequestError(f"endpoints: {value}; give a list of HOST:PORT, members of PD")
+        raise RequestError(
+            f"invalid endpoints ({value}): expected a list of HOST:PORT addresses of "
+            "placement driver members"
+        )
     client = Client(await discover(endpoints, RealPacer(), timeout_s, tls), options)
     if follow_topology:
         client.follow()
@@ -408,16 +430,16 @@ async def connect(
 
 
 async def delete_versions(members: Sequence[str], life_s: float) -> int:
-    """Let the cluster delete versions that are older than ``life_s``.
+    """Advance the GC safe point, so that the cluster can delete versions older than ``life_s``.
 
     Args:
-        members: addresses of the placement driver.
+        members: the addresses of the placement driver.
 
     Returns:
-        The safe point: all versions since this timestamp are kept.
+        The new safe point. All versions from this timestamp onward are kept.
 
     Raises:
-        Definite, HostError: the cluster did not answer in time.
+        Definite, HostError: the cluster did not respond in time.
     """
     async with connect(members) as client:
         return (await GarbageDriver(client.txn, life_s=life_s).round()).safe_point

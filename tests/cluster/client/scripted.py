@@ -1,4 +1,4 @@
-"""A network whose stores answer by a script; PD always works, and time is virtual."""
+"""A fake network with scripted store responses, a healthy PD and virtual time."""
 
 from __future__ import annotations
 
@@ -29,15 +29,16 @@ T = TypeVar("T")
 
 
 class Scripted:
-    """Caller and Pacer: ``script(node, request)`` returns a store's reply, or an exception to raise.
+    """A Caller and Pacer in which ``script(node, request)`` returns a reply or an exception.
 
-    A reply takes 1 ms, a ``TimeoutError`` as long as the caller waits.
+    A reply takes 1 ms. A ``TimeoutError`` takes the caller's full timeout.
 
     Attributes:
-        loop: of the last ``run``; the next one continues at its time.
-        sent: (node, request) for the stores, in order; ``timeouts`` of each.
-        pd_requests: (time in seconds, node, request) for the placement driver.
-        pd_regions: the regions that PD knows; n1 leads each of them.
+        loop: the event loop of the last ``run``. The next run continues from its time.
+        sent: each (node, request) sent to a store, in order.
+        timeouts: the timeout of each of those requests.
+        pd_requests: each (time in seconds, node, request) sent to the placement driver.
+        pd_regions: returns the regions that PD reports, all led by n1.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Scripted:
         self.last_ts = 1_000 << 18
 
     def run(self, work: Awaitable[T]) -> T:
-        """The result of ``work``; its background tasks end with it."""
+        """Run ``work`` and return its result. Its background tasks stop when it finishes."""
         now_ns, self.loop = self.loop.now_ns, SimLoop()
         self.loop.now_ns = now_ns
         return self.loop.run(lambda: work)
@@ -73,7 +74,7 @@ class Scripted:
         return reply
 
     def serve_pd(self, node: str, request: Any) -> Any:
-        """The reply of a placement driver that works."""
+        """Return a healthy placement driver's reply."""
         if isinstance(request, pd.Tso):
             self.last_ts += request.count
             return pd.TsoReply(*split_ts(self.last_ts), request.count)
@@ -119,14 +120,14 @@ def client(network: Scripted, **options: Any) -> TxnClient:
 
 
 def region_error(request: Any, error: Any) -> Any:
-    """The reply to ``request`` with this region error."""
+    """Build a reply to ``request`` with this region error."""
     reply = REPLIES[type(request)]
     field = "region_error" if "region_error" in reply.__struct_fields__ else "error"
     return reply(**{field: error})
 
 
 def in_order(*answers: Any) -> Callable[[str, Any], Any]:
-    """A script of these answers; the last one is repeated."""
+    """Return a script that gives these responses in order and then repeats the last one."""
     remaining = list(answers)
     return lambda node, request: remaining.pop(0) if len(remaining) > 1 else remaining[0]
 
@@ -141,7 +142,7 @@ FAILURES = {kind.__name__: kind for kind in (ConnectionError, TimeoutError, EOFE
 
 
 class Stores(Scripted):
-    """Stores with answers by kind of request, as a scene sets them."""
+    """Stores whose responses a scene sets for each request type."""
 
     def __init__(self) -> None:
         super().__init__(self.answer)
@@ -158,7 +159,7 @@ class Stores(Scripted):
 async def commit(
     stores: Scripted, path: str, keys: str, pessimistic: str = "", **begin_options: Any
 ) -> str:
-    """The outcome of a transaction that puts these keys."""
+    """Run a transaction that writes these keys, and return its outcome."""
     txn_client = client(stores)
     options = TxnOptions(commit_path=path, pessimistic=bool(pessimistic), heartbeat_s=1e6)  # type: ignore[arg-type]
     txn = await txn_client.begin(options, **begin_options)

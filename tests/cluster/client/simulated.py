@@ -1,4 +1,4 @@
-"""A minitikv of three nodes in the simulator, and clients of it."""
+"""A simulated three-node minitikv cluster and its clients."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CATALOG = catalog.builtin()
 
 
 class Cluster:
-    """A store on each node, and a placement driver; ``encoded``: for transactions."""
+    """A store on each node, plus a placement driver. Set ``encoded`` for transactional mode."""
 
     def __init__(self, testbed: Testbed, random: Random, *, encoded: bool) -> None:
         self.testbed = testbed
@@ -72,14 +72,14 @@ class Cluster:
                 for node in self.testbed.nodes.values():
                     with contextlib.suppress(
                         ValueError, IndexError
-                    ):  # not the leader, or it does not know the region
+                    ):  # the node is not the leader or does not have the region
                         arguments = {"region": regions[0].id, "keys": [key.hex()]}
                         await node.control("pd-split-region", arguments)
                 await asyncio.sleep(0.05)
         await client.close()
 
     async def locks(self) -> list[LockRecord]:
-        """All locks, from all regions."""
+        """Return the locks in all regions."""
         records = Records(self.testbed, NODES, lambda: self.caller, 1.0)  # type: ignore
         return [lock for part in await records.all() for lock in part.locks]
 
@@ -91,7 +91,7 @@ def on_cluster(
     seed: int = 1,
     **options: Any,
 ) -> Any:
-    """The result of ``main``, called once the cluster serves; ``options`` are the system's."""
+    """Run ``main`` once the cluster is ready. ``options`` are passed to the system."""
     knobs = {"sim-order": "time", "sim-delay-ms": 0.5, "sim-jitter-ms": 1, "sim-fsync-ms": 0.5}
     spec = TestSpec(
         workload=workload, substrate="sim", nodes=NODES, options={**knobs, **options}

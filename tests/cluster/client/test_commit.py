@@ -1,4 +1,4 @@
-"""Commits that fail at a certain step; ``scenes`` has their outcomes by the stores' answers."""
+"""Commits that fail at a given step. See ``scenes`` for the outcomes of store responses."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.cluster.client.txn_state import Dropped, TxnState
 from .scripted import Stores, commit
 
 
-def test_an_old_transaction_is_rolled_back_instead_of_committed() -> None:
+def test_expired_transaction_is_rolled_back_instead_of_committed() -> None:
     stores = Stores()
 
     async def hook(step: str, txn: TxnState) -> None:
@@ -34,7 +34,7 @@ STEPS = {
 
 
 @pytest.mark.parametrize("last_step", STEPS)
-def test_a_client_that_dies_at_a_step_sends_no_further_request(last_step: str) -> None:
+def test_crashed_client_sends_no_further_requests(last_step: str) -> None:
     stores, reached_steps = Stores(), list[str]()
 
     async def hook(step: str, txn: TxnState) -> None:

@@ -1,7 +1,7 @@
-"""An operation that may have happened is never reported as a definite failure.
+"""An operation that may have taken effect is never reported as a definite failure.
 
-Stores decide by the real rules, or by a dict; on the way there and back each request meets a fate, one
-after the other, and what was held up arrives later, also after the client has given up.
+The stores use the real transaction rules or a dict. Each request in turn is served, rejected, lost
+or delayed, or loses its response. Delayed requests can arrive after the client has given up.
 """
 
 from __future__ import annotations
@@ -28,40 +28,43 @@ from tests.cluster.mvcc.bench import Bench
 
 from .scripted import NODES, PEERS, Scripted, region_error
 
-REFUSALS = {
+REJECTIONS = {
     "refused": ConnectionError(),
     "no leader": m.NotLeader(),
     "stale": m.StaleCommand(),
     "busy": m.ServerIsBusy(),
     "too large": m.EntryTooLarge(),
 }
-"""Answers which say that the request was not served."""
-SILENCE = {
+"""Responses that prove that the request was not applied."""
+UNKNOWN_OUTCOMES = {
     "timeout": TimeoutError(),
     "cut": EOFError(),
     "undetermined": m.UndeterminedResult(),
     "other": m.OtherError("?"),
 }
-"""Answers after which the outcome is unknown."""
+"""Responses that leave the outcome unknown."""
 FATES = st.one_of(
     st.sampled_from([("served", ""), ("overtaken", "")]),
-    st.tuples(st.just("refused"), st.sampled_from(list(REFUSALS))),
-    st.tuples(st.sampled_from(["answer lost", "lost", "late"]), st.sampled_from(list(SILENCE))),
+    st.tuples(st.just("refused"), st.sampled_from(list(REJECTIONS))),
+    st.tuples(
+        st.sampled_from(["answer lost", "lost", "late"]),
+        st.sampled_from(list(UNKNOWN_OUTCOMES)),
+    ),
 )
-"""The fate of each request in turn; the last one is that of all later requests."""
+"""What happens to each request in turn. The last entry applies to all later requests."""
 FATE_LISTS = st.lists(FATES, min_size=1, max_size=8)
 SERVED = [("served", "")]
 
 
 class FaultyNetwork(Scripted):
-    """A network that loses and delays requests; ``serve`` answers for the stores.
+    """A network that loses and delays requests. ``serve`` produces the stores' responses.
 
     Attributes:
-        on_overtaken: what somebody else does while a request that is "overtaken" is under way.
+        on_overtaken: runs another client while an "overtaken" request is in flight.
     """
 
     def __init__(self, serve: Callable[[Any], Any], fates: Sequence[tuple[str, str]]) -> None:
-        super().__init__(self._meet)
+        super().__init__(self._apply_fate)
         self._serve = serve
         self._fates = list(fates)
         self._delayed: list[Any] = []
@@ -81,7 +84,7 @@ class FaultyNetwork(Scripted):
             self._fates = SERVED if self._healed else remaining
         return await super().call(node, request, timeout_s=timeout_s)
 
-    def _meet(self, node: str, request: Any) -> Any:
+    def _apply_fate(self, node: str, request: Any) -> Any:
         fate, name = self._fates.pop(0) if len(self._fates) > 1 else self._fates[0]
         if fate == "served":
             self.deliver_delayed(1)
@@ -90,19 +93,19 @@ class FaultyNetwork(Scripted):
             self._delayed.append(request)
         if fate == "answer lost":
             self._serve(request)
-        cause = (REFUSALS if fate == "refused" else SILENCE)[name]
+        cause = (REJECTIONS if fate == "refused" else UNKNOWN_OUTCOMES)[name]
         if isinstance(cause, Exception):
             return cause
         return region_error(request, cause)
 
     def deliver_delayed(self, count: int = -1) -> None:
-        """Deliver this number of delayed requests; by default all."""
+        """Deliver this many delayed requests, or all of them by default."""
         while self._delayed and count:
             self._serve(self._delayed.pop(0))
             count -= 1
 
     def heal(self) -> None:
-        """From now on every request is served."""
+        """Serve all further requests normally."""
         self._fates, self._healed = SERVED, True
 
 
@@ -112,14 +115,14 @@ OPERATIONS: dict[str, Callable[[RawClient], Any]] = {
     "put": lambda one: one.put(b"a", b"1"),
     "delete": lambda one: one.delete(b"a"),
     "cas": lambda one: one.cas(b"a", b"0", b"1"),
-    "cas in vain": lambda one: one.cas(b"a", b"9", b"1"),
+    "failing cas": lambda one: one.cas(b"a", b"9", b"1"),
     "batch put": lambda one: one.batch_put([(b"a", b"1"), (b"x", b"1")]),
     "batch delete": lambda one: one.batch_delete([b"a", b"x"]),
 }
 
 
 class RawStore:
-    """A store of two keys, which counts the requests that have changed something."""
+    """A two-key store that counts the requests that modified it."""
 
     def __init__(self) -> None:
         self.keys = {b"a": b"0", b"x": b"0"}
@@ -139,7 +142,7 @@ class RawStore:
 
 
 def run_raw(name: str, fates: Sequence[tuple[str, str]], *bugs: str) -> tuple[str, int]:
-    """How the operation ended, and how many requests took effect."""
+    """Return the operation's outcome and the number of requests that took effect."""
     store = RawStore()
     network = FaultyNetwork(store.serve, fates)
 
@@ -168,7 +171,9 @@ async def outcome_of(operation: Any) -> str:
 
 @settings(max_examples=100)
 @given(st.sampled_from(list(OPERATIONS)), FATE_LISTS)
-def test_raw_operations(name: str, fates: Sequence[tuple[str, str]]) -> None:
+def test_raw_outcome_matches_what_took_effect(
+    name: str, fates: Sequence[tuple[str, str]]
+) -> None:
     outcome, changes = run_raw(name, fates)
     if outcome == "definite":
         assert changes == 0
@@ -188,7 +193,7 @@ def run_txn(
     fates: Sequence[tuple[str, str]],
     *bugs: str,
 ) -> tuple[str, set[bytes]]:
-    """How the commit ended, and which of its writes exist afterwards."""
+    """Return the commit's outcome and the keys that were written."""
     network = FaultyNetwork(Bench().ask, fates)
 
     def client(**options: Any) -> TxnClient:
@@ -214,7 +219,7 @@ def run_txn(
         await txn.commit()
 
     async def read() -> set[bytes]:
-        """The keys that exist once all locks have expired."""
+        """Return the keys that exist after all locks have expired."""
         network.last_ts += 100_000 << 18
         txn = await client(op_timeout_s=60).begin()
         return {key for key in KEYS if await txn.get(key) is not None}
@@ -241,7 +246,7 @@ def run_txn(
     st.booleans(),
     FATE_LISTS,
 )
-def test_transactions(
+def test_transaction_is_atomic_and_its_outcome_matches_what_took_effect(
     path: CommitPath, keys: list[bytes], pessimistic: bool, fates: Sequence[tuple[str, str]]
 ) -> None:
     outcome, written_keys = run_txn(path, keys, pessimistic, fates)
@@ -250,10 +255,8 @@ def test_transactions(
     assert not (outcome == "ok" and not written_keys)
 
 
-def test_a_client_that_takes_silence_for_a_no_is_found() -> None:
-    first_example = settings(
-        phases=(Phase.generate,)
-    )  # any example will do, it need not be small
+def test_client_that_reports_a_timeout_as_a_failure_is_detected() -> None:
+    first_example = settings(phases=(Phase.generate,))  # any example will do, so skip shrinking
     find(
         FATE_LISTS,
         lambda fates: run_raw("put", fates, "timeout-is-fail") == ("definite", 1),

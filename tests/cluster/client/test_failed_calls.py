@@ -1,4 +1,4 @@
-"""10,000 calls that fail leave nothing behind: no task, no memory, no connection."""
+"""10,000 failed calls leak no tasks, memory or connections."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from tests.cluster.rpc.fake_http2 import FakeHttp2, cut
 from .scripted import NODES, Scripted, client, region_error
 from .simulated import Cluster, on_cluster
 
-AT_ONCE = 200
+CONCURRENCY = 200
 PATHS: Any = ("parallel", "async", "one-phase", "group")
 
 
@@ -73,10 +73,10 @@ class Clients:
         self.outcome_counts: Counter[str] = Counter()
 
     async def fail(self, count: int) -> None:
-        """Make ``count`` calls, ``AT_ONCE`` in parallel; one in ten is a transaction."""
-        for first_number in range(0, count, AT_ONCE):
+        """Make ``count`` failing calls, ``CONCURRENCY`` at a time. One in ten is a transaction."""
+        for first_number in range(0, count, CONCURRENCY):
             await asyncio.gather(
-                *map(self._one_call, range(first_number, first_number + AT_ONCE))
+                *map(self._one_call, range(first_number, first_number + CONCURRENCY))
             )
         await self._txn.regions.background.wait_idle()
 
@@ -95,7 +95,7 @@ class Clients:
         except (Definite, Undetermined) as error:
             self.outcome_counts[error.code] += 1
         else:
-            raise AssertionError("it was served")
+            raise AssertionError("the call unexpectedly succeeded")
 
     async def close(self) -> None:
         await self._regions.close()
@@ -107,7 +107,7 @@ class Clients:
 
 @contextlib.asynccontextmanager
 async def refusing() -> AsyncIterator[str]:
-    with socket.socket() as reserved:  # nobody listens there, and nobody else can
+    with socket.socket() as reserved:  # reserves a port without listening on it
         reserved.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
@@ -123,10 +123,10 @@ async def accepting(on_connect: Any = None) -> AsyncIterator[str]:
 
 @contextlib.asynccontextmanager
 async def busy() -> AsyncIterator[str]:
-    async def refuse_busy(request: Any) -> Any:
+    async def reply_busy(request: Any) -> Any:
         return region_error(request, ServerIsBusy())
 
-    store = TikvService(refuse_busy, Names(NODES), 7, tuple(METHODS), lambda kind, words: None)
+    store = TikvService(reply_busy, Names(NODES), 7, tuple(METHODS), lambda kind, text: None)
     server = grpc.aio.server(options=SERVER)
     server.add_generic_rpc_handlers((service("tikvpb.Tikv", store.methods()),))
     port = server.add_insecure_port("127.0.0.1:0")
@@ -138,7 +138,7 @@ async def busy() -> AsyncIterator[str]:
 
 
 class WithDriver:
-    """A caller of these stores, and of a placement driver that always works."""
+    """A caller that combines the given stores with a healthy placement driver."""
 
     def __init__(self, stores: Caller) -> None:
         self._stores = stores
@@ -154,11 +154,11 @@ class WithDriver:
 # -- leaks ---------------------------------------------------------------------------------------
 
 LATE_DESCRIPTORS_MAX = 20
-"""gRPC takes up to a minute to close its last few descriptors; a leak would leave one for each call."""
+"""gRPC takes up to a minute to close its last descriptors. A leak would leave one per call."""
 
 
 def allocated_blocks() -> int:
-    """The number of memory blocks that Python has allocated."""
+    """Return the number of memory blocks that Python has allocated."""
     gc.collect()
     return sys.getallocatedblocks()
 
@@ -168,37 +168,37 @@ def open_files() -> int:
 
 
 async def wait_until_at_most(maximum: int, count: Callable[[], int]) -> None:
-    """Wait until the count falls to the maximum; a leak never does."""
+    """Wait until the count falls to the maximum, which never happens if there is a leak."""
     async with asyncio.timeout(60):
         while count() > maximum:
-            # Many tasks: a simulated loop forgets old tasks when new ones are made.
+            # The simulated loop only prunes finished tasks when new ones are created.
             await asyncio.gather(*map(asyncio.sleep, [0.5] * 300))
 
 
 async def check_leaves_nothing(
     caller: Callable[[], Caller], pacer: Pacer, calls: int, timeout_s: float = 0.3
 ) -> Counter[str]:
-    """Let ``calls`` calls fail, and check that nothing is left; their outcomes by error code."""
+    """Make ``calls`` failing calls, check for leaks, and return the counts by error code."""
 
     def tasks() -> int:
         return len(asyncio.all_tasks())
 
     async def run_clients(count: int) -> Counter[str]:
         clients = Clients(WithDriver(caller()), pacer, timeout_s)
-        await clients.fail(AT_ONCE)
+        await clients.fail(CONCURRENCY)
         task_count, block_count, file_count = tasks(), allocated_blocks(), open_files()
         if count:
             await clients.fail(count)
             await wait_until_at_most(
                 task_count + 2 * len(NODES), tasks
-            )  # a stream to each store may be new
+            )  # allow for a new stream to each store
             await wait_until_at_most(file_count + LATE_DESCRIPTORS_MAX, open_files)
             await wait_until_at_most(block_count + count * 3 // 4, allocated_blocks)
         await clients.close()
         return clients.outcome_counts
 
     task_count = tasks()
-    await run_clients(0)  # create what is created only once
+    await run_clients(0)  # warm up one-time allocations
     await wait_until_at_most(task_count, tasks)
     file_count = open_files()
     outcome_counts = await run_clients(calls)
@@ -209,15 +209,15 @@ async def check_leaves_nothing(
 
 SERVERS: dict[str, tuple[Callable[[], Any], str]] = {
     "refuses": (refusing, "refused"),
-    "closes at once": (accepting, "refused"),
-    "stays silent": (lambda: accepting(lambda _: None), "timeout"),
-    "cuts off": (lambda: accepting(cut), "connection-lost"),
+    "closes immediately": (accepting, "refused"),
+    "never responds": (lambda: accepting(lambda _: None), "timeout"),
+    "drops the connection": (lambda: accepting(cut), "connection-lost"),
     "is busy": (busy, "busy"),
 }
 
 
 @pytest.mark.parametrize("name", SERVERS)
-def test_over_connections_to_a_server_that(name: str) -> None:
+def test_failed_grpc_calls_leak_nothing(name: str) -> None:
     server, code = SERVERS[name]
 
     async def main() -> None:
@@ -227,15 +227,15 @@ def test_over_connections_to_a_server_that(name: str) -> None:
                 lambda: GrpcCaller(addresses, NODES),
                 RealPacer(),
                 10_000 // len(SERVERS),
-                timeout_s=0.3 if code == "timeout" else 3.0,  # for a busy machine
+                timeout_s=0.3 if code == "timeout" else 3.0,  # allow for a busy machine
             )
             assert outcome_counts[code]
 
     asyncio.run(main())
 
 
-def test_in_simulation() -> None:
-    """One store is dead, one cannot answer, and the third is not the one that the client asks for."""
+def test_failed_simulated_calls_leak_nothing() -> None:
+    """One store is down, one cannot respond, and the third rejects the request's peer ID."""
 
     async def main(cluster: Cluster) -> None:
         await cluster.testbed.nodes["n1"].kill()
@@ -246,7 +246,7 @@ def test_in_simulation() -> None:
     on_cluster(main)
 
 
-def test_a_store_that_comes_and_goes_is_watched_by_one_task() -> None:
+def test_flapping_store_has_only_one_health_check_task() -> None:
     answers = itertools.cycle([TimeoutError(), GetReply(b"v")])
 
     network = Scripted(lambda node, _: next(answers) if node == "n1" else GetReply(b"v"))

@@ -1,4 +1,4 @@
-"""The driver of garbage collection: it resolves locks, and respects live transactions and services."""
+"""The garbage collection driver resolves locks and respects live transactions and services."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from .simulated import Cluster, on_cluster
 
 SHORT_TTL = TxnOptions(lock_ttl_ms=100, commit_path="parallel")
 COLLECTING = {"gc-life-s": 10_000}
-"""The stores collect garbage, but the system itself does not move the safe point."""
+"""The stores collect garbage, but the system does not advance the safe point on its own."""
 COLLECTED_S = 20.0
 KEYS = [b"k%d" % n for n in range(8)]
 
@@ -44,7 +44,7 @@ async def write(client: TxnClient, *keys: bytes, value: bytes, dies_at: str = ""
 
 
 def read_after_collection(make: type[GarbageDriver]) -> tuple[bytes | None, TxnClient]:
-    """The value of a key whose transaction was acknowledged, and whose lock was left behind."""
+    """Read a key that an acknowledged transaction left locked, after garbage collection."""
 
     async def main(cluster: Cluster) -> Any:
         client = cluster.client()
@@ -63,12 +63,12 @@ def read_after_collection(make: type[GarbageDriver]) -> tuple[bytes | None, TxnC
     return result
 
 
-def test_a_lock_left_behind_is_resolved_before_its_primary_is_forgotten() -> None:
+def test_leftover_lock_is_resolved_before_its_primary_is_collected() -> None:
     value, _ = read_after_collection(GarbageDriver)
     assert value == b"acknowledged"
 
 
-def test_without_that_half_of_a_transaction_is_lost() -> None:
+def test_collecting_before_resolving_locks_loses_half_a_transaction() -> None:
     value, client = read_after_collection(GcBeforeResolve)
     assert value is None
     assert client.probes == {"gc-before-resolve": 1}
@@ -76,7 +76,7 @@ def test_without_that_half_of_a_transaction_is_lost() -> None:
 
 @pytest.mark.parametrize("seed", range(2))
 def test_no_lock_is_left_below_the_safe_point(seed: int) -> None:
-    """White box: clients die at any step, and regions are split meanwhile."""
+    """Inspect the stores after clients crash at random steps while regions split."""
     rng = random.Random(seed)
 
     async def main(cluster: Cluster) -> None:
@@ -101,7 +101,7 @@ def test_no_lock_is_left_below_the_safe_point(seed: int) -> None:
     on_cluster(main, seed=seed, **COLLECTING)
 
 
-def test_a_transaction_that_lives_holds_the_safe_point_below_its_start() -> None:
+def test_live_transaction_holds_the_safe_point_below_its_start() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         txn = await client.begin(TxnOptions(pessimistic=True, lock_ttl_ms=3000))
@@ -115,21 +115,21 @@ def test_a_transaction_that_lives_holds_the_safe_point_below_its_start() -> None
     on_cluster(main, **COLLECTING)
 
 
-def test_a_service_holds_the_safe_point_while_its_word_lasts() -> None:
+def test_service_holds_the_safe_point_until_its_ttl_expires() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         safe_point = await client.timestamp()
         assert await driver(client).hold("backup", safe_point, 5) == safe_point
         await asyncio.sleep(1)
         assert (await driver(client).round()).safe_point == safe_point
-        assert await driver(client).hold("late", safe_point - 1, 5) == safe_point  # refused
+        assert await driver(client).hold("late", safe_point - 1, 5) == safe_point  # rejected
         await asyncio.sleep(5)
         assert (await driver(client).round()).safe_point > safe_point
 
     on_cluster(main, **COLLECTING)
 
 
-def test_who_reads_for_a_while_has_its_version_kept_until_it_moves_on() -> None:
+def test_holder_keeps_its_version_until_it_moves_to_a_newer_one() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         holder = Holder(client, "report", ttl_s=2)
@@ -149,7 +149,7 @@ def test_who_reads_for_a_while_has_its_version_kept_until_it_moves_on() -> None:
     on_cluster(main, **COLLECTING)
 
 
-def test_a_version_known_to_be_collected_is_not_asked_for() -> None:
+def test_collected_version_is_rejected_without_a_store_request() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         await write(client, b"k", value=b"v")
@@ -159,15 +159,18 @@ def test_a_version_known_to_be_collected_is_not_asked_for() -> None:
         assert await (await client.begin(version=safe_point)).get(b"k") == b"v"
         await client.regions.background.wait_idle()
         attempts = client.regions.attempts.copy()
-        with pytest.raises(Definite) as refused:
+        with pytest.raises(Definite) as rejected:
             await client.begin(version=old_version)
-        assert refused.value.code == "collected"
+        assert rejected.value.code == "collected"
         assert client.regions.attempts == attempts
 
     on_cluster(main, **COLLECTING)
 
 
-def test_a_life_must_be_longer_than_a_transactions() -> None:
+def test_gc_life_time_must_exceed_the_transaction_time_limit() -> None:
     txn_client = client(Scripted(lambda node, request: None))
-    with pytest.raises(RequestError, match="after 30 s, and a transaction may last 30 s"):
+    with pytest.raises(
+        RequestError,
+        match=r"life time \(30 s\) must be longer than the transaction time limit \(30 s\)",
+    ):
         GarbageDriver(txn_client, life_s=30.0)

@@ -1,4 +1,4 @@
-"""Group commit: who is in a group, who is expelled, and a coordinator that dies at each step."""
+"""Group commit: membership, expulsion, and coordinator crashes at each step."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from .simulated import Cluster, on_cluster
 GROUP = TxnOptions(commit_path="group", lock_ttl_ms=60, on_conflict="fail")
 MEMBERS = 6
 MEMBER_STEPS = ("after-begin", "before-lock", "after-lock", "before-rollback")
-"""Steps that each member reaches by itself."""
+"""The steps that members reach individually rather than as a group."""
 
 
 class Scene:
-    """Four regions without faults, and clients with one coordinator."""
+    """Four healthy regions, and clients that share one coordinator."""
 
     def __init__(self, cluster: Cluster, options: dict[str, Any]) -> None:
         self.cluster = cluster
@@ -33,7 +33,7 @@ class Scene:
         return self.cluster.client(coordinator=coordinator, **self.options)
 
     async def begin(self, *keys: bytes, hook: Any = None) -> Transaction:
-        """A member with a client of its own, which writes its start_ts to ``keys``."""
+        """Begin a member on a separate client, and write its start_ts to ``keys``."""
         client = self.client(coordinator=self.first_client.coordinator)
         txn = await client.begin(GROUP, hook=hook)
         for key in keys:
@@ -41,7 +41,7 @@ class Scene:
         return txn
 
     async def outcomes(self, *members: Transaction) -> list[str]:
-        """How each commit ended."""
+        """Commit the members concurrently and return their outcomes."""
         results = await asyncio.gather(
             *(member.commit() for member in members), return_exceptions=True
         )
@@ -53,7 +53,7 @@ class Scene:
         ]
 
     async def committed_keys(self, *members: Transaction) -> list[int]:
-        """How many keys of each member are committed, after all locks were resolved."""
+        """Return how many of each member's keys are committed once all locks are resolved."""
         reader, values = self.client(), dict[bytes, bytes | None]()
         for key in sorted({key for txn in members for key in txn._state.mutations}):
             values[key] = await (await reader.begin()).get(key)  # a new reader for each key
@@ -69,7 +69,7 @@ class Scene:
 
 
 def run_scene(main: Any, **options: Any) -> Any:
-    """The result of ``main``; ``options`` are those of the clients."""
+    """Run ``main`` with a scene. ``options`` are passed to the clients."""
 
     async def split_and_run(cluster: Cluster) -> Any:
         await cluster.split(b"b", b"c", b"d")
@@ -79,11 +79,11 @@ def run_scene(main: Any, **options: Any) -> Any:
 
 
 def keys_of(number: int) -> tuple[bytes, ...]:
-    """A key in each region."""
+    """Return one key in each region."""
     return tuple(b"%c/%d" % (letter, number) for letter in b"abcd")
 
 
-def test_a_group_has_one_start_one_commit_and_one_primary() -> None:
+def test_members_share_start_timestamp_commit_timestamp_and_primary() -> None:
     async def main(scene: Scene) -> None:
         members = [await scene.begin(*keys_of(n)) for n in range(MEMBERS)]
         assert await scene.outcomes(*members) == ["ok"] * MEMBERS
@@ -103,7 +103,7 @@ def test_a_group_has_one_start_one_commit_and_one_primary() -> None:
     run_scene(main)
 
 
-def test_who_shares_a_key_waits_for_a_later_group_and_finds_the_conflict() -> None:
+def test_member_with_a_shared_key_waits_for_the_next_group_and_conflicts() -> None:
     async def main(scene: Scene) -> None:
         first, second = await scene.begin(b"a", b"c"), await scene.begin(b"c", b"d")
         blind = await scene.begin(b"b")
@@ -115,9 +115,7 @@ def test_who_shares_a_key_waits_for_a_later_group_and_finds_the_conflict() -> No
     run_scene(main)
 
 
-def test_a_group_begins_when_the_last_one_ends_or_enough_wait_or_one_has_waited_enough() -> (
-    None
-):
+def test_group_starts_when_idle_or_full_or_after_the_wait_limit() -> None:
     async def main(scene: Scene, wait_s: float) -> tuple[int, int, float]:
         may_commit = asyncio.Event()
 
@@ -148,7 +146,7 @@ def test_a_group_begins_when_the_last_one_ends_or_enough_wait_or_one_has_waited_
     ] == (3, 3)
 
 
-def test_pessimistic_and_large_transactions_commit_by_themselves() -> None:
+def test_pessimistic_and_large_transactions_commit_separately() -> None:
     async def main(scene: Scene) -> None:
         large = await scene.begin(*(b"a/%03d" % n for n in range(65)))
         client = scene.client(coordinator=scene.first_client.coordinator)
@@ -162,7 +160,11 @@ def test_pessimistic_and_large_transactions_commit_by_themselves() -> None:
 
 
 async def _with_expelled(scene: Scene, hook: Any) -> tuple[list[Transaction], Transaction]:
-    """Members: one has a conflict, one has a conflict with the group's start only, one meets a lock."""
+    """Create members, including three that the group must expel.
+
+    One has a write conflict, one conflicts only with the group's start_ts, and one is blocked by a
+    lock.
+    """
     members = [await scene.begin(*keys_of(n), hook=hook) for n in range(MEMBERS - 2)]
     overtaken = await scene.begin(b"b/hot", b"d/cold")
     writer = await scene.client().begin()
@@ -185,7 +187,7 @@ async def _with_expelled(scene: Scene, hook: Any) -> tuple[list[Transaction], Tr
     return [*members, overtaken, overlapping, blocked], abandoned
 
 
-def test_who_is_in_the_way_is_expelled_and_the_rest_goes_on() -> None:
+def test_conflicting_members_are_expelled_and_the_rest_commit() -> None:
     async def main(scene: Scene) -> None:
         members, abandoned = await _with_expelled(scene, None)
         outcomes = await scene.outcomes(*members)
@@ -201,8 +203,8 @@ def test_who_is_in_the_way_is_expelled_and_the_rest_goes_on() -> None:
     run_scene(main)
 
 
-def test_a_group_that_is_given_up_leaves_those_alone_who_were_expelled_before() -> None:
-    """These are already committing alone."""
+def test_aborting_a_group_does_not_affect_members_that_were_already_expelled() -> None:
+    """Expelled members are already committing separately."""
 
     async def main(scene: Scene) -> None:
         async def slow(step: str, txn: Any) -> None:
@@ -232,8 +234,10 @@ DURABLE = ("after-commit-primary", "before-commit-secondaries", "after-commit-se
 
 @pytest.mark.parametrize("step", [one for one in get_args(Step) if one not in MEMBER_STEPS])
 @pytest.mark.parametrize("pause_s", [0.0, 0.7], ids=["dies", "sleeps"])
-def test_a_coordinator_that_dies_or_sleeps_at_a_step(step: str, pause_s: float) -> None:
-    """Each member is committed completely or not at all; "ok" and definite failures are final."""
+def test_members_stay_atomic_if_the_coordinator_crashes_or_pauses(
+    step: str, pause_s: float
+) -> None:
+    """Each member commits completely or not at all, and its reported outcome is correct."""
 
     async def main(scene: Scene) -> None:
         reached: list[str] = []
@@ -247,7 +251,7 @@ def test_a_coordinator_that_dies_or_sleeps_at_a_step(step: str, pause_s: float) 
 
         members, _ = await _with_expelled(scene, hook)
         commits = asyncio.create_task(scene.outcomes(*members))
-        if pause_s:  # a reader meets its locks, which have expired
+        if pause_s:  # a reader encounters the group's expired locks
             await asyncio.sleep(pause_s / 2)
             await (await scene.client().begin()).scan()
         outcomes = await commits
@@ -267,7 +271,7 @@ def test_a_coordinator_that_dies_or_sleeps_at_a_step(step: str, pause_s: float) 
     run_scene(main)
 
 
-def test_a_member_that_is_cancelled_takes_nobody_with_it() -> None:
+def test_canceling_a_member_does_not_affect_the_others() -> None:
     async def main(scene: Scene) -> None:
         members = [await scene.begin(*keys_of(n)) for n in range(3)]
         tasks = [asyncio.create_task(member.commit()) for member in members]
@@ -283,8 +287,8 @@ def test_a_member_that_is_cancelled_takes_nobody_with_it() -> None:
 
 
 @pytest.mark.parametrize("loop_iterations", [*range(6), 50])
-def test_closing_the_coordinator_leaves_nobody_waiting(loop_iterations: int) -> None:
-    """At any iteration of the event loop: before the group begins, as it begins, while it runs."""
+def test_closing_the_coordinator_unblocks_all_members(loop_iterations: int) -> None:
+    """Close before the group starts, as it starts and while it runs."""
 
     async def main(scene: Scene) -> None:
         members = [await scene.begin(*keys_of(n)) for n in range(3)]
@@ -301,8 +305,8 @@ def test_closing_the_coordinator_leaves_nobody_waiting(loop_iterations: int) -> 
     run_scene(main)
 
 
-def test_nobody_waits_for_each_group_in_turn() -> None:
-    """All write the same key, and no store answers."""
+def test_member_times_out_instead_of_waiting_behind_every_group() -> None:
+    """All members write the same key, and no store responds."""
 
     async def main(scene: Scene) -> None:
         members = [await scene.begin(b"a") for _ in range(MEMBERS)]

@@ -1,4 +1,4 @@
-"""Timestamps in batches, and the search for the placement driver's leader."""
+"""Timestamp batching, and discovery of the placement driver's leader."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .scripted import NODES, Scripted
 
 
 class Members(Scripted):
-    """A client of PD members that answer by the script; without a script they answer as leaders."""
+    """A client of scripted PD members. Without a script, every member acts as the leader."""
 
     def __init__(self, script: Any = None) -> None:
         super().__init__(lambda node, request: None, pd=script)
@@ -27,7 +27,7 @@ class Members(Scripted):
         return await self.client.timestamp(budget)
 
 
-def test_callers_at_one_time_share_a_request_and_each_gets_its_own() -> None:
+def test_concurrent_callers_share_a_request_and_get_distinct_timestamps() -> None:
     members = Members()
 
     async def ask(delay_s: float) -> int:
@@ -39,11 +39,11 @@ def test_callers_at_one_time_share_a_request_and_each_gets_its_own() -> None:
 
     assert len(set(members.run(main()))) == 6
     assert [request.count for _, _, request in members.pd_requests] == [1, 4, 1]
-    # Callers that came during the first request got timestamps of the second one.
+    # Callers that arrived during the first request were served by the second.
     assert members.pd_requests[1][0] >= 0.0008
 
 
-def test_a_timestamp_is_of_a_request_sent_after_it_was_asked_for() -> None:
+def test_timestamp_comes_from_a_request_sent_after_the_call() -> None:
     members = Members()
 
     async def ask(delay_s: float) -> None:
@@ -59,7 +59,7 @@ def test_a_timestamp_is_of_a_request_sent_after_it_was_asked_for() -> None:
     assert len(members.pd_requests) < 80
 
 
-def test_the_leader_is_found() -> None:
+def test_leader_is_discovered_and_cached() -> None:
     def script(node: str, request: Any) -> Any:
         if isinstance(request, pd.GetMembers):
             return pd.GetMembersReply((), "n3")
@@ -73,17 +73,17 @@ def test_the_leader_is_found() -> None:
     assert [node for _, node, _ in members.pd_requests] == ["n1", "n2", "n3", "n3"]
 
 
-def test_a_named_leader_is_asked_at_once() -> None:
+def test_leader_hint_is_followed_immediately() -> None:
     def script(node: str, request: Any) -> Any:
-        refusal = pd.TsoReply(error=pd_types.PdNotLeader("n2"))
-        return pd.TsoReply(7, 1, 1) if node == "n2" else refusal
+        error_reply = pd.TsoReply(error=pd_types.PdNotLeader("n2"))
+        return pd.TsoReply(7, 1, 1) if node == "n2" else error_reply
 
     members = Members(script)
     members.run(members.timestamp())
     assert [when for when, _, _ in members.pd_requests] == [0.0, 0.001]
 
 
-def test_who_waits_longest_for_a_timestamp_is_not_held_up_by_the_hasty() -> None:
+def test_one_callers_deadline_does_not_fail_the_rest_of_the_batch() -> None:
     def script(node: str, request: Any) -> Any:
         if isinstance(request, pd.GetMembers):
             return pd.GetMembersReply((), "n1")
@@ -101,7 +101,7 @@ def test_who_waits_longest_for_a_timestamp_is_not_held_up_by_the_hasty() -> None
     assert patient == (7 << 18) + 9
 
 
-def test_an_error_for_good_is_told() -> None:
+def test_non_retryable_error_is_raised() -> None:
     members = Members(lambda node, request: pd.TsoReply(error=pd_types.ClusterMismatch(1, 2)))
     with pytest.raises(PdFailed, match="pd-refused"):
         members.run(members.timestamp())

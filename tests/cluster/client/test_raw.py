@@ -1,4 +1,4 @@
-"""Raw operations: the outcome by each answer, routing, and regions that change."""
+"""Raw operations: the outcome of each response, routing, and changing regions."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.bugs import with_bugs
 from splitbrain.cluster.client.options import ClientOptions
-from splitbrain.cluster.client.outcome import Fate, judge
+from splitbrain.cluster.client.outcome import Fate, classify_attempt
 from splitbrain.cluster.client.raw import RawClient, RawOptions, Route
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.messages.region import Epoch, Region, ReplicaRead
@@ -76,8 +76,10 @@ def reply_with(request, error):
         *((code, error, Fate.RETRY, Fate.UNKNOWN) for code, error in NO_ANSWER.items()),
     ],
 )
-def test_the_table_of_outcomes(request_, code, error, read, write):
-    outcome = judge(request_, reply_with(request_, error))
+def test_each_response_is_classified_as_in_the_outcome_table(
+    request_, code, error, read, write
+):
+    outcome = classify_attempt(request_, reply_with(request_, error))
     assert (outcome.fate, outcome.code) == (read if request_ is READ else write, code)
 
 
@@ -87,21 +89,27 @@ def test_every_region_error_is_in_the_table():
     assert tested == set(m.RegionError.__args__)
 
 
-def test_an_answer_of_another_kind_says_nothing_about_a_write():
-    assert judge(WRITE, m.RawGetReply()).fate is Fate.UNKNOWN
-    assert judge(WRITE, None).fate is Fate.UNKNOWN
-    assert judge(READ, m.RawPutReply()).fate is Fate.RETRY
+def test_response_of_the_wrong_type_leaves_a_write_unknown():
+    assert classify_attempt(WRITE, m.RawGetReply()).fate is Fate.UNKNOWN
+    assert classify_attempt(WRITE, None).fate is Fate.UNKNOWN
+    assert classify_attempt(READ, m.RawPutReply()).fate is Fate.RETRY
 
 
-def test_against_another_tikv_two_refusals_are_not_trusted():
+def test_stale_command_and_region_not_found_are_unknown_without_trust_refusals():
     for error in (m.StaleCommand(), m.RegionNotFound()):
-        assert judge(WRITE, reply_with(WRITE, error), trust_refusals=False).fate is Fate.UNKNOWN
-        assert judge(READ, reply_with(READ, error), trust_refusals=False).fate is Fate.RETRY
-    outcome = judge(WRITE, reply_with(WRITE, m.NotLeader()), trust_refusals=False)
+        assert (
+            classify_attempt(WRITE, reply_with(WRITE, error), trust_refusals=False).fate
+            is Fate.UNKNOWN
+        )
+        assert (
+            classify_attempt(READ, reply_with(READ, error), trust_refusals=False).fate
+            is Fate.RETRY
+        )
+    outcome = classify_attempt(WRITE, reply_with(WRITE, m.NotLeader()), trust_refusals=False)
     assert outcome.fate is Fate.RETRY
 
 
-def test_a_cas_mismatch_is_definite_and_tells_what_was_seen():
+def test_cas_mismatch_is_definite_and_reports_the_observed_value():
     network = Scripted(in_order(m.RawCasReply(False, b"x")))
     with pytest.raises(Definite) as error:
         network.run(client(network).cas(b"k", b"v", b"w"))
@@ -109,7 +117,7 @@ def test_a_cas_mismatch_is_definite_and_tells_what_was_seen():
 
 
 @pytest.mark.parametrize("lost", [TimeoutError(), EOFError()])
-def test_a_write_is_never_sent_again_after_it_may_have_arrived(lost):
+def test_write_is_never_retried_after_it_may_have_arrived(lost):
     network = Scripted(in_order(lost, m.RawPutReply()))
     with pytest.raises(Undetermined):
         network.run(client(network).put(b"k", b"v"))
@@ -117,13 +125,13 @@ def test_a_write_is_never_sent_again_after_it_may_have_arrived(lost):
 
 
 @pytest.mark.parametrize("lost", [TimeoutError(), EOFError()])
-def test_a_read_is_sent_again_elsewhere(lost):
+def test_read_is_retried_on_another_node(lost):
     network = Scripted(in_order(lost, m.RawGetReply(b"v")))
     assert network.run(client(network).get(b"k")) == b"v"
     assert network.nodes == ["n1", "n2"]
 
 
-def test_refusals_until_the_deadline_are_a_definite_no():
+def test_rejections_until_the_deadline_are_a_definite_failure():
     network = Scripted(in_order(m.RawPutReply(m.NotLeader())))
     with pytest.raises(Definite) as error:
         network.run(client(network, op_timeout_s=1.0).put(b"k", b"v"))
@@ -131,18 +139,18 @@ def test_refusals_until_the_deadline_are_a_definite_no():
     assert set(network.nodes) == set(NODES)
     assert 0.975 <= network.loop.time() < 1.01
     assert min(network.timeouts) > 0.025
-    assert len(network.sent) < 20  # it backs off
+    assert len(network.sent) < 20  # the client backs off
 
 
-def test_one_unknown_end_after_many_refusals_is_undetermined():
-    refused = m.RawPutReply(m.NotLeader())
-    network = Scripted(in_order(refused, ConnectionError(), refused, TimeoutError()))
+def test_timeout_after_several_rejections_is_undetermined():
+    rejected = m.RawPutReply(m.NotLeader())
+    network = Scripted(in_order(rejected, ConnectionError(), rejected, TimeoutError()))
     with pytest.raises(Undetermined, match="timeout"):
         network.run(client(network).put(b"k", b"v"))
     assert len(network.sent) == 4
 
 
-def test_a_read_without_answer_fails_at_the_deadline():
+def test_unanswered_read_fails_at_the_deadline():
     network = Scripted(in_order(TimeoutError()))
     with pytest.raises(Definite) as error:
         network.run(client(network, op_timeout_s=2.0).get(b"k"))
@@ -151,23 +159,23 @@ def test_a_read_without_answer_fails_at_the_deadline():
     assert network.timeouts[0] == 0.5
 
 
-def test_a_write_waits_for_its_one_answer_until_the_deadline():
+def test_write_waits_for_its_response_until_the_deadline():
     network = Scripted(in_order(m.RawPutReply(m.ServerIsBusy()), m.RawPutReply()))
     network.run(client(network, op_timeout_s=2.0).put(b"k", b"v"))
     assert network.timeouts[0] == 2.0
     assert 1.9 < network.timeouts[1] < 2.0
-    assert network.nodes == ["n1", "n1"]  # busy: it tries the same node again after a while
+    assert network.nodes == ["n1", "n1"]  # a busy node is retried after a backoff
     assert len(network.sleeps) == 1
 
 
-def test_an_operation_without_time_is_too_late():
+def test_operation_with_no_time_left_fails_without_being_sent():
     network = Scripted(in_order(m.RawPutReply()))
     with pytest.raises(Definite, match="too-late"):
         network.run(client(network, op_timeout_s=0.0).put(b"k", b"v"))
     assert network.sent == []
 
 
-def test_timeout_is_fail_calls_an_unknown_write_failed():
+def test_timeout_is_fail_bug_reports_an_unknown_write_as_failed():
     for bugs, kind in (((), Undetermined), (("timeout-is-fail",), Definite)):
         network = Scripted(in_order(TimeoutError()))
         session = client(network, bugs=bugs)
@@ -180,7 +188,7 @@ def test_timeout_is_fail_calls_an_unknown_write_failed():
 
 
 def leader_script(leader, hints=None):
-    """Nodes that know the leader; ``leader`` is a list whose only item may change."""
+    """Script nodes that redirect to the leader. ``leader`` is a list, so it can be changed."""
 
     def answer(node, request):
         if node in leader:
@@ -198,28 +206,28 @@ def get_times(network, session, count):
     network.run(run())
 
 
-def test_a_hint_is_followed_at_once_and_remembered_for_a_while():
+def test_leader_hint_is_followed_immediately_and_cached_temporarily():
     network = Scripted(leader_script(["n3"]))
     session = client(network, op_timeout_s=2.0)
     get_times(network, session, 3)
     assert network.nodes == ["n1", "n3", "n3", "n3"]
     assert network.sleeps == []
-    network.run(asyncio.sleep(1))  # longer than the leader is remembered
+    network.run(asyncio.sleep(1))  # longer than the leader is cached
     get_times(network, session, 2)
     assert network.nodes[4:] == ["n1", "n3", "n3"]
 
 
-def test_a_session_goes_back_to_its_own_node_though_it_is_a_deposed_leader():
+def test_client_keeps_using_its_bound_node_even_if_it_is_a_deposed_leader():
     network = Scripted(leader_script(["n1"]))
     session = client(network)
     get_times(network, session, 2)
-    network.script = leader_script(["n1", "n2"])  # n2 was elected; n1 does not know
+    network.script = leader_script(["n1", "n2"])  # n2 was elected, but n1 still acts as leader
     network.run(asyncio.sleep(2))
     get_times(network, session, 3)
     assert network.nodes == ["n1"] * 5
 
 
-def test_always_starts_at_home_and_leader_cache_never_goes_back():
+def test_always_starts_at_the_bound_node_and_leader_cache_never_returns_to_it():
     network = Scripted(leader_script(["n3"]))
     get_times(network, client(network, prefer="always"), 2)
     assert network.nodes == ["n1", "n3", "n1", "n3"]
@@ -231,14 +239,14 @@ def test_always_starts_at_home_and_leader_cache_never_goes_back():
     assert network.nodes == ["n1", "n3", "n3"]
 
 
-def test_nodes_that_name_each_other_are_not_asked_in_a_tight_loop():
+def test_redirect_loop_backs_off():
     network = Scripted(leader_script(["none"], {"n1": "n2", "n2": "n1", "n3": "n1"}))
     with pytest.raises(Definite, match="no-leader"):
         get_times(network, client(network, op_timeout_s=2.0), 1)
     assert len(network.sent) < 60
 
 
-def test_a_node_that_hangs_is_left_alone_for_a_while():
+def test_hanging_node_is_avoided_temporarily():
     network = Scripted(in_order(TimeoutError(), m.RawGetReply(b"v")))
     session = client(network)
     with pytest.raises(Undetermined):
@@ -247,7 +255,7 @@ def test_a_node_that_hangs_is_left_alone_for_a_while():
     assert network.nodes == ["n1", "n2", "n2"]
 
 
-def test_a_dead_own_node_is_left_for_the_known_leader():
+def test_route_falls_back_from_the_bound_node_to_the_cached_leader():
     route = Route(NODES, "n1", prefer="bound", forget_ns=10)
     route.record_leader("n3", 0)
     assert route.first_node(5) == "n3"
@@ -257,10 +265,10 @@ def test_a_dead_own_node_is_left_for_the_known_leader():
     assert route.next_node("n1", "n9", 20) == "n2"  # an unknown node
 
 
-def test_wrong_options_are_named():
+def test_invalid_options_are_named_in_the_error():
     with pytest.raises(RequestError, match="n7"):
         client(Scripted(None), node="n7")
-    with pytest.raises(RequestError, match="known: bound, always, leader-cache"):
+    with pytest.raises(RequestError, match="expected one of bound, always, leader-cache"):
         client(Scripted(None), prefer="random")
 
 
@@ -268,7 +276,7 @@ def test_wrong_options_are_named():
 
 
 def two_regions(script, **options):
-    """A client of two regions, cut at m."""
+    """Create a client for two regions, split at "m"."""
     network = Scripted(script)
     network.pd_regions = lambda: tuple(
         Region(number, start, end, Epoch(), PEERS)
@@ -291,14 +299,14 @@ def two_regions(script, **options):
         ((m.RawBatchPutReply(), TimeoutError()), Undetermined, "timeout"),
     ],
 )
-def test_a_batch_of_which_a_part_fails(answers, error, code):
+def test_failed_batch_is_definite_only_if_no_region_applied_it(answers, error, code):
     session, network = two_regions(in_order(*answers))
     with pytest.raises(error, match=code):
         network.run(session.batch_put([(b"x", b"1"), (b"a", b"1")]))
     assert len(network.sent) == len(answers)
 
 
-def test_the_own_node_is_asked_first_in_each_region():
+def test_bound_node_is_tried_first_in_each_region():
     def answer(node, request):
         leader = {1: "n2", 2: "n3"}[request.context.region_id]
         return m.RawPutReply(None if node == leader else m.NotLeader(leader))
@@ -313,7 +321,7 @@ def test_the_own_node_is_asked_first_in_each_region():
     assert network.nodes == ["n3", "n2", "n3", "n2"]
 
 
-def test_reads_of_followers_are_served_by_the_own_node():
+def test_follower_reads_go_to_the_bound_node():
     def answer(node, request):
         if isinstance(request, m.RawGet):
             return m.RawGetReply(b"v")
@@ -333,8 +341,8 @@ def test_reads_of_followers_are_served_by_the_own_node():
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_operations_while_regions_are_split(seed):
-    """Several tasks, each with its own keys.  Oracle: a dict of what the task has written."""
+def test_operations_are_correct_while_regions_split(seed):
+    """Each task uses separate keys and checks its reads against a dict of its writes."""
 
     async def task(session, suffix, rng):
         keys, model = [key + suffix for key in KEYS], {}

@@ -1,4 +1,4 @@
-"""The region cache against a simple model, and backoff."""
+"""Tests of backoff, and of the region cache against a simple model."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def waits(kind: str, count: int, *, seed: int = 1, **policy: Any) -> list[float]
 
 @pytest.mark.parametrize("kind", BACKOFF_KINDS)
 @pytest.mark.parametrize(("jitter", "least_share"), [("equal", 0.5), ("full", 0.0)])
-def test_steps_grow_up_to_a_cap_and_jitter_keeps_within_them(
+def test_steps_grow_to_a_cap_and_jitter_stays_within_them(
     kind: str, jitter: Any, least_share: float
 ) -> None:
     steps = waits(kind, 12, jitter="none")
@@ -48,12 +48,12 @@ def test_steps_grow_up_to_a_cap_and_jitter_keeps_within_them(
     assert jittered != waits(kind, 12, jitter=jitter, seed=2)
 
 
-def test_policies() -> None:
+def test_policy_sets_growth_and_scale() -> None:
     assert waits("busy", 3, jitter="none", growth=1.0) == [0.2, 0.2, 0.2]
     assert waits("region-miss", 3, scale=10.0) == [0.02, 0.04, 0.08]
 
 
-def test_patience_ends_at_its_deadline_and_tells_what_took_the_time() -> None:
+def test_budget_ends_at_its_deadline_and_reports_the_main_cause() -> None:
     network = Scripted(in_order(None))
 
     async def main() -> str:
@@ -69,14 +69,14 @@ def test_patience_ends_at_its_deadline_and_tells_what_took_the_time() -> None:
     assert network.loop.time() == pytest.approx(1)
 
 
-def test_patience_ends_when_its_budget_is_slept() -> None:
+def test_budget_ends_when_its_backoff_time_is_used_up() -> None:
     network = Scripted(in_order(None))
 
     async def main() -> float:
         budget = RetryBudget(
             network, Backoff(Random(1).stream("x")), timeout_s=900, budget_s=1.0
         )
-        await asyncio.sleep(100)  # waiting for answers costs no backoff budget
+        await asyncio.sleep(100)  # waiting for responses does not use the backoff budget
         forked_budget = budget.fork()
         while forked_budget.slept_s < 1.0:
             await forked_budget.pause("lock-fast", "lock-timeout")
@@ -106,8 +106,8 @@ def drawn_regions(draw: Any) -> Region:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(drawn_regions(), max_size=12))
-def test_the_cache_against_a_list(regions: list[Region]) -> None:
-    """Oracle: a list; a newer region in it refuses the new one, overlapping older ones are removed."""
+def test_cache_matches_a_list_model(regions: list[Region]) -> None:
+    """In the model, a newer region blocks an insertion, and older overlaps are evicted."""
     cache, expected_regions = RegionCache(), list[Region]()
 
     def overlap(cached: Region, new_region: Region) -> bool:
@@ -115,7 +115,7 @@ def test_the_cache_against_a_list(regions: list[Region]) -> None:
         return low and (not new_region.end or new_region.end > cached.start)
 
     for region in regions:
-        refused = any(
+        rejected = any(
             (overlap(cached, region) or cached.id == region.id)
             and (
                 cached.epoch.version > region.epoch.version
@@ -126,8 +126,8 @@ def test_the_cache_against_a_list(regions: list[Region]) -> None:
             )
             for cached in expected_regions
         )
-        assert cache.insert(region, None, 0) is not refused
-        if not refused:
+        assert cache.insert(region, None, 0) is not rejected
+        if not rejected:
             expected_regions = [
                 cached
                 for cached in expected_regions
@@ -150,7 +150,7 @@ def test_the_cache_against_a_list(regions: list[Region]) -> None:
             assert (found and found.region) == (expected[0] if expected else None)
 
 
-def test_what_is_not_used_is_forgotten() -> None:
+def test_idle_entry_expires() -> None:
     cache = RegionCache(idle_s=10)
     cache.insert(Region(1), None, 0)
     assert cache.find(b"a", 9 * 10**9)
@@ -158,7 +158,7 @@ def test_what_is_not_used_is_forgotten() -> None:
     assert cache.find(b"a", 29 * 10**9) is None
 
 
-def test_a_failed_store_leads_nothing() -> None:
+def test_store_failure_invalidates_the_regions_that_it_led() -> None:
     cache = RegionCache()
     peers = (Peer(11, 1), Peer(12, 2))
     cache.insert(Region(1, b"", b"m", Epoch(), peers), peers[0], 0)
@@ -170,7 +170,7 @@ def test_a_failed_store_leads_nothing() -> None:
     assert cache.find(b"a", 0)  # PD has no newer region
 
 
-def test_stores_by_node() -> None:
+def test_store_on_a_node_is_the_newest_one() -> None:
     cache = RegionCache()
     cache.put_stores([StoreMeta(1, "n1"), StoreMeta(4, "n1"), StoreMeta(2, "n2")])
     store = cache.store_on("n1")
@@ -180,9 +180,10 @@ def test_stores_by_node() -> None:
     assert cache.store(4) is None
 
 
-def test_wrong_options_are_named() -> None:
+def test_invalid_options_are_named_in_the_error() -> None:
     with pytest.raises(
-        RequestError, match="known: plain, by-region, parallel, async, one-phase, group"
+        RequestError,
+        match="expected one of plain, by-region, parallel, async, one-phase, group",
     ):
         TxnOptions(commit_path="2pc")  # type: ignore[arg-type]
     with pytest.raises(RequestError, match="lock_ttl_ms"):

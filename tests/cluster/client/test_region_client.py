@@ -1,4 +1,4 @@
-"""Sending to regions: the next peer, the cached region and the backoff after each refusal."""
+"""How each region error affects the choice of peer, the region cache and the backoff."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ GET = Get(b"a", 5)
 COMMIT = Commit((b"a",), 5, 6)
 
 
-def refusal(error: Any) -> GetReply:
+def error_reply(error: Any) -> GetReply:
     return GetReply(region_error=error)
 
 
@@ -43,30 +43,30 @@ def ask(
 
 NEWER = Region(1, b"", encode_key(b"b"), Epoch(1, 3), PEERS)
 CASES = {
-    "told leader": (m.NotLeader("n3"), ["n1", "n3"], False, False),
-    "no leader told": (m.NotLeader(), ["n1", "n2"], True, False),
-    "it names itself": (m.NotLeader("n1"), ["n1", "n2"], True, False),
+    "leader hint": (m.NotLeader("n3"), ["n1", "n3"], False, False),
+    "no leader hint": (m.NotLeader(), ["n1", "n2"], True, False),
+    "hint to itself": (m.NotLeader("n1"), ["n1", "n2"], True, False),
     "newer region": (m.EpochNotMatch(regions=(NEWER,)), ["n1", "n1"], False, False),
-    "no region told": (m.EpochNotMatch(), ["n1", "n1"], True, True),
-    "we know a newer one": (
+    "epoch mismatch without regions": (m.EpochNotMatch(), ["n1", "n1"], True, True),
+    "store is behind": (
         m.EpochNotMatch(regions=(Region(1, b"", b"", Epoch(1, 1), PEERS),)),
         ["n1", "n1"],
         True,
         False,
     ),
-    "not here": (m.RegionNotFound(1), ["n1", "n1"], True, True),
-    "not its key": (m.KeyNotInRegion(), ["n1", "n1"], True, True),
-    "not its peer": (m.PeerNotMatch(), ["n1", "n1"], True, True),
-    "not its store": (m.StoreNotMatch(), ["n1", "n1"], True, True),
-    "term over": (m.StaleCommand(), ["n1", "n1"], False, False),
+    "region not found": (m.RegionNotFound(1), ["n1", "n1"], True, True),
+    "key not in region": (m.KeyNotInRegion(), ["n1", "n1"], True, True),
+    "peer mismatch": (m.PeerNotMatch(), ["n1", "n1"], True, True),
+    "store mismatch": (m.StoreNotMatch(), ["n1", "n1"], True, True),
+    "stale command": (m.StaleCommand(), ["n1", "n1"], False, False),
     "busy": (m.ServerIsBusy(), ["n1", "n1"], True, False),
-    "no max ts": (m.MaxTimestampNotSynced(), ["n1", "n1"], True, False),
-    "no snapshot": (m.RegionNotInitialized(), ["n1", "n1"], True, False),
-    "no index": (m.ReadIndexNotReady(), ["n1", "n1"], True, False),
+    "max ts not synced": (m.MaxTimestampNotSynced(), ["n1", "n1"], True, False),
+    "region not initialized": (m.RegionNotInitialized(), ["n1", "n1"], True, False),
+    "read index not ready": (m.ReadIndexNotReady(), ["n1", "n1"], True, False),
     "merging": (m.ProposalInMergingMode(), ["n1", "n1"], True, False),
-    "no data": (m.DataIsNotReady(), ["n1", "n1"], False, False),
-    "fate unknown": (m.UndeterminedResult(), ["n1", "n1"], True, False),
-    "a word not known": (m.OtherError("?"), ["n1", "n1"], True, False),
+    "data not ready": (m.DataIsNotReady(), ["n1", "n1"], False, False),
+    "undetermined result": (m.UndeterminedResult(), ["n1", "n1"], True, False),
+    "unrecognized error": (m.OtherError("?"), ["n1", "n1"], True, False),
     "refused": (ConnectionError(), ["n1", "n2"], False, False),
     "lost": (EOFError(), ["n1", "n2"], False, False),
     "silent": (TimeoutError(), ["n1", "n2"], False, False),
@@ -74,17 +74,17 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_reactions(case: str) -> None:
-    error, nodes, waits, looks_up = CASES[case]
-    answer = error if isinstance(error, Exception) else refusal(error)
+def test_error_leads_to_the_expected_peer_backoff_and_lookup(case: str) -> None:
+    error, nodes, waits, repeats_lookup = CASES[case]
+    answer = error if isinstance(error, Exception) else error_reply(error)
     network = Scripted(in_order(answer, OK))
     assert ask(network) is OK
     assert network.nodes == nodes
     assert bool(network.sleeps) is waits
-    look_ups = [
+    lookups = [
         request for _, _, request in network.pd_requests if isinstance(request, GetRegion)
     ]
-    assert len(look_ups) == 1 + looks_up
+    assert len(lookups) == 1 + repeats_lookup
 
 
 def test_every_region_error_has_a_reaction() -> None:
@@ -92,8 +92,8 @@ def test_every_region_error_has_a_reaction() -> None:
     assert tested >= set(m.RegionError.__args__)
 
 
-def test_what_a_newer_region_tells_is_believed() -> None:
-    network = Scripted(in_order(refusal(m.EpochNotMatch(regions=(NEWER,))), OK))
+def test_newer_region_in_an_error_is_used_for_the_retry() -> None:
+    network = Scripted(in_order(error_reply(m.EpochNotMatch(regions=(NEWER,))), OK))
     ask(network)
     context = network.sent[1][1].context
     assert (context.region_id, context.version, context.store_id, context.peer_id) == (
@@ -105,7 +105,7 @@ def test_what_a_newer_region_tells_is_believed() -> None:
 
 
 @pytest.mark.parametrize("error", [m.EntryTooLarge(), m.MismatchMode("raw")])
-def test_what_no_retry_helps_is_told_at_once(error: Any) -> None:
+def test_non_retryable_error_is_raised_immediately(error: Any) -> None:
     network = Scripted(in_order(CommitReply(region_error=error)))
     with pytest.raises(Definite):
         ask(network, COMMIT)
@@ -126,7 +126,7 @@ def test_what_no_retry_helps_is_told_at_once(error: Any) -> None:
         (CommitReply(region_error=m.ServerIsBusy()), ""),
     ],
 )
-def test_doubt(answer: Any, code: str) -> None:
+def test_delivery_records_attempts_with_an_unknown_outcome(answer: Any, code: str) -> None:
     delivery = Delivery()
     with pytest.raises(RetriesExhausted):
         ask(Scripted(in_order(answer)), COMMIT, delivery)
@@ -136,7 +136,7 @@ def test_doubt(answer: Any, code: str) -> None:
     assert (delivery.undetermined_code, delivery.ever_undetermined) == ("", bool(code))
 
 
-def test_another_tikv_is_not_trusted_when_it_says_stale_command() -> None:
+def test_stale_command_is_undetermined_without_trust_refusals() -> None:
     delivery = Delivery()
     stale = CommitReply(region_error=m.StaleCommand())
     network = Scripted(in_order(stale, CommitReply(region_error=m.ServerIsBusy())))
@@ -145,7 +145,7 @@ def test_another_tikv_is_not_trusted_when_it_says_stale_command() -> None:
     assert delivery.undetermined_code == "stale-command"
 
 
-def test_a_request_sent_again_after_doubt_says_so() -> None:
+def test_retry_after_an_unknown_outcome_sets_is_retry() -> None:
     network = Scripted(in_order(TimeoutError(), CommitReply(6)))
     ask(network, COMMIT)
     assert [request.context.is_retry for _, request in network.sent] == [False, True]
@@ -159,7 +159,7 @@ def test_a_request_sent_again_after_doubt_says_so() -> None:
         ("closest", (("dc", "n3"),), {"n3"}),
     ],
 )
-def test_reads_go_where_they_are_wanted(
+def test_read_from_selects_the_replica(
     read_from: str, labels: Any, allowed_nodes: set[str]
 ) -> None:
     network = Scripted(in_order(OK))
@@ -167,16 +167,16 @@ def test_reads_go_where_they_are_wanted(
     assert set(network.nodes) <= allowed_nodes
 
 
-def test_a_follower_that_is_behind_sends_the_reader_to_the_leader() -> None:
-    network = Scripted(in_order(refusal(m.DataIsNotReady()), OK))
+def test_stale_read_falls_back_to_the_leader_if_the_follower_is_behind() -> None:
+    network = Scripted(in_order(error_reply(m.DataIsNotReady()), OK))
     ask(network, read_from="stale")
     assert network.nodes[1] == "n1"
     assert network.sleeps == []
 
 
-def test_a_follower_that_does_not_serve_reads_sends_the_reader_to_the_leader() -> None:
+def test_follower_read_falls_back_to_the_leader_after_not_leader() -> None:
     def script(node: str, request: Any) -> Any:
-        return OK if node == "n1" else refusal(m.NotLeader("n1"))
+        return OK if node == "n1" else error_reply(m.NotLeader("n1"))
 
     network = Scripted(script)
     ask(network, read_from="follower")
@@ -184,24 +184,24 @@ def test_a_follower_that_does_not_serve_reads_sends_the_reader_to_the_leader() -
     assert network.nodes[1] == "n1"
 
 
-def test_stores_that_name_each_other_are_not_asked_in_a_tight_loop() -> None:
+def test_redirect_loop_backs_off() -> None:
     hints = {"n1": "n2", "n2": "n1", "n3": "n1"}
-    network = Scripted(lambda node, _: refusal(m.NotLeader(hints[node])))
+    network = Scripted(lambda node, _: error_reply(m.NotLeader(hints[node])))
     with pytest.raises(RetriesExhausted) as error:
         ask(network)
     assert error.value.code == "no-leader"
     assert len(network.sent) < 300
 
 
-def test_regions_that_move_for_ever_are_not_asked_in_a_tight_loop() -> None:
-    network = Scripted(in_order(refusal(m.EpochNotMatch(regions=(LEFT,)))))
+def test_constantly_moving_region_backs_off() -> None:
+    network = Scripted(in_order(error_reply(m.EpochNotMatch(regions=(LEFT,)))))
     with pytest.raises(RetriesExhausted):
         ask(network)
     assert len(network.sent) < 100
 
 
-def test_a_silent_store_is_left_alone_and_comes_back() -> None:
-    """Its breaker opens after three timeouts; others get the requests; later it gets one probe."""
+def test_unresponsive_store_is_avoided_until_it_recovers() -> None:
+    """The breaker opens after three timeouts, and later allows one probe."""
     network = Scripted(lambda node, _: TimeoutError() if node == "n1" else OK)
 
     async def main() -> None:

@@ -1,4 +1,4 @@
-"""Retries, breakers and balancers.  They are pure, so properties are tested over many histories."""
+"""Property tests of retry policies, circuit breakers and load balancers."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ def stream(seed=1):
 
 
 @pytest.mark.parametrize("name", RETRIES)
-def test_waits_keep_within_their_bounds_and_tries_within_their_number(name):
+def test_waits_and_attempts_stay_within_the_policys_limits(name):
     policy = RETRIES[name]
     backoff, waits = Backoff(stream(), policy), []
     while not backoff.exhausted and len(waits) < 20:
@@ -45,7 +45,7 @@ def test_waits_keep_within_their_bounds_and_tries_within_their_number(name):
         assert all(0 <= wait_s - 0.1 * 2**i <= 0.1 for i, wait_s in enumerate(waits))
 
 
-def test_an_operation_ends_with_its_last_try():
+def test_operation_fails_after_its_last_attempt():
     network = Scripted(lambda node, request: BUSY)
     regions = client(network, backoff=RETRIES["5-tries"], op_timeout_s=60).regions
     with pytest.raises(RetriesExhausted):
@@ -69,8 +69,8 @@ TRIPS = [
 
 @settings(max_examples=300, deadline=None)
 @given(EVENTS, st.sampled_from(TRIPS))
-def test_a_breaker_lets_one_probe_through_at_a_time(events, trip):
-    """Requests end in any order, also those that were sent before it opened."""
+def test_breaker_allows_one_probe_at_a_time(events, trip):
+    """Requests finish in any order, including those sent before the breaker opened."""
     breaker, now_ns, in_flight = Breaker(trip), 0, []
     opened_ns, current_probe = None, 0
     for event, choice, elapsed_ns in events:
@@ -104,7 +104,7 @@ def test_a_breaker_lets_one_probe_through_at_a_time(events, trip):
                 breaker.record_cancellation(probe=probe)
 
 
-def test_what_opens_a_breaker():
+def test_breaker_opens_on_consecutive_failures_or_a_failure_fraction():
     def opens(trip, answers):
         breaker = Breaker(trip)
         for success in answers:
@@ -122,7 +122,7 @@ def test_what_opens_a_breaker():
     assert not opens(share, [0] * 4 + [1] * 6)
 
 
-def test_a_store_that_was_found_well_is_not_left_alone_for_one_more_failure():
+def test_reset_clears_the_consecutive_failure_count():
     breaker = Breaker(Trip(in_a_row=2))
     for _ in range(2):
         breaker.record_failure(0, probe=0)
@@ -132,7 +132,7 @@ def test_a_store_that_was_found_well_is_not_left_alone_for_one_more_failure():
 
 
 def read_shares(by, *, weights=None, slow="", count=3000):
-    """The share of reads that each of three stores got; the slow one takes 50 times as long."""
+    """Return the fraction of reads sent to each store. The slow one takes 50 times as long."""
     balancer, now_ns, served_reads = (
         Balancer(by, stream(), weights or {}),
         0,
@@ -153,21 +153,22 @@ def read_shares(by, *, weights=None, slow="", count=3000):
     return {node: round(reads / count, 4) for node, reads in served_reads.items()}
 
 
-def test_balancers():
+def test_each_balancer_distributes_reads_as_documented():
     even = dict.fromkeys("abc", pytest.approx(1 / 3, abs=0.03))
     assert all(read_shares(by) == even for by in ("turns", "random", "weighted"))
     assert read_shares("weighted", weights={"a": 3}) == {"a": 0.6, "b": 0.2, "c": 0.2}
-    assert read_shares("topology")["b"] > 0.99  # where the client is
+    assert read_shares("topology")["b"] > 0.99  # b is at the client's site
     assert read_shares("topology", slow="b")["b"] < 0.03
     for by in ("outstanding", "latency"):
         assert read_shares(by, slow="c")["c"] < 0.03
-    assert read_shares("latency", slow="c", count=60_000)["c"] > 0  # it is tried again
+    # The slow store is eventually retried
+    assert read_shares("latency", slow="c", count=60_000)["c"] > 0
 
 
-@pytest.mark.parametrize("refusal", [BUSY, ConnectionRefusedError()])
-def test_a_store_that_refuses_quickly_draws_no_reads(refusal):
-    """A refusal takes 1 ms, like an answer, and leaves no outstanding request."""
-    network = Scripted(lambda node, _: refusal if node == "n3" else GetReply(b"v"))
+@pytest.mark.parametrize("error_reply", [BUSY, ConnectionRefusedError()])
+def test_store_that_fails_quickly_does_not_attract_reads(error_reply):
+    """A rejection takes 1 ms, like a success, and leaves no outstanding request."""
+    network = Scripted(lambda node, _: error_reply if node == "n3" else GetReply(b"v"))
     regions = client(network, breaker=Trip(in_a_row=0), balancer="latency").regions
 
     async def main():
@@ -178,7 +179,7 @@ def test_a_store_that_refuses_quickly_draws_no_reads(refusal):
     assert network.nodes.count("n3") == 1
 
 
-def test_turns_are_dealt_out_among_those_who_may_be_asked():
+def test_weights_apply_only_to_eligible_replicas():
     """n1 is the leader and serves no follower reads, so its weight must not count."""
     network = Scripted(lambda node, _: GetReply(b"v"))
     weights = {"n1": 5.0, "n2": 3.0, "n3": 1.0}
@@ -195,8 +196,8 @@ def test_turns_are_dealt_out_among_those_who_may_be_asked():
     }
 
 
-def test_a_store_that_is_well_again_is_found_before_its_time():
-    """Without health checks its breaker would stay open for an hour."""
+def test_health_check_closes_the_breaker_before_its_cooldown():
+    """Without health checks, the breaker would stay open for an hour."""
     unhealthy = True
 
     def answer(node, request):
@@ -228,29 +229,29 @@ FOLLOWER = {"read-from": "follower"}
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"breaker": "none", "breaker-share": 0.3}, "for breaker=share, and it is none"),
-        ({"breaker": "none", "health-s": 1}, "no store is ever avoided"),
-        ({"retry": "none", "retry-tries": 5}, "with retry=none nothing is retried"),
-        ({"retry-base-s": 5, "retry-cap-s": 1}, "longer than the longest (1 s)"),
-        ({"call-timeout": 3}, "an operation ends after 2 s"),
-        ({"balancer": "latency"}, "only the leader is read from"),
-        ({"balancer-weights": "n1=5", **FOLLOWER}, "weights are for balancer=weighted"),
-        ({"balancer": "weighted", "balancer-weights": "n9=5", **FOLLOWER}, "no node n9"),
-        ({"balancer": "weighted", "balancer-weights": "n1=0", **FOLLOWER}, "a number above 0"),
+        ({"breaker": "none", "breaker-share": 0.3}, "requires breaker=share, but breaker is none"),
+        ({"breaker": "none", "health-s": 1}, "no effect with breaker=none"),
+        ({"retry": "none", "retry-tries": 5}, "no effect with retry=none"),
+        ({"retry-base-s": 5, "retry-cap-s": 1}, "exceeds the maximum delay (1 s)"),
+        ({"call-timeout": 3}, "exceeds op-timeout, which is 2 s"),
+        ({"balancer": "latency"}, "all reads go to the leader"),
+        ({"balancer-weights": "n1=5", **FOLLOWER}, "requires balancer=weighted"),
+        ({"balancer": "weighted", "balancer-weights": "n9=5", **FOLLOWER}, "unknown node n9"),
+        ({"balancer": "weighted", "balancer-weights": "n1=0", **FOLLOWER}, "must be a positive number"),
     ],
 )  # fmt: skip
-def test_options_that_contradict_each_other_are_refused(options, message):
-    with pytest.raises(RequestError) as refused:
+def test_conflicting_options_are_rejected(options, message):
+    with pytest.raises(RequestError) as rejected:
         check_client_options(
             TestSpec(workload="append", vocabulary="txn", options=options), 2.0
         )
-    assert message in str(refused.value)
+    assert message in str(rejected.value)
 
 
-def test_options_that_go_together_are_taken():
+def test_compatible_options_are_accepted():
     options = {"retry": "none", "retry-tries": 1, "call-timeout": 0.8, "breaker": "share"}
     options |= {"breaker-share": 0.3, "health-s": 1, "balancer": "weighted", **FOLLOWER}
     options["balancer-weights"] = "n1=5,n2=0.5"
     check_client_options(TestSpec(workload="append", vocabulary="txn", options=options), 2.0)
-    with pytest.raises(RequestError, match="works on raw keys; breaker is for transactions"):
+    with pytest.raises(RequestError, match="breaker options apply only to transactions"):
         check_client_options(TestSpec(workload="register", options={"breaker": "share"}), 2.0)

@@ -1,13 +1,13 @@
-"""The outcome of commits, and the status of other transactions, by the answers of stores: ``scenes/``.
+"""Runs the scenes in ``scenes/``, which map store responses to commit outcomes and statuses.
 
-    on Prewrite TimeoutError; PrewriteReply errors=(Abort ?)   answers to this kind of request, the last
-                                                               one for ever
-    commit async a,x                                           a transaction that puts these keys
-    read x,x                                                   one that reads them, one after the other
-    status x a 990ms ttl_ms=100                                the status of this lock's transaction
+    on Prewrite TimeoutError; PrewriteReply errors=(Abort ?)   sets the responses to a request
+                                                               type; the last one repeats
+    commit async a,x                                           commits a write of these keys
+    read x,x                                                   reads these keys in order
+    status x a 990ms ttl_ms=100                                checks a lock's transaction status
 
-Other requests succeed.  The effects are the outcome, and the requests that were sent; ``...`` marks
-repeated ones.
+All other requests succeed. Each command's expected output is its outcome, followed by the requests
+that were sent. ``...`` marks a repeated request.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def run(stores: Stores, line: str) -> list[str]:
 
 
 def show_request(request: Any) -> str:
-    """Without fields that are the same in all requests; of the context only the locks to ignore."""
+    """Format a request, omitting constant fields and all context except the lock lists."""
     context = Context(
         resolved_locks=request.context.resolved_locks,
         committed_locks=request.context.committed_locks,

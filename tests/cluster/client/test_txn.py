@@ -1,4 +1,4 @@
-"""Transactions as their user sees them, without faults, on real stores."""
+"""The public transaction API, tested against simulated stores without faults."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ async def commit_values(client: TxnClient, **values: bytes | None) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_transaction_sees_its_writes_over_its_snapshot(seed: int) -> None:
-    """Oracle: a dict of the snapshot, changed only by the transaction's own writes."""
+def test_transaction_reads_its_own_writes_on_top_of_its_snapshot(seed: int) -> None:
+    """The model is a dict of the snapshot, changed only by the transaction's own writes."""
     draw = random.Random(seed)
 
     async def main(cluster: Cluster) -> None:
@@ -90,8 +90,8 @@ async def check_read(txn: Transaction, draw: random.Random, model: Any) -> None:
 
 
 @pytest.mark.parametrize("pessimistic", [False, True])
-def test_no_circle_of_waiting_outlasts_a_lock(pessimistic: bool) -> None:
-    """The older one holds a and needs b, the newer one holds b and needs a; one of them gets both."""
+def test_circular_wait_resolves_in_bounded_time(pessimistic: bool) -> None:
+    """One transaction holds a and needs b, the other holds b and needs a. One must commit."""
 
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
@@ -121,7 +121,7 @@ def test_no_circle_of_waiting_outlasts_a_lock(pessimistic: bool) -> None:
 
 
 @pytest.mark.parametrize("pessimistic", [False, True])
-def test_an_insert_finds_its_key(pessimistic: bool) -> None:
+def test_insert_of_an_existing_key_fails(pessimistic: bool) -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         await commit_values(client, a=b"1")
@@ -146,8 +146,8 @@ def test_an_insert_finds_its_key(pessimistic: bool) -> None:
 
 
 @pytest.mark.parametrize("isolation", get_args(TxnIsolation))
-def test_an_insert_finds_a_key_that_is_committed_under_its_lock(isolation: Any) -> None:
-    """At the insert: if the transaction then overwrites the key, its prewrite does not check that."""
+def test_insert_detects_a_committed_key_that_is_still_locked(isolation: Any) -> None:
+    """The insert must detect it, because the prewrite of a later overwrite would not."""
 
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
@@ -171,7 +171,9 @@ def test_an_insert_finds_a_key_that_is_committed_under_its_lock(isolation: Any) 
 @pytest.mark.parametrize(
     ("isolation", "both_commit"), [("snapshot", True), ("serializable", False)]
 )
-def test_write_skew_is_possible_in_a_snapshot_alone(isolation: Any, both_commit: bool) -> None:
+def test_write_skew_is_allowed_by_snapshot_but_not_by_serializable(
+    isolation: Any, both_commit: bool
+) -> None:
     async def main(cluster: Cluster) -> list[str]:
         client = cluster.client()
         await commit_values(client, x=b"1", y=b"1")
@@ -186,8 +188,8 @@ def test_write_skew_is_possible_in_a_snapshot_alone(isolation: Any, both_commit:
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_a_serializable_transaction_overwrites_nothing_that_it_has_not_seen(path: Any) -> None:
-    """Also if it locks the key later: the lock keeps other writers away only from then on."""
+def test_serializable_transaction_does_not_overwrite_an_unseen_write(path: Any) -> None:
+    """Locking the key later does not help, because a lock only excludes later writers."""
     reads: tuple[tuple[str, Any], ...] = (("get", b"x"), ("batch_get", [b"x"]), ("scan", b""))
     outcomes = (("snapshot", "ok"), ("serializable", "write-conflict"))
 
@@ -208,7 +210,7 @@ def test_a_serializable_transaction_overwrites_nothing_that_it_has_not_seen(path
 
 @pytest.mark.parametrize("path", get_args(CommitPath))
 @pytest.mark.parametrize(("deleted", "outcome"), [(False, "write-conflict"), (True, "ok")])
-def test_a_key_that_appears_in_a_scanned_range_is_a_conflict(
+def test_new_key_in_a_scanned_range_is_a_conflict(
     path: Any, deleted: bool, outcome: str
 ) -> None:
     async def main(cluster: Cluster) -> None:
@@ -236,7 +238,7 @@ def test_a_key_that_appears_in_a_scanned_range_is_a_conflict(
         (b"", b"", 2, True, (b"b", b"")),
     ],
 )
-def test_a_range_is_what_its_scan_covers(
+def test_scanned_range_ends_at_the_last_key_if_the_limit_was_reached(
     start: bytes, end: bytes, limit: int, reverse: bool, covered: tuple[bytes, bytes]
 ) -> None:
     keys = [b"d", b"b"] if reverse else [b"b", b"d"]
@@ -245,7 +247,7 @@ def test_a_range_is_what_its_scan_covers(
 
 
 async def commit_outcome(txn: Transaction) -> str:
-    """The error code of its commit, or ok."""
+    """Commit, and return the error code or "ok"."""
     try:
         await txn.commit()
     except Definite as error:
@@ -253,7 +255,7 @@ async def commit_outcome(txn: Transaction) -> str:
     return "ok"
 
 
-def test_past_its_limit_a_transaction_gives_up_its_locks() -> None:
+def test_transaction_releases_its_locks_at_its_time_limit() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         options = TxnOptions(pessimistic=True, lock_ttl_ms=60_000, limit_s=3.0)
@@ -262,9 +264,9 @@ def test_past_its_limit_a_transaction_gives_up_its_locks() -> None:
         await asyncio.sleep(3.5)
         await client.run(lambda other: other.put(b"x", b"2"), SHORT_TTL)
         assert await client.timestamp() - txn.facts.start_ts < 5_000 << 18, (
-            "nobody waits for the TTL"
+            "the second transaction must not wait for the TTL"
         )
-        assert not txn.over, "its user has yet to be told"
+        assert not txn.over, "the caller has not seen the error yet"
         with pytest.raises(Definite, match="txn-timeout"):
             await txn.put(b"x", b"3")
         assert await commit_outcome(txn) == "txn-timeout"
@@ -272,7 +274,7 @@ def test_past_its_limit_a_transaction_gives_up_its_locks() -> None:
     on_cluster(main)
 
 
-def test_read_committed_sees_what_was_committed_since() -> None:
+def test_read_committed_sees_later_commits() -> None:
     async def main(cluster: Cluster) -> list[Any]:
         client = cluster.client()
         await commit_values(client, x=b"1")
@@ -287,7 +289,7 @@ def test_read_committed_sees_what_was_committed_since() -> None:
     assert on_cluster(main) == [(b"1", b"1"), (b"1+", b"1++")]
 
 
-def test_a_read_as_of_an_older_timestamp_writes_nothing() -> None:
+def test_transaction_at_a_past_timestamp_is_read_only() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         await commit_values(client, x=b"1")
@@ -302,7 +304,7 @@ def test_a_read_as_of_an_older_timestamp_writes_nothing() -> None:
     on_cluster(main)
 
 
-def test_there_is_no_safe_timestamp_of_no_keys() -> None:
+def test_safe_timestamp_requires_at_least_one_key() -> None:
     async def main(cluster: Cluster) -> None:
         with pytest.raises(RequestError, match="at least one key"):
             await cluster.client().safe_timestamp([])
@@ -338,8 +340,8 @@ def test_heartbeats_keep_locks_alive(heartbeat_s: float, outcome: str) -> None:
     assert on_cluster(main) == (outcome, b"other")
 
 
-def test_a_lost_lock_is_not_taken_anew() -> None:
-    """Otherwise the new lock would hide that another transaction has changed the key in between."""
+def test_lost_lock_is_not_reacquired() -> None:
+    """A new lock would hide the fact that another transaction has changed the key."""
 
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
@@ -364,10 +366,10 @@ def test_a_lost_lock_is_not_taken_anew() -> None:
 @pytest.mark.parametrize(
     ("silent_s", "outcomes"), [(0.0, ["write-conflict", "ok"]), (0.5, ["ok", "aborted"])]
 )
-def test_a_serializable_commit_drops_the_locks_of_the_dead_alone(
+def test_serializable_commit_removes_only_expired_locks(
     silent_s: float, outcomes: list[str]
 ) -> None:
-    """It meets them on keys that it has only read; for these the store reports no TTL."""
+    """The commit encounters locks on keys that it only read, and the store reports no TTL."""
 
     async def main(cluster: Cluster) -> list[str]:
         client = cluster.client()
@@ -387,7 +389,7 @@ def test_a_serializable_commit_drops_the_locks_of_the_dead_alone(
     assert on_cluster(main) == outcomes
 
 
-def test_of_two_that_wait_for_each_other_one_is_told() -> None:
+def test_deadlock_aborts_exactly_one_transaction() -> None:
     async def main(cluster: Cluster) -> list[str]:
         client = cluster.client()
 
@@ -408,7 +410,7 @@ def test_of_two_that_wait_for_each_other_one_is_told() -> None:
     assert on_cluster(main) == ["deadlock", "ok"]
 
 
-def test_conflicts_are_repeated_or_not_as_wanted() -> None:
+def test_on_conflict_controls_whether_run_retries() -> None:
     async def main(cluster: Cluster) -> list[Any]:
         client = cluster.client()
         lengths: list[int] = []
@@ -427,7 +429,7 @@ def test_conflicts_are_repeated_or_not_as_wanted() -> None:
     assert on_cluster(main) == [0, 1, 2, 4]
 
 
-def test_what_a_conflict_costs_is_counted() -> None:
+def test_conflict_statistics_count_a_deadlock_and_its_wasted_time() -> None:
     async def main(cluster: Cluster) -> list[Any]:
         clients = [cluster.client(), cluster.client()]
         locked_first: list[bytes] = []
@@ -455,10 +457,10 @@ def test_what_a_conflict_costs_is_counted() -> None:
     assert (aborts, deadlocks) == (1, 1)
     assert (
         0 < wasted_percent < 50
-    )  # its second attempt and the other transaction were committed
+    )  # the victim's second attempt and the other transaction both committed
 
 
-def test_what_is_over_is_over() -> None:
+def test_finished_transaction_rejects_further_operations() -> None:
     async def main(cluster: Cluster) -> None:
         client = cluster.client()
         txn = await client.begin()

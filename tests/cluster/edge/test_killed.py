@@ -1,4 +1,4 @@
-"""A real proxy at a real cluster, killed at every step of a write: each write takes effect once."""
+"""Each write takes effect exactly once when a real proxy is killed at any step."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ FORKS.set_forkserver_preload(["splitbrain.cluster.edge.server"])
 
 @pytest.fixture
 def pd(tmp_path: Path) -> Iterator[str]:
-    """The address of a small cluster's placement driver."""
+    """Start a small cluster and yield its placement driver's address."""
     arguments = ("up", "--json", "--stores", "1", "--pds", "1", "--pd", "beside")
     cluster = subprocess.Popen(
         [sys.executable, "-m", "splitbrain", *arguments],
@@ -73,11 +73,11 @@ class Proxy:
         names = {"pd": pd, "directory": str(directory), "fatal": fatal, "channel": child_end}
         self.process: BaseProcess = FORKS.Process(target=exec, args=(PROGRAM, names))
         self.process.start()
-        assert parent_end.poll(60), "the proxy does not serve"
+        assert parent_end.poll(60), "the proxy did not start"
         self._address = parent_end.recv().removeprefix("http://")
 
     def ask(self, method: str, path: str, body: str = "") -> str | None:
-        """The answer; None if the proxy died before it gave one."""
+        """Return the response body, or None if the proxy died before responding."""
         connection = HTTPConnection(self._address, timeout=30)
         try:
             connection.request(method, path, body)
@@ -108,7 +108,9 @@ class Proxy:
 
 
 @pytest.mark.processes
-def test_a_proxy_killed_at_any_step_loses_and_repeats_nothing(pd: str, tmp_path: Path) -> None:
+def test_killing_the_proxy_at_any_step_loses_and_duplicates_no_writes(
+    pd: str, tmp_path: Path
+) -> None:
     directory, numbers = tmp_path / "edge", count(1)
     number = next(numbers)
     for step in (*STEPS, *TRANSACTION_STEPS):
@@ -133,7 +135,7 @@ def test_a_proxy_killed_at_any_step_loses_and_repeats_nothing(pd: str, tmp_path:
 
 
 @pytest.mark.processes
-def test_every_acknowledged_request_reaches_its_own_key(pd: str, tmp_path: Path) -> None:
+def test_unusual_keys_and_values_are_stored_without_collisions(pd: str, tmp_path: Path) -> None:
     keys = [
         "%ff",
         "%fe",

@@ -1,4 +1,4 @@
-"""A proxy over a cluster in memory: answers without a link, and damage to its queue."""
+"""A proxy with an in-memory cluster: offline operation and queue corruption."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NAMES = (f"queue-{number}" for number in count())
 
 
 class Cluster:
-    """Keys in memory, and a link that can be down or lose answers."""
+    """An in-memory cluster with a link that can go down or lose responses."""
 
     def __init__(self) -> None:
         self.keys: dict[str, bytes] = {}
@@ -51,7 +51,7 @@ class Cluster:
 
 
 class Clock:
-    """A clock that only sleeps advance."""
+    """A clock that advances only during sleeps."""
 
     now_ns = 0
 
@@ -111,7 +111,7 @@ async def wait_delivered(proxy: EdgeProxy) -> None:
     await proxy.wait_delivered(proxy.status().last)
 
 
-def test_it_reads_and_writes_without_a_link_until_the_cache_is_too_old(device: Device) -> None:
+def test_proxy_works_offline_until_the_cache_is_too_old(device: Device) -> None:
     device.cluster.keys["log"] = b"0 "
 
     async def use(proxy: EdgeProxy) -> None:
@@ -134,7 +134,7 @@ def test_it_reads_and_writes_without_a_link_until_the_cache_is_too_old(device: D
     assert device.cluster.keys["log"] == b"new "
 
 
-def test_an_unknown_outcome_and_a_repeated_number_have_one_effect(device: Device) -> None:
+def test_lost_responses_and_repeated_numbers_take_effect_once(device: Device) -> None:
     device.cluster.answers_lost = 2
 
     async def use(proxy: EdgeProxy) -> None:
@@ -152,11 +152,11 @@ def test_an_unknown_outcome_and_a_repeated_number_have_one_effect(device: Device
 
 
 def assert_stale(proxy: EdgeProxy, number: int, value: bytes, key: str = "log") -> None:
-    with pytest.raises(Definite, match=f"stale-number: number {number} is not above"):
+    with pytest.raises(Definite, match=f"stale-number: write number {number} is not greater"):
         proxy.write("append", key, value, number=number)
 
 
-def test_only_a_true_retry_may_reuse_a_number(device: Device) -> None:
+def test_only_an_identical_retry_may_reuse_a_number(device: Device) -> None:
     async def write(proxy: EdgeProxy) -> None:
         assert proxy.write("append", "log", b"a ") == 1
         proxy.write("append", "log", b"b ", number=3)
@@ -165,7 +165,7 @@ def test_only_a_true_retry_may_reuse_a_number(device: Device) -> None:
 
     async def retry(proxy: EdgeProxy) -> None:
         assert proxy.write("append", "log", b"b ", number=3) == 3
-        assert_stale(proxy, 1, b"a ")  # equal to the unnumbered write, but a new one
+        assert_stale(proxy, 1, b"a ")  # identical to the unnumbered write, but not a retry
         assert_stale(proxy, 2, b"b ")
         assert_stale(proxy, 3, b"c ")
         assert_stale(proxy, 3, b"b ", key="other")
@@ -194,7 +194,7 @@ def test_receipts_are_limited(device: Device, monkeypatch: pytest.MonkeyPatch) -
     device.run(retry)
 
 
-def test_the_retry_of_a_write_lost_to_damage_is_not_acknowledged(device: Device) -> None:
+def test_retry_of_a_write_lost_to_corruption_is_not_acknowledged(device: Device) -> None:
     async def write(proxy: EdgeProxy) -> None:
         for number in (1, 2, 3):
             proxy.write("append", "log", b"%d " % number, number=number)
@@ -211,7 +211,7 @@ def test_the_retry_of_a_write_lost_to_damage_is_not_acknowledged(device: Device)
     assert device.cluster.keys["log"] == b"1 3 "
 
 
-def test_a_queue_of_the_previous_release_is_delivered_whole(device: Device) -> None:
+def test_queue_from_the_previous_release_is_fully_delivered(device: Device) -> None:
     """Version 0.1.0 wrote the file: write 1 was delivered, and 2, 5, 6 and 7 are pending."""
     fixture = Path(__file__).with_name("queue_without_receipts.db.gz")
     device.path.write_bytes(gzip.decompress(fixture.read_bytes()))
@@ -230,12 +230,12 @@ def test_a_queue_of_the_previous_release_is_delivered_whole(device: Device) -> N
     assert device.cluster.keys == {"log": b"1 2 7 8 ", "größe": b"\xff"}
 
 
-def test_a_full_queue_refuses_and_keeps_what_it_has(device: Device) -> None:
+def test_full_queue_rejects_writes_and_keeps_existing_ones(device: Device) -> None:
     device.cluster.linked = False
 
     async def fill(proxy: EdgeProxy) -> None:
         await appends(1, 2)(proxy)
-        with pytest.raises(Definite, match="queue-full: 2 writes wait for a link"):
+        with pytest.raises(Definite, match="queue-full: 2 writes are already waiting"):
             proxy.write("append", "log", b"3 ")
 
     device.run(fill, waiting_max=2)
@@ -244,7 +244,7 @@ def test_a_full_queue_refuses_and_keeps_what_it_has(device: Device) -> None:
     assert device.cluster.keys["log"] == b"1 2 "
 
 
-def test_a_full_disk_refuses_and_keeps_what_it_has(device: Device) -> None:
+def test_full_disk_rejects_writes_and_keeps_existing_ones(device: Device) -> None:
     device.cluster.linked = False
 
     async def fill(proxy: EdgeProxy) -> None:
@@ -261,7 +261,7 @@ def test_a_full_disk_refuses_and_keeps_what_it_has(device: Device) -> None:
     assert device.cluster.keys["log"] == b"1 "
 
 
-def test_a_damaged_queue_delivers_what_is_whole_before_a_new_one_begins(device: Device) -> None:
+def test_damaged_queue_delivers_its_intact_writes_before_it_is_replaced(device: Device) -> None:
     device.cluster.linked = False
     device.run(appends(1, 2, 3))
     content = device.path.read_bytes()
@@ -269,7 +269,9 @@ def test_a_damaged_queue_delivers_what_is_whole_before_a_new_one_begins(device: 
     device.path.write_bytes(content.replace(b"log2 ", b"log7 "))
 
     async def use(proxy: EdgeProxy) -> None:
-        with pytest.raises(Definite, match="queue-damaged: 1 of 4 rows have a wrong checksum"):
+        with pytest.raises(
+            Definite, match="queue-damaged: 1 of 4 rows have an invalid checksum"
+        ):
             proxy.write("append", "log", b"4 ")
         device.cluster.linked = True
         await wait_delivered(proxy)
@@ -278,15 +280,13 @@ def test_a_damaged_queue_delivers_what_is_whole_before_a_new_one_begins(device: 
 
     device.run(use)
     assert device.cluster.keys["log"] == b"1 3 4 "
-    assert "2 of its writes are whole" in device.log[1]
+    assert "until the intact writes (2) have been delivered" in device.log[1]
     assert device.path.with_name("queue.db.damaged-1").exists()
     assert len([key for key in device.cluster.keys if key.startswith("splitbrain-edge/")]) == 2
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 50, 4096, 5000])
-def test_a_queue_cut_short_begins_anew_under_another_identity(
-    kept_bytes: int, device: Device
-) -> None:
+def test_truncated_queue_restarts_with_a_new_identity(kept_bytes: int, device: Device) -> None:
     device.run(appends(1, 2))
     device.run(wait_delivered)
     device.path.write_bytes(device.path.read_bytes()[:kept_bytes])
@@ -300,7 +300,7 @@ def test_a_queue_cut_short_begins_anew_under_another_identity(
     assert device.cluster.keys["log"] == b"1 2 3 "
 
 
-def test_of_two_proxies_over_copies_of_a_queue_each_delivers_its_own(
+def test_proxies_with_copies_of_one_queue_each_deliver_their_own_writes(
     device: Device, tmp_path: Path
 ) -> None:
     device.run(appends(1))
@@ -317,20 +317,22 @@ def test_of_two_proxies_over_copies_of_a_queue_each_delivers_its_own(
     other.run(use)
     device.run(use)
     assert device.cluster.keys["log"] == b"1 2 3 4 "
-    assert other.log == [
-        "another proxy writes from a copy of this queue; it gets a new identity"
-    ]
+    message = (
+        "another proxy is writing from a copy of this queue, so this queue was given a new "
+        "identity"
+    )
+    assert other.log == [message]
 
 
-def test_one_queue_has_one_proxy(device: Device) -> None:
+def test_queue_cannot_be_opened_twice(device: Device) -> None:
     queue = Queue(device.path)
-    with pytest.raises(HostError, match="another proxy uses it"):
+    with pytest.raises(HostError, match="another proxy is using it"):
         Queue(device.path)
     queue.close()
     sqlite3.connect(device.path).close()
 
 
-def test_no_flipped_bit_makes_a_write_vanish_silently(device: Device) -> None:
+def test_bit_flips_never_lose_a_write_silently(device: Device) -> None:
     device.cluster.linked = False
     device.run(appends(*range(1, 200)))
     original, queue = device.path.read_bytes(), Queue(device.path)

@@ -1,4 +1,4 @@
-"""The servers over a dictionary instead of a cluster, and MariaDB to compare them with."""
+"""Fixtures for front ends backed by a dict instead of a cluster, and a reference MariaDB."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ import pytest
 
 from splitbrain.cluster import TxnOptions
 from splitbrain.cluster.frontends import serving
-from splitbrain.cluster.frontends.sockets import Converse, listening
+from splitbrain.cluster.frontends.sockets import ConnectionHandler, listening
 
 APPLIED = "applied"
-"""The code of an unknown outcome where the commit has succeeded."""
+"""The error code for a commit that succeeds but is reported as an unknown outcome."""
 
 
 class MemoryTxn:
-    """The methods of a transaction that the servers use, without concurrent transactions."""
+    """The transaction methods that the front ends use, without concurrency control."""
 
     def __init__(self, pairs: dict[bytes, bytes], start_ts: int, fail: list[Exception]) -> None:
         self.facts = SimpleNamespace(start_ts=start_ts)
@@ -67,10 +67,10 @@ class MemoryTxn:
 
 
 class MemoryClient:
-    """A client whose cluster is a dictionary.
+    """A client whose cluster is a dict.
 
     Attributes:
-        fail: what the next commits raise.
+        fail: the exceptions that the next commits raise.
     """
 
     def __init__(self) -> None:
@@ -85,9 +85,9 @@ class MemoryClient:
 
 @contextlib.contextmanager
 def served(
-    client: MemoryClient, converse: Converse | None = None, **options: Any
+    client: MemoryClient, handler: ConnectionHandler | None = None, **options: Any
 ) -> Iterator[int]:
-    """The port of a server, by default for MySQL's clients, in a thread of its own."""
+    """Run a server (MySQL by default) in a separate thread, and yield its port."""
     server_options = serving.ServerOptions(mysql=1, **options)
     ports: list[int] = []
     started = threading.Event()
@@ -95,8 +95,8 @@ def served(
     end = asyncio.Event()
 
     async def serve() -> None:
-        mysql = serving.mysql_converse(client, server_options, server_options.tls())
-        async with listening("127.0.0.1", 0, converse or mysql) as port:
+        mysql = serving.mysql_handler(client, server_options, server_options.tls())
+        async with listening("127.0.0.1", 0, handler or mysql) as port:
             ports.append(port)
             started.set()
             await end.wait()
@@ -119,7 +119,7 @@ def memory() -> MemoryClient:
 
 @pytest.fixture
 def connect(memory: MemoryClient) -> Iterator[Callable[..., pymysql.Connection[Any]]]:
-    """Opens connections of PyMySQL."""
+    """Yield a function that opens PyMySQL connections."""
     with served(memory) as port, contextlib.ExitStack() as stack:
 
         def open_one(**options: Any) -> pymysql.Connection[Any]:
@@ -133,9 +133,9 @@ def connect(memory: MemoryClient) -> Iterator[Callable[..., pymysql.Connection[A
 
 @pytest.fixture(scope="session")
 def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The socket of a MariaDB whose default collation is binary."""
+    """Start MariaDB with a binary default collation, and yield its socket path."""
     if shutil.which("mariadbd") is None or shutil.which("mariadb-install-db") is None:
-        pytest.skip("MariaDB is missing: apt-get install mariadb-server")
+        pytest.skip("MariaDB is not installed: apt-get install mariadb-server")
     directory = tmp_path_factory.mktemp("mariadb")
     data, socket = (
         directory / "data",

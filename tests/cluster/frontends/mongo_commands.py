@@ -158,7 +158,7 @@ OPTIONS = {
 
 
 class Scenario(NamedTuple):
-    """Commands for a database whose collection ``c`` has these documents, in the order of ``_id``."""
+    """Commands to run against collection ``c``, which holds these documents in ``_id`` order."""
 
     documents: list[dict[str, Any]]
     commands: list[Command]
@@ -175,7 +175,7 @@ class Generator:
         self.random = random.Random(seed)
         self.documents: list[dict[str, Any]] = []
         self.oddness = 0.0
-        """How often a value is unusual.  It varies, so that some scenarios are ordinary."""
+        """The probability of an unusual value. It varies, so that some scenarios are ordinary."""
 
     def pick(self, *choices: Any) -> Any:
         return self.random.choice(choices)
@@ -219,7 +219,7 @@ class Generator:
         return dict(self.several(lambda: (name(), self.value(depth))))
 
     def document(self) -> dict[str, Any]:
-        """Fields ``a`` and ``b`` have any type; the others have the type of their initial."""
+        """Generate a document. ``a`` and ``b`` have any type; other names abbreviate their type."""
         typed = {
             "n": self.number(),
             "s": self.pick(*STRINGS),
@@ -255,7 +255,7 @@ class Generator:
         return ".".join((self.pick(*"aaabbnnsdllor"), *parts))
 
     def value_at(self, path: str) -> Any:
-        """Usually a value that some document has at this path, so that queries match."""
+        """Pick a value that usually occurs at this path in a document, so that queries match."""
         if not self.documents or self.chance(0.2):
             return self.value()
         value = self.pick(*self.documents)
@@ -579,7 +579,7 @@ class Generator:
         return {**command, name: self.pick(*OPTIONS[name])} if self.chance(0.1) else command
 
     def session(self) -> list[Command]:
-        """Transactions and retryable writes of one session, and reads from outside."""
+        """Generate one session's transactions and retryable writes."""
         lsid = {"id": Binary(self.random.randbytes(16), 4)}
         commands = []
         for number in range(1, self.pick(2, 3, 4)):

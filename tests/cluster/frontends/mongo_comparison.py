@@ -30,7 +30,7 @@ _ITEMS = {"update": "updates", "delete": "deletes"}
 
 
 class Connection:
-    """Sends commands as they are, without the checks and additions of a driver."""
+    """Sends commands verbatim, without a driver's checks and additions."""
 
     def __init__(self, port: int) -> None:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=120)
@@ -48,7 +48,7 @@ class Connection:
         return bson.decode(self._file.read(size - 4)[17:], options)
 
     def run_to_end(self, command: Command) -> Reply:
-        """The reply, with all batches of its cursor in the first."""
+        """Run a command, and merge all of its cursor's batches into the first."""
         reply = self.run(command)
         cursor = reply.get("cursor", {})
         session = {
@@ -73,7 +73,7 @@ class Connection:
         return sorted(entry["name"] for entry in reply["cursor"]["firstBatch"])
 
     def contents(self, *, sort_fields: bool = False) -> dict[str, list[bytes]]:
-        """The documents of each collection."""
+        """Return the documents in each collection."""
         contents = {}
         for name in self.names():
             documents = self.run_to_end({"find": name})["cursor"]["firstBatch"]
@@ -93,7 +93,7 @@ class Connection:
 
 @contextlib.contextmanager
 def running_mongod(directory: Path) -> Iterator[Connection]:
-    """A connection to a new replica set of one node."""
+    """Start a one-node replica set, and yield a connection to it."""
     port = find_port()
     arguments = ["mongod", f"--dbpath={directory}", f"--port={port}", "--bind_ip=127.0.0.1"]
     arguments += ["--replSet=test", "--nounixsocket", "--wiredTigerCacheSizeGB=0.25"]
@@ -113,7 +113,7 @@ def running_mongod(directory: Path) -> Iterator[Connection]:
             while not connection.run({"hello": 1})["isWritablePrimary"]:
                 assert time.monotonic() < deadline_s
                 time.sleep(0.1)
-            # The default, a majority, would wait for the journal after every write.
+            # The default, majority, would wait for the journal after every write.
             default = {
                 "setDefaultRWConcern": 1,
                 "defaultWriteConcern": {"w": 1},
@@ -127,11 +127,11 @@ def running_mongod(directory: Path) -> Iterator[Connection]:
 
 
 def _masked(value: Any) -> Any:
-    """The value without generated ids and times, and with the items of a field ``set`` sorted."""
+    """Mask generated IDs and times, and sort the items of any field named ``set``."""
     if isinstance(value, list):
         return [*map(_masked, value)]
     if value in ({"": bson.MinKey()}, {"": bson.MaxKey()}):
-        return value[""]  # a bug of mongod 8.3 wraps these values after $mergeObjects
+        return value[""]  # a bug in mongod 8.3 wraps these values after $mergeObjects
     if isinstance(value, dict):
         fields = {name: _masked(field) for name, field in value.items()}
         fields |= {name: "generated" for name in ("uuid", "atClusterTime") if name in fields}
@@ -141,7 +141,7 @@ def _masked(value: Any) -> Any:
     if isinstance(value, bson.ObjectId) and value != OBJECT_ID:
         return "generated"
     if isinstance(value, float) and value != value:
-        return float("nan")  # the sign of NaN depends on the processor
+        return float("nan")  # the sign of NaN depends on the CPU
     return "now" if isinstance(value, datetime) and value.year > 2024 else value
 
 
@@ -152,7 +152,7 @@ def _sorted(value: Any) -> Any:
 
 
 def _upserts_in_random_order(command: Command, reply: Reply) -> bool:
-    """Whether an upsert copied several fields of its query, which ``mongod`` does in random order."""
+    """Return whether an upsert copied several query fields, whose order in mongod is random."""
     queries = [command["updates"][each["index"]]["q"] for each in reply.get("upserted", ())]
     return any(
         len(set(query) - {"_id"}) > 1 or {"$and", "$or"} & set(query) for query in queries
@@ -164,7 +164,7 @@ def _bytes(value: Any) -> bytes:
 
 
 def comparable(command: Command, reply: Reply) -> dict[str, bytes]:
-    """The parts of a reply that must be equal: all except messages and replication metadata."""
+    """Return a reply without its messages and replication metadata, which may differ."""
     fields = {name: value for name, value in reply.items() if name not in _IGNORED}
     if "writeErrors" in fields:
         fields["writeErrors"] = [{**error, "errmsg": ""} for error in fields["writeErrors"]]
@@ -182,7 +182,7 @@ def is_rejection(reply: Reply) -> bool:
 
 
 def in_id_order(command: Command) -> Command:
-    """The command with a hint that makes ``mongod`` visit documents in the front end's order."""
+    """Add a hint that makes ``mongod`` visit documents in the same order as the front end."""
     name, hint = next(iter(command)), {"hint": {"_id": 1}}
     if name in _ITEMS:
         return {**command, _ITEMS[name]: [{**item, **hint} for item in command[_ITEMS[name]]]}
@@ -201,7 +201,7 @@ class Comparison:
         self.differences: list[str] = []
 
     def play(self, scenario: Scenario) -> list[str]:
-        """The outcome of each command, until the states of the servers may differ."""
+        """Return each command's outcome, stopping once the servers' states may have diverged."""
         self.ours.reset(scenario.documents)
         self.mongod.reset(scenario.documents)
         outcomes, writes = [], 0
@@ -209,7 +209,7 @@ class Comparison:
             writes += sum(
                 len(command.get(name, ())) for name in ("documents", *_ITEMS.values())
             )
-            # The natural order is that of _id until a write; $or may use the index on _id.
+            # The natural order matches _id order only until a write, and $or may use the _id index.
             needs_hint = writes > 1 or "lsid" in command or "$or" in repr(command)
             reply = self.ours.run_to_end(command)
             reference = in_id_order(command) if needs_hint else command

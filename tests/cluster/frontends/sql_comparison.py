@@ -26,7 +26,7 @@ RESET = (
 )
 SCENARIO_STATEMENTS = 100
 REJECTIONS = (1064, 1193, 1231, 1235, 3750)
-"""Errors that reject a statement, if the message also refers to what is supported."""
+"""The error numbers with which the front end rejects an unsupported statement."""
 NUMBER_TYPES = {
     **dict.fromkeys((FIELD_TYPE.TINY, FIELD_TYPE.SHORT, FIELD_TYPE.INT24), "integer"),
     **dict.fromkeys((FIELD_TYPE.LONG, FIELD_TYPE.LONGLONG), "integer"),
@@ -88,7 +88,7 @@ class BinaryClient:
         self.connection = mysql.connector.connect(
             **address, user="root", use_pure=True, collation="utf8mb4_general_ci"
         )
-        if "port" in address:  # otherwise each statement waits for a delayed acknowledgement
+        if "port" in address:  # avoid a delayed ACK on every statement
             self.connection._socket.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.message = ""
 
@@ -144,7 +144,7 @@ class Comparison:
         return "different"
 
     def check(self, statement: Statement) -> bool:
-        """Compare a statement, and the tables that it may have changed; return whether all agree."""
+        """Compare a statement's result and the tables it may have changed. Return True if equal."""
         verdict = self.compare(statement)
         tables = re.findall(r"\b[tuv]\b", statement.sql)[:1]
         if statement.sql.startswith(("SELECT", "SHOW", "DESC")):
@@ -159,7 +159,7 @@ class Comparison:
         return verdict != "different"
 
     def run_scenarios(self, seeds: range) -> None:
-        """Each seed fills new tables, and then counts ``SCENARIO_STATEMENTS`` statements."""
+        """For each seed, fill new tables and compare ``SCENARIO_STATEMENTS`` statements."""
         for seed in seeds:
             self.reset()
             generator = Generator(seed, has_parameters=self.ours.has_parameters)
@@ -171,4 +171,4 @@ class Comparison:
                 if not self.check(statement):
                     self.differences[-1] += f"\n  seed {seed}"
                     if not statement.sql.startswith("SELECT"):
-                        break  # the servers' states may differ from here on
+                        break  # the servers' states may have diverged

@@ -1,4 +1,4 @@
-"""A seeded generator of SQL.  It covers the supported subset and a wide margin around it."""
+"""A seeded SQL generator that covers the supported subset and much that lies outside it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 
 def options(text: str) -> list[str]:
-    """Alternatives that are separated by ¦ or by line breaks."""
+    """Split text into alternatives separated by ¦ or line breaks."""
     return [part.strip() for part in re.split("[¦\n]", text.strip())]
 
 
@@ -299,7 +299,7 @@ class Generator:
         return Statement(form.format(generate()).strip(), tuple(self._parameters))
 
     def _mutated(self, statement: Statement) -> Statement:
-        """Remove or double one word, but not in ORDER BY, which makes results deterministic."""
+        """Remove or repeat one word, leaving ORDER BY intact so that results stay deterministic."""
         head, order, tail = statement.sql.partition(" ORDER BY")
         words = head.split(" ")
         index = self._random.randrange(len(words))

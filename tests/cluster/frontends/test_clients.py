@@ -1,4 +1,4 @@
-"""Clients of other databases, and our own workloads, on a cluster of ``splitbrain up``."""
+"""MySQL and MongoDB clients, and splitbrain's workloads, against a ``splitbrain up`` cluster."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ class Up:
     """A running ``splitbrain up``.
 
     Attributes:
-        mysql: the port for MySQL's clients.
-        mongo: the port for MongoDB's.
+        mysql: the port for MySQL clients.
+        mongo: the port for MongoDB clients.
     """
 
     def __init__(self, state: Path, *options: str) -> None:
@@ -63,11 +63,11 @@ class Up:
             try:
                 arguments = entry.read_bytes().decode(errors="replace").split("\0")
             except OSError:
-                continue  # it has ended
+                continue  # the process has exited
             if arguments[1:4] == ["-m", "splitbrain.cluster.node", config]:
                 os.kill(int(entry.parent.name), signal.SIGKILL)
                 return
-        raise AssertionError(f"{node} does not run")
+        raise AssertionError(f"{node} is not running")
 
     def close(self) -> None:
         self._process.send_signal(signal.SIGINT)
@@ -96,7 +96,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
 
 
 def by_command_line(up: Up, statements: str) -> list[str]:
-    """What the client ``mariadb`` prints."""
+    """Run statements with the ``mariadb`` command-line client and return its output lines."""
     command = ("mariadb", "--host=127.0.0.1", f"--port={up.mysql}", "--user=ann", "--batch")
     result = subprocess.run(
         (*command, "--skip-column-names", "shop"),
@@ -109,9 +109,9 @@ def by_command_line(up: Up, statements: str) -> list[str]:
 
 
 @pytest.mark.processes
-def test_clients_of_other_databases_see_the_same_data(up: Up) -> None:
+def test_mysql_and_mongodb_clients_see_the_same_data(up: Up) -> None:
     if shutil.which("mariadb") is None:
-        pytest.skip("the client mariadb is missing: apt-get install mariadb-client")
+        pytest.skip("the mariadb client is not installed: apt-get install mariadb-client")
     with (
         pymysql.connect(
             host="127.0.0.1", port=up.mysql, user="ann", autocommit=True
@@ -194,7 +194,7 @@ def run(up: Up, store: Path, *arguments: str) -> subprocess.Popen[str]:
 
 
 def history(store: Path) -> Sequence[dict[str, Any]]:
-    """The operations so far of the one run in the store."""
+    """Return the operations recorded so far by the only run in a results directory."""
     [*paths] = store.glob("*/*/history.jsonl")
     return (
         [json.loads(line) for line in paths[0].read_text().splitlines()[:-1]] if paths else []
@@ -202,7 +202,9 @@ def history(store: Path) -> Sequence[dict[str, Any]]:
 
 
 @pytest.mark.processes
-def test_workloads_hold_snapshot_isolation_while_a_store_dies(up: Up, tmp_path: Path) -> None:
+def test_workloads_satisfy_snapshot_isolation_when_a_store_is_killed(
+    up: Up, tmp_path: Path
+) -> None:
     level = ("--level", "snapshot-isolation")
     mysql = ("--system", "mysql", "--endpoints", f"mysql://ann@127.0.0.1:{up.mysql}")
     mysql += ("--option", "isolation=repeatable-read")
@@ -232,7 +234,7 @@ def test_workloads_hold_snapshot_isolation_while_a_store_dies(up: Up, tmp_path: 
 
 
 async def stores_of_region(up: Up, region: str) -> list[int]:
-    """The stores that have the row of this region."""
+    """Return the IDs of the stores that hold the row with this ``region`` value."""
     async with connect(up.served["pd"]) as client:
         table = await Tables(await client.txn.begin()).table(("test", "t"))
     assert table is not None

@@ -192,7 +192,7 @@ CASES = {
 
 @pytest.fixture
 def compare(memory: MemoryClient, mariadb: str) -> Iterator[Compare]:
-    """Connects a client of the given type to both servers."""
+    """Yield a function that connects a client of the given type to both servers."""
     clients = []
 
     def connect(client: Any = TextClient, **options: Any) -> Comparison:

@@ -23,7 +23,7 @@ from .mongo_comparison import Comparison, Connection, is_rejection, running_mong
 @pytest.fixture(scope="module")
 def mongod(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Connection]:
     if shutil.which("mongod") is None:
-        pytest.skip("mongod is not on PATH; install the package mongodb from conda-forge")
+        pytest.skip("mongod is not on PATH; install the mongodb package from conda-forge")
     with running_mongod(tmp_path_factory.mktemp("mongod")) as connection:
         yield connection
 

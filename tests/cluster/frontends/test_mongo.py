@@ -1,4 +1,4 @@
-"""MongoDB's protocol with PyMongo: documents, transactions, retried writes, and refusals."""
+"""The MongoDB front end with PyMongo: documents, transactions, retryable writes and errors."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_a_name_that_mongodb_forbids_works_only_for_stored_data(
         config.command("create", "a$")
 
 
-def test_true_is_not_one(stock: Documents) -> None:
+def test_true_does_not_equal_one(stock: Documents) -> None:
     assert stock.update_one({"_id": 1}, {"$set": {"n": True}}).modified_count == 1
     assert stock.delete_many({"n": 1}).deleted_count == 0
     assert stock.find_one({"_id": 1})["n"] is True
@@ -167,7 +167,9 @@ def test_a_restarted_server_does_not_repeat_or_forget_writes(memory: MemoryClien
     assert run(insert, 5) == {"n": 1, "ok": 1}
 
 
-def test_a_login_needs_the_password_and_tls(memory: MemoryClient, tmp_path: Path) -> None:
+def test_login_over_tls_requires_the_correct_password(
+    memory: MemoryClient, tmp_path: Path
+) -> None:
     cert, key = certificate(tmp_path, "server")
     tls = ServerOptions(mongo=1, cert=str(cert), key=str(key)).tls()
     with served(memory, MongoServer(memory, password="rîght", tls=tls).serve) as port:
@@ -186,7 +188,7 @@ def test_a_login_needs_the_password_and_tls(memory: MemoryClient, tmp_path: Path
                 assert error.value.code == code
 
 
-def test_a_transaction_is_committed_or_rolled_back_whole(stock: Documents) -> None:
+def test_transaction_commits_or_rolls_back_atomically(stock: Documents) -> None:
     with stock.database.client.start_session() as session:
         with session.start_transaction():
             stock.insert_one({"_id": 3}, session=session)
@@ -202,7 +204,7 @@ def test_a_transaction_is_committed_or_rolled_back_whole(stock: Documents) -> No
 
 
 @pytest.mark.parametrize("code", ["timeout", APPLIED])
-def test_a_write_without_an_answer_happens_once(
+def test_retried_write_takes_effect_once(
     code: str, stock: Documents, memory: MemoryClient
 ) -> None:
     memory.fail[:] = [Undetermined(code, "")]
@@ -214,21 +216,21 @@ def test_a_write_without_an_answer_happens_once(
     "failure",
     [Undetermined("timeout", ""), Undetermined(APPLIED, ""), Definite("deadlock", "")],
 )
-def test_a_transaction_without_an_answer_happens_once(
+def test_retried_transaction_takes_effect_once(
     failure: Exception, stock: Documents, memory: MemoryClient
 ) -> None:
-    tries = []
+    attempts = []
 
     def body(session: Any) -> None:
-        tries.append(session)
+        attempts.append(session)
         stock.update_one({"_id": 1}, {"$inc": {"n": 1}}, session=session)
-        if len(tries) == 1:
+        if len(attempts) == 1:
             memory.fail[:] = [failure]
 
     with stock.database.client.start_session() as session:
         session.with_transaction(body)
     assert stock.find_one({"_id": 1}) == {"_id": 1, "n": 2}
-    assert len(tries) == (1 if failure.args[0] == APPLIED else 2)
+    assert len(attempts) == (1 if failure.args[0] == APPLIED else 2)
 
 
 @pytest.mark.parametrize(
@@ -237,7 +239,7 @@ def test_a_transaction_without_an_answer_happens_once(
         (
             lambda stock: stock.create_index("n"),
             59,
-            "no such command: 'createIndexes'; there are",
+            "no such command: 'createIndexes'; the supported commands are",
         ),
         (lambda stock: list(stock.find({"$where": "1"})), 238, r"\$where is not supported"),
         (lambda stock: list(stock.find({"n": {"$no": 1}})), 2, r"unknown operator: \$no"),
@@ -245,22 +247,26 @@ def test_a_transaction_without_an_answer_happens_once(
         (
             lambda stock: list(stock.find().hint("n")),
             40415,
-            "'hint' is not supported",
+            "'hint' in find is not supported",
         ),
         (lambda stock: stock.insert_one({"_id": []}), 53, "cannot be of type array"),
-        (lambda stock: stock.insert_many([{}, {"_id": 1.5}]), 2, "cannot be in a primary key"),
+        (
+            lambda stock: stock.insert_many([{}, {"_id": 1.5}]),
+            2,
+            "cannot be part of a primary key",
+        ),
         (lambda stock: stock.insert_one({"a": bson.DatetimeMS(2**60)}), 238, "a date outside"),
         (lambda stock: stock.find_one({"s": {"$regex": r"\p{L}"}}), 238, "regular expression"),
         (
             lambda stock: stock.with_options(write_concern=WriteConcern(w=5)).delete_many({}),
             238,
-            "w with 5 is not supported",
+            "the value 5 for w in writeConcern is not supported",
         ),
-        (lambda stock: stock.update_one({}, [{"$set": {"n": 1}}]), 238, "use operators"),
-        (lambda stock: stock.database.command("insert", "x"), 2, "a field is missing"),
+        (lambda stock: stock.update_one({}, [{"$set": {"n": 1}}]), 238, "use update operators"),
+        (lambda stock: stock.database.command("insert", "x"), 2, "add this required field"),
     ],
 )
-def test_what_is_not_supported_says_so(
+def test_unsupported_commands_are_rejected_with_a_reason(
     ask: Callable[[Documents], object], code: int, message: str, stock: Documents
 ) -> None:
     with pytest.raises(OperationFailure, match=message) as error:
@@ -269,7 +275,7 @@ def test_what_is_not_supported_says_so(
     assert stock.count_documents({}) == 2
 
 
-def test_a_table_of_sql_takes_documents_with_its_columns(memory: MemoryClient) -> None:
+def test_sql_table_accepts_only_documents_that_match_its_columns(memory: MemoryClient) -> None:
     import pymysql
 
     with (
@@ -297,7 +303,7 @@ def test_a_table_of_sql_takes_documents_with_its_columns(memory: MemoryClient) -
         cursor.execute("SELECT * FROM t")
         assert cursor.fetchall() == ((1, "x", 5), (2, "y", 6))
         cursor.execute("CREATE TABLE padded (k VARCHAR(5) COLLATE utf8mb4_bin PRIMARY KEY)")
-        with pytest.raises(OperationFailure, match="padded with spaces"):
+        with pytest.raises(OperationFailure, match="PAD SPACE collation"):
             client.test.padded.insert_one({"_id": "a "})
         client.test.free.insert_one({"x": [1], "y": "z"})
         assert cursor.execute("UPDATE free SET y = 'zz', w = 1") == 1

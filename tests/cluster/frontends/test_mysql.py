@@ -1,4 +1,4 @@
-"""MySQL's protocol: logins, outcomes of transactions, and what is refused."""
+"""The MySQL front end: authentication, transaction outcomes and rejected statements."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Connect = Callable[..., Any]
 
 
 def error_number(connection: pymysql.Connection[Any], *statements: str) -> int:
-    """The number of the error that the last statement ends with."""
+    """Run the statements and return the error number that the last one fails with."""
     with connection.cursor() as cursor:
         for statement in statements[:-1]:
             cursor.execute(statement)
@@ -33,7 +33,7 @@ def error_number(connection: pymysql.Connection[Any], *statements: str) -> int:
     return int(error.value.args[0])
 
 
-def test_a_login_needs_the_password_and_may_use_tls(
+def test_login_requires_the_password_and_can_use_tls(
     memory: MemoryClient, tmp_path: Path
 ) -> None:
     cert, key = certificate(tmp_path, "server")
@@ -48,8 +48,10 @@ def test_a_login_needs_the_password_and_may_use_tls(
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "db.example"])
-def test_other_machines_need_a_password_and_tls(host: str) -> None:
-    with pytest.raises(RequestError, match="other machines could connect; give --tls-cert"):
+def test_non_local_address_requires_a_password_and_tls(host: str) -> None:
+    with pytest.raises(
+        RequestError, match=r"allows other machines to connect, .* Pass --tls-cert"
+    ):
         ServerOptions(mysql=1, host=host, password="secret").tls()
     assert ServerOptions(mysql=1, host="::1").tls() is None
 
@@ -57,16 +59,16 @@ def test_other_machines_need_a_password_and_tls(host: str) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"host": "127.0.0.2"}, "give the port of one"),
-        ({"mysql": 4999, "mongo": 4999}, "cannot share port 4999"),
+        ({"host": "127.0.0.2"}, "Add --mysql PORT or --mongo PORT"),
+        ({"mysql": 4999, "mongo": 4999}, "cannot both use port 4999"),
     ],
 )
-def test_options_that_contradict_each_other_are_refused(options, message):
+def test_conflicting_options_are_rejected(options, message):
     with pytest.raises(RequestError, match=message):
         ServerOptions(**options).check("txn")
 
 
-def test_conflicts_are_repeated_until_the_client_has_seen_something(
+def test_conflicts_are_retried_only_before_the_client_has_seen_a_result(
     connect: Connect, memory: MemoryClient
 ) -> None:
     connection = connect()
@@ -84,7 +86,7 @@ def test_conflicts_are_repeated_until_the_client_has_seen_something(
 
 
 @pytest.mark.parametrize("begin", [(), ("BEGIN", "INSERT INTO t VALUES (1)")])
-def test_an_unknown_outcome_is_a_lost_connection(
+def test_unknown_outcome_closes_the_connection(
     begin: tuple[str, ...], connect: Connect, memory: MemoryClient
 ) -> None:
     connection = connect()
@@ -147,7 +149,7 @@ def test_unsupported_statements_are_rejected_by_name(
     [
         ("SELEC a FROM t", "near 'SELEC a FROM t' at line 1, column 1"),
         ("INSERT INTO t\nVALUES (1,", "at line 2, column"),
-        ("SELECT 'a", "a quotation mark or a comment is not closed"),
+        ("SELECT 'a", "a quoted string or comment is not closed"),
     ],
 )
 def test_syntax_errors_have_a_position(statement: str, where: str, connect: Connect) -> None:

@@ -1,4 +1,4 @@
-"""The format of rows and keys, which data on disk have."""
+"""The on-disk format of rows and keys."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ INTEGERS = st.integers(-(2**63), 2**63 - 1)
 
 
 @given(st.one_of(*(st.lists(kind, min_size=2) for kind in (INTEGERS, st.binary(), st.text()))))
-def test_keys_have_the_order_of_their_values(values: list[object]) -> None:
+def test_keys_sort_in_the_order_of_their_values(values: list[object]) -> None:
     def order(value: object) -> object:
         return value.encode() if isinstance(value, str) else value
 
@@ -23,14 +23,14 @@ def test_keys_have_the_order_of_their_values(values: list[object]) -> None:
 
 
 @given(st.tuples(st.binary(), st.binary()), st.tuples(st.binary(), st.binary()))
-def test_keys_of_several_columns_are_compared_column_by_column(
+def test_composite_keys_are_compared_column_by_column(
     one: tuple[bytes, bytes], two: tuple[bytes, bytes]
 ) -> None:
     table = Table(name=("d", "t"), id=1, key=("a", "b"))
     assert (table.start(one) < table.start(two)) == (one < two)
 
 
-def test_format_1_stays_as_it_is() -> None:
+def test_format_1_is_stable() -> None:
     table = Table(name=("shop", "stock"), id=258, key=("a", "b", "c", "d", "e"))
     row = {
         "a": -1,
@@ -50,6 +50,6 @@ def test_format_1_stays_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("value", [None, True, 1.5, 2**63, [1]])
-def test_other_values_cannot_be_in_a_key(value: object) -> None:
-    with pytest.raises(ValueError, match="cannot be in a primary key"):
+def test_unsupported_values_cannot_be_part_of_a_key(value: object) -> None:
+    with pytest.raises(ValueError, match="cannot be part of a primary key"):
         part_of(value)

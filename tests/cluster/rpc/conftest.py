@@ -1,4 +1,4 @@
-"""Shared by the tests of gRPC and links: proxies, and nodes without a real store."""
+"""Fixtures for the gRPC and transport tests: proxies, and nodes without a real store."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .processes import Cluster, find_port
 
 
 class Proxy(Link):
-    """A link of the ``local`` substrate, in this process; ``set`` cuts it."""
+    """An in-process link from the ``local`` substrate. Use ``set`` to inject faults."""
 
     def __init__(self, target: str) -> None:
         super().__init__(LinkSpec(name="proxy", port=int(target.rpartition(":")[2])), seed=1)
@@ -41,13 +41,13 @@ class Proxy(Link):
 
 
 class ToyNode:
-    """A node whose replies come from ``answer``; it keeps all received messages in a list."""
+    """A node that replies using ``answer`` and records every message that it receives."""
 
     def __init__(
         self,
         node: str,
         addresses: Mapping[str, str],
-        dialled_addresses: Mapping[str, str] | None = None,
+        dial_addresses: Mapping[str, str] | None = None,
         answer: Callable[[Any], Any] = lambda _: None,
         *,
         static_pd: bool = True,
@@ -58,7 +58,7 @@ class ToyNode:
         self._address = addresses[node]
         names = Names(tuple(addresses), addresses)
         peer_addresses = {
-            n: (dialled_addresses or {}).get(n, a) for n, a in addresses.items() if n != node
+            n: (dial_addresses or {}).get(n, a) for n, a in addresses.items() if n != node
         }
         self.transport = PeerTransport(node, peer_addresses, self._receive)
         pd = StaticPd(node, names, lambda: next(iter(addresses))) if static_pd else None
@@ -86,18 +86,18 @@ class ToyNode:
 
 
 async def wait_until(condition: Callable[[], bool], timeout_s: float = 5.0) -> float:
-    """Wait until ``condition`` holds; returns the seconds that it took."""
+    """Wait until ``condition`` is true, and return the elapsed seconds."""
     start_s = time.monotonic()
     while not condition():
         if time.monotonic() - start_s > timeout_s:
-            raise AssertionError(f"not so after {timeout_s} s")
+            raise AssertionError(f"the condition is still false after {timeout_s} s")
         await asyncio.sleep(0.005)
     return time.monotonic() - start_s
 
 
 @contextlib.asynccontextmanager
 async def closing(*resources: Any) -> AsyncIterator[None]:
-    """Close these nodes, proxies and callers at the end, even if the test fails."""
+    """Close these nodes, proxies and callers on exit, even if the test fails."""
     try:
         yield
     finally:
@@ -106,7 +106,7 @@ async def closing(*resources: Any) -> AsyncIterator[None]:
 
 
 class Kit(msgspec.Struct, frozen=True):
-    """What tests use to build a cluster."""
+    """The helpers that tests use to build a cluster."""
 
     closing: Callable[..., contextlib.AbstractAsyncContextManager[None]]
     find_port: Callable[[], int]
@@ -132,7 +132,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 @pytest.fixture
 def single(tmp_path: Path) -> Iterator[Cluster]:
-    """A single store process, so that no other one can replace what it loses."""
+    """A single store process, so that no replica can mask data loss."""
     process = Cluster(tmp_path, size=1)
     yield process
     process.close()

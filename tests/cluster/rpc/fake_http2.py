@@ -12,9 +12,10 @@ DATA = 0
 
 
 class FakeHttp2:
-    """Speaks just enough HTTP/2 to receive a request, and then calls ``then`` with the connection.
+    """Implements just enough HTTP/2 to receive a request, then passes the connection to ``then``.
 
-    Without ``then`` it aborts each connection at once.  Closed connections are forgotten.
+    Without ``then``, it aborts each connection immediately. It keeps no references to closed
+    connections.
     """
 
     def __init__(self, then: Callable[[asyncio.Transport], Any] | None = None) -> None:
@@ -33,7 +34,7 @@ class FakeHttp2:
     async def close(self) -> None:
         assert self._server is not None
         self._server.close()
-        await asyncio.sleep(0.01)  # for connections that were just accepted
+        await asyncio.sleep(0.01)  # wait for connections that were just accepted
         for transport in tuple(self.open):
             transport.abort()
         await asyncio.sleep(0.01)

@@ -31,9 +31,9 @@ class Cluster:
     """Store processes on loopback.
 
     Args:
-        directory: for configurations, data and logs.
+        directory: holds the configurations, data and logs.
         size: the number of nodes.
-        program: arguments of Python before the name of the configuration.
+        program: the Python arguments that precede the configuration file's path.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Cluster:
         return process
 
     async def start_all(self, **more: Any) -> str:
-        """Start all nodes; returns the leader."""
+        """Start all nodes and return the leader."""
         for node in self.nodes:
             self.start(node, **more)
         for node in self.nodes:
@@ -108,7 +108,7 @@ class Cluster:
                 await asyncio.sleep(0.02)
 
     async def leader(self, timeout_s: float = 20.0, without: str = "") -> str:
-        """The node that leads, once a majority follows it."""
+        """Wait until a majority agrees on a leader, and return it."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             leaders: list[str] = []

@@ -1,7 +1,8 @@
-"""A TiKV cluster of one PD and one store, which replies as TiKV does, in the tests' process.
+"""An in-process imitation of a TiKV cluster with one PD and one store.
 
-It differs from minitikv: there is no ``minitikv_service``, a compare-and-swap that should delete a key
-stores an empty value, and reverse scans take an empty upper bound for the lowest key.
+It reproduces TiKV's differences from minitikv: it has no ``minitikv.Requests`` service, a
+compare-and-swap that should delete a key stores an empty value, and a reverse scan treats an empty
+upper bound as the lowest key.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ HEADER = pdpb.ResponseHeader(cluster_id=77)
 
 
 class StandIn:
-    """One PD and one store; ``bounds`` are those between regions, as they are stored."""
+    """One PD and one store. ``bounds`` are the region boundaries, in stored form."""
 
     def __init__(self, bounds: Sequence[bytes] = (), safe_point: int = 0) -> None:
         self.raw: dict[bytes, bytes] = {}
@@ -156,7 +157,7 @@ def _handler(reply_to: Callable[[Any], Any], request: Any) -> Any:
 
 
 def _scan(keys: dict[bytes, bytes], request: Any) -> list[Any]:
-    """As in TiKV: in a reverse scan ``start_key`` is the upper bound, even if it is empty."""
+    """Scan as TiKV does: in reverse, ``start_key`` is the upper bound even if it is empty."""
     start, end = request.start_key, request.end_key
     if request.reverse:
         matching_keys = sorted((key for key in keys if end <= key < start), reverse=True)

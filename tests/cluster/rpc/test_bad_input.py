@@ -1,4 +1,4 @@
-"""Stores refuse bad requests with a reason, and lose no data by them."""
+"""Stores reject invalid requests with a reason, and lose no data."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.processes
 
 
 def context(**more: Any) -> kvrpcpb.Context:
-    """The context for the first region before any split."""
+    """Return the context for the initial region, before any split."""
     epoch = metapb.RegionEpoch(conf_ver=1, version=more.pop("version", 1))
     return kvrpcpb.Context(region_id=more.pop("region_id", 1), region_epoch=epoch, **more)
 
@@ -43,7 +43,7 @@ async def get(channel: Any, key: bytes) -> bytes:
     return value
 
 
-def test_bad_requests_are_refused_with_a_reason_and_change_nothing(single: Any) -> None:
+def test_bad_requests_are_rejected_with_a_reason_and_change_nothing(single: Any) -> None:
     async def main() -> None:
         leader = await single.start_all(store={"max_entry_bytes": 4096})
         async with grpc.aio.insecure_channel(single.addresses[leader]) as channel:
@@ -66,13 +66,15 @@ def test_bad_requests_are_refused_with_a_reason_and_change_nothing(single: Any) 
             assert await put(channel, b"after", b"v") == kvrpcpb.RawPutResponse()
             assert await get(channel, b"k") == b"kept"
         refusals = [line for line in single.log(leader).splitlines() if "refused" in line]
-        assert len(refusals) == 3, "one line of each kind, as all came at once"
+        assert len(refusals) == 3, (
+            "expected one log line for each kind, because logging is rate-limited"
+        )
         for line, text in zip(
             refusals,
             (
                 "region 1: refused a RawPut of 5001 bytes, and at most 4096 are taken",
                 "region 1: refused a RawPut for epoch 1.7, and it is at 1.1",
-                "refused a RawPutRequest: the request is for cluster 9; this is 1",
+                "rejected a RawPutRequest: the request is for cluster 9, but this is cluster 1",
             ),
             strict=True,
         ):
@@ -82,8 +84,8 @@ def test_bad_requests_are_refused_with_a_reason_and_change_nothing(single: Any) 
     asyncio.run(main())
 
 
-def test_a_data_directory_is_used_by_one_process(single: Any) -> None:
-    """The second ends in words before it has touched a byte, and the first goes on."""
+def test_data_directory_cannot_be_used_by_two_processes(single: Any) -> None:
+    """The second process exits with an error before writing, and the first keeps running."""
 
     async def main() -> None:
         leader = await single.start_all()
@@ -99,12 +101,12 @@ def test_a_data_directory_is_used_by_one_process(single: Any) -> None:
                 for line in second_cluster.log(leader).splitlines()
                 if line.startswith("node: ")
             ]
-            assert "another process has the data directory" in line
+            assert "another process has locked the data directory" in line
             await put(channel, b"l", b"too")
             assert await get(channel, b"k") == b"kept"
 
         single.kill(leader)
-        restarted = single.start(leader)  # the lock ended with the process
+        restarted = single.start(leader)  # the lock was released when the process exited
         await single.ready(leader)
         assert restarted.poll() is None
 
@@ -112,7 +114,7 @@ def test_a_data_directory_is_used_by_one_process(single: Any) -> None:
 
 
 def test_a_store_with_a_damaged_snapshot_does_not_start(single: Any) -> None:
-    """A compacted log starts with a snapshot; a flipped bit in it keeps the store from starting."""
+    """A compacted log starts with a snapshot, and corruption in it prevents startup."""
 
     async def main() -> None:
         leader = await single.start_all(store={"snapshot_every": 5})
@@ -120,7 +122,7 @@ def test_a_store_with_a_damaged_snapshot_does_not_start(single: Any) -> None:
             for number in range(40):
                 await put(channel, b"%d" % number, b"value" * 20)
         assert (await single.ask(leader, "compact"))["snapshot"] > 40
-        assert single.kill(leader, signal.SIGTERM) == 0  # which writes everything to disk
+        assert single.kill(leader, signal.SIGTERM) == 0  # SIGTERM flushes everything to disk
         (path,) = (single.directory / leader).iterdir()
         content = path.read_bytes()
         position = content.index(b"value" * 20)

@@ -1,4 +1,4 @@
-"""BatchCommands: the store's side, the client's side, and both together."""
+"""BatchCommands: the server side, the client side, and both together."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def value(data: bytes) -> Any:
 
 
 def answers(*elements: tuple[int, Any]) -> Any:
-    """A frame of (id, response) pairs."""
+    """Build a frame from (ID, response) pairs."""
     return BatchResponse(
         responses=[one for _, one in elements], request_ids=[one for one, _ in elements]
     )
@@ -58,7 +58,7 @@ class Client:
         )
 
     async def take(self, count: int) -> dict[int, Any]:
-        """The next ``count`` responses by id, in the order of their arrival."""
+        """Return the next ``count`` responses by ID, in order of arrival."""
         responses: dict[int, Any] = {}
         while len(responses) < count:
             frame = await self.call.read()
@@ -93,7 +93,7 @@ def serve(
     asyncio.run(main())
 
 
-def test_a_store_answers_with_the_ids_of_requests(kit: Any) -> None:
+def test_responses_carry_the_request_ids(kit: Any) -> None:
     async def body(client: Client, node: Any) -> None:
         pause = BatchRequest.Request(
             Empty=tikvpb.BatchCommandsEmptyRequest(test_id=5, delay_time=20)
@@ -111,8 +111,8 @@ def test_a_store_answers_with_the_ids_of_requests(kit: Any) -> None:
     serve(kit, body, lambda _: m.RawGetReply(value=b"v"))
 
 
-def test_answers_come_as_they_are_ready(kit: Any) -> None:
-    """The first request is answered last, and later ones do not wait for it."""
+def test_responses_are_sent_as_soon_as_they_are_ready(kit: Any) -> None:
+    """The first request completes last, and later ones do not wait for it."""
 
     async def body(client: Client, node: Any) -> None:
         await client.send((1, raw_get(b"slow")), (2, raw_get(b"b")))
@@ -128,7 +128,7 @@ def test_answers_come_as_they_are_ready(kit: Any) -> None:
     serve(kit, body, answer)
 
 
-def test_many_requests_are_answered_once_each_in_few_frames(kit: Any) -> None:
+def test_many_requests_get_one_response_each_in_few_frames(kit: Any) -> None:
     async def body(client: Client, node: Any) -> None:
         numbers = range(1, 1001)
         for first in numbers[::250]:
@@ -143,7 +143,7 @@ def test_many_requests_are_answered_once_each_in_few_frames(kit: Any) -> None:
     serve(kit, body, lambda request: m.RawGetReply(value=request.key))
 
 
-def test_a_wrong_cluster_ends_the_stream(kit: Any) -> None:
+def test_wrong_cluster_id_aborts_the_stream(kit: Any) -> None:
     async def body(client: Client, node: Any) -> None:
         await client.send((1, raw_get(b"k", cluster_id=7)))
         await client.send((2, raw_get(b"k", cluster_id=8)), (3, raw_get(b"k")))
@@ -166,31 +166,31 @@ def test_ids_must_match_the_requests(kit: Any) -> None:
     serve(kit, body, lambda _: None)
 
 
-def test_requests_that_are_not_served_get_a_reason(kit: Any) -> None:
+def test_unsupported_requests_get_a_reason(kit: Any) -> None:
     async def body(client: Client, node: Any) -> None:
         get = BatchRequest.Request(Get=kvrpcpb.GetRequest(key=b"k"))
         put = BatchRequest.Request(RawPut=kvrpcpb.RawPutRequest(key=b"k", ttl=9))
         await client.send((1, get), (2, put))
         responses = await client.take(2)
-        assert "does not serve Get" in responses[1].Get.error.abort
+        assert "does not support Get" in responses[1].Get.error.abort
         assert "time to live" in responses[2].RawPut.error
         assert node.received == []
 
     serve(kit, body, lambda _: None, serves=(m.RawPut,))
 
 
-def test_a_client_that_leaves_leaves_nothing_behind(kit: Any) -> None:
+def test_client_disconnect_leaks_no_requests(kit: Any) -> None:
     async def body(client: Client, node: Any) -> None:
         await client.send((1, raw_get(b"a")), (2, raw_get(b"b")))
         await kit.wait_until(lambda: len(node.received) == 2)
         client.call.cancel()
         await kit.wait_until(lambda: not node.transport._requests)
-        node.transport.send(node.received[0][0], m.RawGetReply())  # too late, and harmless
+        node.transport.send(node.received[0][0], m.RawGetReply())  # a late reply is ignored
 
     serve(kit, body, lambda _: None)
 
 
-def test_the_oldest_open_request_is_cancelled_if_there_are_too_many(
+def test_oldest_pending_request_is_canceled_if_there_are_too_many(
     kit: Any, monkeypatch: Any
 ) -> None:
     monkeypatch.setattr(tikv_service, "IN_FLIGHT", 3)
@@ -207,7 +207,9 @@ def test_the_oldest_open_request_is_cancelled_if_there_are_too_many(
     serve(kit, body, lambda _: None)
 
 
-def test_a_client_that_does_not_read_is_not_read_from(kit: Any, monkeypatch: Any) -> None:
+def test_store_applies_backpressure_to_a_client_that_does_not_read(
+    kit: Any, monkeypatch: Any
+) -> None:
     monkeypatch.setattr(tikv_service, "IN_FLIGHT", 4)
 
     async def body(client: Client, node: Any) -> None:
@@ -262,13 +264,13 @@ def call_with(
 
 
 def pairs(frame: Any) -> list[tuple[int, bytes]]:
-    """(id, key) of each RawGet in a frame."""
+    """Return the (ID, key) of each RawGet in a frame."""
     keys = [request.RawGet.key for request in frame.requests]
     return list(zip(frame.request_ids, keys, strict=True))
 
 
-def test_answers_find_their_requests_in_any_order(kit: Any) -> None:
-    """In reverse order, in frames of one, mixed with responses to unknown requests."""
+def test_responses_are_matched_to_requests_in_any_order(kit: Any) -> None:
+    """Responses arrive in reverse order, one per frame, mixed with unknown request IDs."""
 
     async def store(frames: AsyncIterator[Any], _: Any) -> AsyncIterator[Any]:
         waiting: list[tuple[int, bytes]] = []
@@ -288,8 +290,8 @@ def test_answers_find_their_requests_in_any_order(kit: Any) -> None:
     call_with(kit, store, body)
 
 
-def test_requests_in_flight_are_undetermined_after_a_cut(kit: Any) -> None:
-    """One request was answered before the cut.  The next call opens a new stream."""
+def test_requests_in_flight_are_undetermined_after_the_stream_aborts(kit: Any) -> None:
+    """One request completes before the abort. The next call opens a new stream."""
     streams = 0
 
     async def store(frames: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
@@ -317,7 +319,7 @@ def test_requests_in_flight_are_undetermined_after_a_cut(kit: Any) -> None:
     call_with(kit, store, body)
 
 
-def test_requests_in_flight_are_undetermined_after_an_orderly_end(kit: Any) -> None:
+def test_requests_in_flight_are_undetermined_after_a_clean_close(kit: Any) -> None:
     async def store(frames: AsyncIterator[Any], _: Any) -> AsyncIterator[Any]:
         async for _ in frames:
             return
@@ -330,7 +332,7 @@ def test_requests_in_flight_are_undetermined_after_an_orderly_end(kit: Any) -> N
     call_with(kit, store, body)
 
 
-def test_a_late_answer_is_dropped(kit: Any) -> None:
+def test_late_response_is_dropped(kit: Any) -> None:
     late_ids: list[int] = []
 
     async def store(frames: AsyncIterator[Any], _: Any) -> AsyncIterator[Any]:
@@ -349,7 +351,7 @@ def test_a_late_answer_is_dropped(kit: Any) -> None:
     call_with(kit, store, body)
 
 
-def test_an_answer_to_another_command_is_an_eof_error(kit: Any) -> None:
+def test_response_to_another_command_is_an_eof_error(kit: Any) -> None:
     async def store(frames: AsyncIterator[Any], _: Any) -> AsyncIterator[Any]:
         async for frame in frames:
             for request_id in frame.request_ids:
@@ -365,8 +367,8 @@ def test_an_answer_to_another_command_is_an_eof_error(kit: Any) -> None:
 # -- both sides ----------------------------------------------------------------------------------
 
 
-def test_client_and_store_agree(kit: Any) -> None:
-    """This includes methods that are never batched, and a link that is cut during a call."""
+def test_client_and_store_interoperate(kit: Any) -> None:
+    """This includes methods that are never batched, and a connection reset during a call."""
     replies = {
         m.RawCas: m.RawCasReply(succeed=True, previous=b"x"),
         txn.Commit: txn.CommitReply(commit_ts=9),

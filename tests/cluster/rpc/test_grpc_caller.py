@@ -1,4 +1,4 @@
-"""The errors of failed calls: above all, a ConnectionError means that nothing was sent."""
+"""Errors of failed calls. Above all, ConnectionError must mean that nothing was sent."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def call_error(caller: GrpcCaller, timeout_s: float = 1.0) -> Exception:
         answer = await caller.call("n1", PUT, timeout_s=timeout_s)
     except (OSError, EOFError) as error:
         return error
-    raise AssertionError(f"it was answered: {answer}")
+    raise AssertionError(f"the call unexpectedly succeeded: {answer}")
 
 
 def test_a_refused_connection_is_a_connection_error(kit: Any) -> None:
@@ -34,7 +34,7 @@ def test_a_refused_connection_is_a_connection_error(kit: Any) -> None:
             start_s = time.monotonic()
             for _ in range(20):
                 assert isinstance(await call_error(caller), ConnectionError)
-            assert time.monotonic() - start_s < 2  # reported at once, not after the timeout
+            assert time.monotonic() - start_s < 2  # reported immediately, not after the timeout
 
     asyncio.run(main())
 
@@ -56,8 +56,8 @@ def test_a_silent_listener_is_a_connection_error(kit: Any) -> None:
         assert b"RawPut" not in received
 
 
-def test_a_server_that_takes_the_request_and_closes_is_an_eof_error(kit: Any) -> None:
-    """The dangerous case: gRPC reports UNAVAILABLE, as for a refused connection."""
+def test_close_after_receiving_the_request_is_an_eof_error(kit: Any) -> None:
+    """This case is dangerous because gRPC reports UNAVAILABLE, as for a refused connection."""
 
     async def main() -> None:
         for then in (lambda transport: transport.close(), cut):
@@ -68,7 +68,7 @@ def test_a_server_that_takes_the_request_and_closes_is_an_eof_error(kit: Any) ->
                     error = await call_error(caller)
                     if server.requests == number:
                         assert isinstance(error, EOFError), error
-                    else:  # it used the closed connection
+                    else:  # the call used the already closed connection
                         assert isinstance(error, ConnectionError | EOFError)
                         break
                 assert server.requests >= 1
@@ -77,7 +77,7 @@ def test_a_server_that_takes_the_request_and_closes_is_an_eof_error(kit: Any) ->
 
 
 def test_no_request_is_ever_sent_twice(kit: Any) -> None:
-    """Each request that reached the server is one call, which did not end with a ConnectionError."""
+    """Every request that reached the server matches a call that did not raise ConnectionError."""
 
     async def main() -> None:
         server = await FakeHttp2(cut).start()
@@ -92,7 +92,7 @@ def test_no_request_is_ever_sent_twice(kit: Any) -> None:
     asyncio.run(main())
 
 
-def test_a_missing_answer_is_a_timeout(kit: Any) -> None:
+def test_missing_response_is_a_timeout(kit: Any) -> None:
     async def main() -> None:
         server = await FakeHttp2(lambda _: None).start()
         caller = GrpcCaller({"n1": server.address}, ("n1",))
@@ -105,7 +105,7 @@ def test_a_missing_answer_is_a_timeout(kit: Any) -> None:
     asyncio.run(main())
 
 
-def test_close_ends_open_calls_with_an_eof_error_and_cancels_no_task(kit: Any) -> None:
+def test_close_fails_pending_calls_with_an_eof_error_and_cancels_no_task(kit: Any) -> None:
     async def main() -> None:
         request_arrived = asyncio.Event()
 
@@ -115,7 +115,7 @@ def test_close_ends_open_calls_with_an_eof_error_and_cancels_no_task(kit: Any) -
             call = asyncio.create_task(caller.call("n1", PUT, timeout_s=5.0))
             await request_arrived.wait()
             await caller.close()
-            with pytest.raises(EOFError, match="has ended"):
+            with pytest.raises(EOFError, match="the stream was closed"):
                 await call
             request_arrived.clear()
             call = asyncio.create_task(caller.call("n1", PUT, timeout_s=5.0))
@@ -127,8 +127,8 @@ def test_close_ends_open_calls_with_an_eof_error_and_cancels_no_task(kit: Any) -
     asyncio.run(main())
 
 
-def test_keepalive_ends_a_connection_that_became_silent(kit: Any) -> None:
-    """A long call must not wait until its deadline if the peer is gone; its outcome is unknown."""
+def test_keepalive_closes_an_unresponsive_connection(kit: Any) -> None:
+    """If the peer is gone, a long call fails before its deadline with an unknown outcome."""
 
     async def main() -> None:
         server = await FakeHttp2(lambda _: None).start()
@@ -174,7 +174,7 @@ def test_a_status_becomes_the_right_exception(
     asyncio.run(main())
 
 
-def test_a_node_that_comes_back_is_used_within_a_second(kit: Any) -> None:
+def test_restarted_node_is_used_within_a_second(kit: Any) -> None:
     async def main() -> None:
         addresses = {"n1": f"127.0.0.1:{kit.find_port()}"}
         caller = GrpcCaller(addresses, ("n1",))

@@ -1,4 +1,4 @@
-"""Structs survive the conversion to protobuf and back; any foreign message is converted or refused."""
+"""Structs round-trip through protobuf, and arbitrary messages are converted or rejected."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ PRIMITIVES: dict[Any, st.SearchStrategy[Any]] = {
 
 @functools.cache
 def any_of(hint: Any) -> st.SearchStrategy[Any]:
-    """Values of a type, as they occur in messages."""
+    """Return a strategy for values of a type as they occur in messages."""
     if hint in SPECIAL:
         return SPECIAL[hint]
     if hint in PRIMITIVES:
@@ -84,7 +84,7 @@ def any_of(hint: Any) -> st.SearchStrategy[Any]:
 
 
 def any_with(hint: Any, **fixed: Any) -> st.SearchStrategy[Any]:
-    """Values of a struct, with some fixed fields."""
+    """Return a strategy for a struct with some fields fixed."""
     fields = {
         field.name: any_of(field.type)
         for field in msgspec.structs.fields(hint)
@@ -133,7 +133,7 @@ SPECIAL[pd_types.StoreMeta] = st.integers(1, 3).flatmap(store_meta)
 
 
 def with_leader(pd_region: pd_types.PdRegion) -> pd_types.PdRegion:
-    """Add a leader if there is a peer: PD's reply names any peer if the leader is unknown."""
+    """Add a leader if there is a peer, because PD reports any peer if the leader is unknown."""
     leader = pd_region.leader or next(iter(pd_region.region.peers), None)
     return msgspec.structs.replace(pd_region, leader=leader)
 
@@ -147,7 +147,7 @@ SPECIAL[pd_types.PdRegion] = any_with(pd_types.PdRegion, down=()).map(with_leade
 
 
 def any_error_reply(kind: Any) -> st.SearchStrategy[Any]:
-    """Replies with an error, and so without any other fields."""
+    """Return a strategy for replies that have an error and no other fields."""
     fields = {field.name: field.type for field in msgspec.structs.fields(kind)}
     ways = []
     if "region_error" in fields:
@@ -200,7 +200,7 @@ REPLIES: dict[Any, st.SearchStrategy[Any]] = {
     pd.TsoReply: any_with(pd.TsoReply, error=None, number=0),
     pd.StoreHeartbeatReply: st.just(pd.StoreHeartbeatReply()),
 }
-# Slow examples are no failures, as the machine may be busy.
+# Slow examples are not failures, because the machine may be busy.
 few_examples = settings(
     max_examples=20, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
@@ -208,7 +208,7 @@ each_method = pytest.mark.parametrize("method", ALL_METHODS, ids=lambda method: 
 
 
 def read_reply(kind: Any, wire: Any) -> Any:
-    """The reply to a request of ``kind`` that a client reads from ``wire``."""
+    """Decode ``wire`` as the reply to a request of type ``kind``."""
     return METHODS[kind].reply.from_wire(wire, NAMES)
 
 
@@ -224,7 +224,7 @@ def round_trip(method: Method, reply: Any) -> Any:
 @each_method
 @few_examples
 @given(st.data())
-def test_requests_survive_the_wire(method: Method, data: st.DataObject) -> None:
+def test_requests_round_trip(method: Method, data: st.DataObject) -> None:
     request = data.draw(any_of(method.request.kind))
     wire = method.request.to_wire(request, NAMES).SerializeToString()
     assert (
@@ -236,7 +236,7 @@ def test_requests_survive_the_wire(method: Method, data: st.DataObject) -> None:
 @each_method
 @few_examples
 @given(st.data())
-def test_answers_survive_the_wire(method: Method, data: st.DataObject) -> None:
+def test_replies_round_trip(method: Method, data: st.DataObject) -> None:
     kind = method.reply.kind
     if kind.__name__ == "GetGcStateReply":
         reply = data.draw(any_with(kind, error=None, barriers=()))
@@ -254,14 +254,14 @@ def test_answers_survive_the_wire(method: Method, data: st.DataObject) -> None:
 )
 @few_examples
 @given(st.data())
-def test_failures_survive_the_wire(method: Method, data: st.DataObject) -> None:
+def test_error_replies_round_trip(method: Method, data: st.DataObject) -> None:
     reply = data.draw(any_error_reply(method.reply.kind))
     assert round_trip(method, reply) == reply
 
 
 @functools.cache
 def any_message(wire: Any, depth: int = 2) -> st.SearchStrategy[Any]:
-    """Messages of a class with any values in all its fields."""
+    """Return a strategy for messages of a class with arbitrary field values."""
     fields: dict[str, st.SearchStrategy[Any]] = {}
     for field in wire.DESCRIPTOR.fields:
         if field.message_type is not None:
@@ -283,15 +283,17 @@ def any_message(wire: Any, depth: int = 2) -> st.SearchStrategy[Any]:
 @each_method
 @few_examples
 @given(st.data())
-def test_foreign_messages_are_read_or_refused(method: Method, data: st.DataObject) -> None:
-    """No other exception may be raised, whatever they contain."""
+def test_arbitrary_messages_are_decoded_or_rejected(
+    method: Method, data: st.DataObject
+) -> None:
+    """No message may raise any exception other than UnsupportedMessage."""
     for codec in (method.request, method.reply):
         wire = data.draw(any_message(codec.message_class))
         try:
             assert type(codec.from_wire(wire, NAMES)) is codec.kind
         except UnsupportedMessage as refused:
             text = str(refused)
-            assert any(word in text for word in ("minitikv", "lock", "absent", "must have"))
+            assert any(word in text for word in ("minitikv", "not_founds", "is missing"))
 
 
 def test_every_request_to_a_store_has_a_method() -> None:
@@ -301,7 +303,7 @@ def test_every_request_to_a_store_has_a_method() -> None:
         *typing.get_args(txn.TxnRequest),
         *typing.get_args(RegionalRequest),
         StoreSafeTs,
-    } - {txn.ListRecords}  # uses ``minitikv_service``
+    } - {txn.ListRecords}  # uses ``minitikv.Requests``
     unary = {"RawCas", "SplitRegion", "UnsafeDestroyRange", "StoreSafeTs"}
     assert set(METHODS) == kinds
     batched = {method.batch_name for method in METHODS.values()} - {""}
@@ -310,13 +312,13 @@ def test_every_request_to_a_store_has_a_method() -> None:
 
 @pytest.mark.parametrize("kind", typing.get_args(m.RegionError))
 def test_every_region_error_has_a_field_in_errorpb(kind: Any) -> None:
-    """No known error may become an OtherError: for the client the write's outcome would be unknown."""
+    """A known error must not become OtherError, which would make a write's outcome unknown."""
     reply = m.RawPutReply(error=kind())
     assert type(round_trip(METHODS[m.RawPut], reply).error) is kind
 
 
 @pytest.mark.parametrize("kind", typing.get_args(PdError))
-def test_every_error_of_pd_is_converted_exactly_or_has_a_status(kind: Any) -> None:
+def test_every_pd_error_round_trips_or_has_a_status(kind: Any) -> None:
     error = kind()
     assert decode_detail(encode_detail(error)) == error
     if status_of(error) is None:
@@ -327,7 +329,7 @@ def test_every_error_of_pd_is_converted_exactly_or_has_a_status(kind: Any) -> No
 # -- fixed examples ------------------------------------------------------------------------------
 
 
-def test_a_missing_region_is_an_answer_without_region_and_error() -> None:
+def test_missing_region_is_a_reply_without_a_region_or_an_error() -> None:
     method = PD_METHOD_BY_REQUEST[pd.GetRegion]
     reply = pd.GetRegionReply(error=PdRegionNotFound(key=b"k"))
     wire = method.reply.to_wire(reply, NAMES)
@@ -343,7 +345,7 @@ def test_a_region_without_a_leader_gets_one_of_its_peers() -> None:
     assert round_trip(method, reply).region.leader == peers[0]
 
 
-def test_a_wrong_cluster_gets_pds_message() -> None:
+def test_wrong_cluster_id_gets_the_same_message_as_in_pd() -> None:
     assert status_of(ClusterMismatch(8, 7)) == (
         "FAILED_PRECONDITION",
         "mismatch cluster id, need 7 but got 8",
@@ -351,7 +353,7 @@ def test_a_wrong_cluster_gets_pds_message() -> None:
 
 
 def test_an_unknown_error_is_an_other_error() -> None:
-    """As from a newer TiKV: a field of ``errorpb.Error`` that our .proto file does not have."""
+    """Simulates a newer TiKV that sets an ``errorpb.Error`` field missing from our .proto file."""
     wire = kvrpcpb_pb2.RawPutResponse.FromString(b"\x0a\x0d\x0a\x09disk full\x7a\x00")
     assert read_reply(m.RawPut, wire) == m.RawPutReply(error=m.OtherError(message="disk full"))
 
@@ -394,21 +396,21 @@ def test_transactions_on_a_raw_cluster_get_tikvs_error() -> None:
         ),
         (
             kvrpcpb_pb2.GetRequest(context=kvrpcpb_pb2.Context(isolation_level=2)),
-            "no Isolation number 2",
+            "does not support Isolation number 2",
         ),
         (
             kvrpcpb_pb2.PrewriteRequest(mutations=[kvrpcpb_pb2.Mutation(op=3)]),
-            "no MutationKind number 3",
+            "does not support MutationKind number 3",
         ),
-        (kvrpcpb_pb2.PessimisticLockRequest(wake_up_mode=1), "past a conflict"),
+        (kvrpcpb_pb2.PessimisticLockRequest(wake_up_mode=1), "despite a conflict"),
         (
             kvrpcpb_pb2.PessimisticLockRequest(mutations=[kvrpcpb_pb2.Mutation(op=8)]),
-            "locks exclusively",
+            "only exclusive pessimistic locks",
         ),
         (kvrpcpb_pb2.ScanRequest(sample_step=2), "sample"),
     ],
 )
-def test_missing_features_are_refused_with_a_reason(wire: object, text: str) -> None:
+def test_unsupported_features_are_rejected_with_a_reason(wire: object, text: str) -> None:
     method = next(one for one in METHODS.values() if one.request.message_class is type(wire))
     with pytest.raises(UnsupportedMessage, match=text):
         method.request.from_wire(wire, NAMES)
@@ -430,7 +432,7 @@ def test_tikvs_protocol_has_no_eventual_read() -> None:
 
 
 def test_messages_have_tikvs_encoding() -> None:
-    """Bytes that were encoded by hand with the published numbers, as another client would send them."""
+    """The expected bytes were derived from the published field numbers, without protobuf."""
     put = kvrpcpb_pb2.RawPutRequest(key=b"k", value=b"v", for_cas=True)
     assert put.SerializeToString() == b"\x12\x01k\x1a\x01v\x30\x01"
     cas = kvrpcpb_pb2.RawCASRequest(key=b"k", previous_not_exist=True, delete=True)
@@ -516,7 +518,7 @@ def test_messages_have_the_published_field_numbers() -> None:
 
 
 def test_old_clients_that_split_at_one_key_are_served() -> None:
-    """They send a single key, and read the first and the last of the regions."""
+    """Old clients send a single key, and read only the first and last regions."""
     method = METHODS[SplitRegion]
     wire = kvrpcpb_pb2.SplitRegionRequest(split_key=b"k")
     assert method.request.from_wire(wire, NAMES).keys == (b"k",)

@@ -1,4 +1,4 @@
-"""Store processes on loopback: they serve, lose nothing by kills, and exit with a reason."""
+"""Real store processes serve requests, survive kills and exit with a reason."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_operations_continue_after_the_leader_is_killed(cluster: Any) -> None:
         assert await session.get(b"a") == b"2"
         await session.put(b"b", b"after")
 
-        cluster.start(leader)  # it still has its data, and catches up
+        cluster.start(leader)  # it still has its data and catches up
         await cluster.ready(leader)
         second = await cluster.leader(without=leader)
         cluster.kill(second)
@@ -66,7 +66,7 @@ def test_operations_continue_after_the_leader_is_killed(cluster: Any) -> None:
     asyncio.run(main())
 
 
-def test_control_verbs_of_a_node(cluster: Any) -> None:
+def test_node_handles_control_commands(cluster: Any) -> None:
     async def main() -> None:
         leader = await cluster.start_all()
         pid = (await cluster.ask(leader, "ping"))["pid"]
@@ -102,7 +102,7 @@ def test_control_verbs_of_a_node(cluster: Any) -> None:
         for node in (other, third):
             cluster.kill(node)
         assert (await cluster.ask(leader, "ping"))["node"] == leader
-        with pytest.raises(ValueError, match="nothing came back"):
+        with pytest.raises(ValueError, match="no response from"):
             await cluster.ask(leader, "echo", 2.0, to=other, timeout_s=0.2)
         os.kill(pid, signal.SIGSTOP)
         with pytest.raises(TimeoutError):
@@ -129,7 +129,7 @@ def test_in_power_mode_acknowledged_writes_survive_a_torn_kill(single: Any) -> N
 
 
 async def recovered(cluster: Any) -> Any:
-    """The status of n1 once it has recovered, with all that it has read on disk."""
+    """Return n1's status once it has finished recovering from disk."""
     await cluster.ready("n1")
     for _ in range(500):
         status = await cluster.ask("n1", "status")
@@ -162,7 +162,7 @@ def test_in_power_mode_a_kill_loses_unsynced_writes(cluster: Any) -> None:
 
 
 def exit_of(cluster: Any, **more: Any) -> tuple[int, str]:
-    """Exit code and log of n1, started alone."""
+    """Start n1 alone, and return its exit code and log."""
     code = cluster.start("n1", **more).wait(timeout=20)
     return code, cluster.log("n1")
 
@@ -173,7 +173,7 @@ def one_line(log: str) -> str:
     return line
 
 
-def test_an_orderly_exit_is_quick_and_leaves_events(
+def test_clean_shutdown_is_quick_and_writes_events(
     cluster: Any,
 ) -> None:
     asyncio.run(cluster.start_all())
@@ -193,7 +193,7 @@ def test_an_orderly_exit_is_quick_and_leaves_events(
     assert {"start", "leader", "follower"} <= kinds
 
 
-def test_a_port_in_use_is_exit_98(cluster: Any) -> None:
+def test_port_in_use_exits_with_98(cluster: Any) -> None:
     host, port = cluster.addresses["n1"].split(":")
     with socket.create_server((host, int(port))):
         code, log = exit_of(cluster)
@@ -204,10 +204,10 @@ def test_a_port_in_use_is_exit_98(cluster: Any) -> None:
     )
 
 
-def test_no_permission_is_exit_97(cluster: Any) -> None:
+def test_permission_error_exits_with_97(cluster: Any) -> None:
     if os.geteuid() == 0:
         code, log = exit_of(cluster, data_dir="/proc/1/splitbrain")
-        assert code in (97, 2)  # not even root makes directories in /proc
+        assert code in (97, 2)  # even root cannot create directories in /proc
     else:
         blocked = cluster.directory / "blocked"
         blocked.mkdir(mode=0o500)
@@ -220,7 +220,7 @@ def test_no_permission_is_exit_97(cluster: Any) -> None:
     ("options", "text"),
     [({"store": {"bugs": ["no-such-bug"]}}, "no-such-bug"), ({"listne": "x"}, "listne")],
 )
-def test_a_malformed_configuration_is_exit_2(
+def test_malformed_configuration_exits_with_2(
     cluster: Any, options: dict[str, Any], text: str
 ) -> None:
     code, log = exit_of(cluster, **options)
@@ -230,7 +230,7 @@ def test_a_malformed_configuration_is_exit_2(
     assert "n1.json" in line
 
 
-def test_a_missing_configuration_and_wrong_usage_are_exit_2(tmp_path: Path) -> None:
+def test_missing_configuration_or_wrong_usage_exits_with_2(tmp_path: Path) -> None:
     for arguments in ([], [str(tmp_path / "none.json")]):
         process = subprocess.run(
             [sys.executable, "-m", "splitbrain.cluster.node", *arguments],
@@ -243,7 +243,7 @@ def test_a_missing_configuration_and_wrong_usage_are_exit_2(tmp_path: Path) -> N
         one_line(process.stderr)
 
 
-def test_the_environment_completes_the_configuration(cluster: Any) -> None:
+def test_environment_variables_fill_in_missing_settings(cluster: Any) -> None:
     full_config = cluster.config("n1")
     partial_config = {key: full_config[key] for key in ("store", "addresses", "data_dir")}
     environment = {

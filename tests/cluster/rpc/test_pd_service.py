@@ -1,4 +1,4 @@
-"""The placement driver over gRPC: the replies to TiKV's clients, and the extensions for our own."""
+"""The placement driver over gRPC: replies to TiKV's clients, and minitikv's extensions."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ NOT_LEADER = PdNotLeader("n2")
 
 
 def follower(request: Any) -> Any:
-    """The replies of a member that does not lead."""
+    """Reply as a member that is not the leader."""
     return {
         pd.GetMembers: MEMBERS,
         pd.GetRegion: pd.GetRegionReply(error=NOT_LEADER),
@@ -33,7 +33,7 @@ def follower(request: Any) -> Any:
 
 
 class Oracle:
-    """A leader that counts timestamps; a request for 13 of them fails."""
+    """A leader that issues consecutive timestamps. A request for exactly 13 fails."""
 
     def __init__(self) -> None:
         self.logical = 0
@@ -54,7 +54,7 @@ def serve(
     answer: Callable[[Any], Any],
     body: Callable[[Any, GrpcCaller], Coroutine[Any, Any, None]],
 ) -> None:
-    """Run ``body`` with a channel and a caller to a node that is a member of PD."""
+    """Run ``body`` with a channel and a caller that are connected to a PD member."""
 
     async def main() -> None:
         addresses = {"n1": f"127.0.0.1:{kit.find_port()}", "n2": "127.0.0.1:1"}
@@ -74,7 +74,7 @@ async def ask(channel: Any, name: str, request: Any, response: Any) -> Any:
     return response.FromString(await method(request.SerializeToString(), timeout=5))
 
 
-def test_a_follower_answers_only_who_leads(kit: Any) -> None:
+def test_follower_serves_only_get_members(kit: Any) -> None:
     async def body(channel: Any, caller: GrpcCaller) -> None:
         members = await ask(
             channel, "GetMembers", pdpb.GetMembersRequest(), pdpb.GetMembersResponse
@@ -101,8 +101,8 @@ def test_a_follower_answers_only_who_leads(kit: Any) -> None:
     serve(kit, follower, body)
 
 
-def test_timestamps_come_in_order_on_one_stream(kit: Any) -> None:
-    """One reply per request, with the same count and the last of its timestamps."""
+def test_timestamps_arrive_in_order_on_one_stream(kit: Any) -> None:
+    """Each request gets one reply, with the same count and the last allocated timestamp."""
 
     async def body(channel: Any, _: GrpcCaller) -> None:
         call = channel.stream_stream("/pdpb.PD/Tso")()
@@ -127,7 +127,7 @@ def test_timestamps_come_in_order_on_one_stream(kit: Any) -> None:
     serve(kit, Oracle(), body)
 
 
-def test_our_client_gets_timestamps_in_parallel_and_after_an_error(kit: Any) -> None:
+def test_caller_gets_timestamps_concurrently_and_after_an_error(kit: Any) -> None:
     async def body(_: Any, caller: GrpcCaller) -> None:
         calls = [caller.call("n1", pd.Tso(count), timeout_s=2) for count in (1, 2, 3)]
         replies = await asyncio.gather(*calls)
@@ -145,7 +145,7 @@ def test_our_client_gets_timestamps_in_parallel_and_after_an_error(kit: Any) -> 
     serve(kit, Oracle(), body)
 
 
-def test_other_requests_use_the_service_of_minitikv(kit: Any) -> None:
+def test_other_requests_use_the_minitikv_service(kit: Any) -> None:
     async def body(channel: Any, caller: GrpcCaller) -> None:
         reply = await caller.call("n1", pd.WatchTopology(term=4), timeout_s=2)
         assert reply == pd.WatchTopologyReply(term=5)

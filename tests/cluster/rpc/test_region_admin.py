@@ -82,7 +82,7 @@ def test_a_store_splits_regions_and_destroys_ranges(cluster: Any) -> None:
             assert high.id == 1
             assert answer.left == low
             assert answer.right == high
-            # Keys outside of the region are refused; a key that is its bound already causes no split.
+            # Keys outside the region are rejected. Splitting at an existing boundary does nothing.
             assert (await wire.split(low, b"x")).region_error.HasField("key_not_in_region")
             assert (await wire.split(first(), b"x")).region_error.HasField("epoch_not_match")
             assert list((await wire.split(middle, b"g")).regions) == [middle]
@@ -94,7 +94,7 @@ def test_a_store_splits_regions_and_destroys_ranges(cluster: Any) -> None:
             response = kvrpcpb.UnsafeDestroyRangeResponse
             assert await wire.ask("UnsafeDestroyRange", destroy, response) == response()
 
-        # After the log is read again, the destroyed keys are still gone, and all others are there.
+        # After the log is replayed, the destroyed keys are still gone and the others remain.
         cluster.kill("n1")
         cluster.start("n1", **options)
         await cluster.ready("n1")

@@ -1,4 +1,4 @@
-"""A node's gRPC services as clients see them: methods, static placement driver, health, refusals."""
+"""A node's gRPC services as clients see them: methods, static PD, health and rejections."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def serve(
     body: Callable[[Ask, Any], Coroutine[Any, Any, None]],
     serves: Any = tuple(METHODS),
 ) -> None:
-    """Run ``body`` with one of two raw stores, to which every key is absent."""
+    """Run ``body`` against one of two raw stores, which reports every key as absent."""
 
     async def main() -> None:
         addresses = {"n1": f"127.0.0.1:{kit.find_port()}", "n2": "127.0.0.1:1"}
@@ -46,7 +46,7 @@ def serve(
     asyncio.run(main())
 
 
-def test_missing_features_are_reported_in_the_answer(kit: Any) -> None:
+def test_unsupported_features_are_reported_in_the_response(kit: Any) -> None:
     async def body(ask: Ask, node: Any) -> None:
         put = kvrpcpb.RawPutRequest(key=b"k", value=b"v", ttl=9)
         answer = await ask("/tikvpb.Tikv/RawPut", put, kvrpcpb.RawPutResponse)
@@ -57,7 +57,7 @@ def test_missing_features_are_reported_in_the_answer(kit: Any) -> None:
         lock = kvrpcpb.PessimisticLockRequest(wake_up_mode=1)
         path = "/tikvpb.Tikv/KvPessimisticLock"
         answer = await ask(path, lock, kvrpcpb.PessimisticLockResponse)
-        assert "past a conflict" in answer.errors[0].abort
+        assert "despite a conflict" in answer.errors[0].abort
         commit = kvrpcpb.CommitRequest(context=kvrpcpb.Context(api_version=2))
         answer = await ask("/tikvpb.Tikv/KvCommit", commit, kvrpcpb.CommitResponse)
         assert "API version 1" in answer.error.abort
@@ -71,7 +71,7 @@ def test_missing_features_are_reported_in_the_answer(kit: Any) -> None:
     serve(kit, body)
 
 
-def test_a_request_for_another_cluster_is_refused(kit: Any) -> None:
+def test_request_for_another_cluster_is_rejected(kit: Any) -> None:
     async def body(ask: Ask, node: Any) -> None:
         for cluster_id, refused in ((0, False), (7, False), (8, True)):
             request = kvrpcpb.RawGetRequest(context=kvrpcpb.Context(cluster_id=cluster_id))
@@ -99,7 +99,7 @@ def test_other_methods_are_unimplemented(kit: Any, path: str) -> None:
     serve(kit, body, (m.RawGet,))
 
 
-def test_health_is_serving(kit: Any) -> None:
+def test_health_check_reports_serving(kit: Any) -> None:
     async def body(ask: Ask, _: Any) -> None:
         path, request = "/grpc.health.v1.Health/Check", health.HealthCheckRequest()
         answer = await ask(path, request, health.HealthCheckResponse)
@@ -108,8 +108,8 @@ def test_health_is_serving(kit: Any) -> None:
     serve(kit, body)
 
 
-def test_pd_answers_as_tikvs_clients_require(kit: Any) -> None:
-    """Covers the points on which TiKV's own clients panic or refuse to work."""
+def test_pd_responds_as_tikvs_clients_require(kit: Any) -> None:
+    """Covers the details without which TiKV's own clients panic or fail."""
 
     async def body(ask: Ask, _: Any) -> None:
         members = await ask(
@@ -144,7 +144,7 @@ def test_pd_answers_as_tikvs_clients_require(kit: Any) -> None:
         assert (store.store.id, store.store.address) == (2, "127.0.0.1:1")
         request = pdpb.GetStoreRequest(store_id=3)
         missing = await ask("/pdpb.PD/GetStore", request, pdpb.GetStoreResponse)
-        assert "no store 3" in missing.header.error.message
+        assert "store 3 not found" in missing.header.error.message
 
         request = pdpb.GetAllStoresRequest()
         stores = await ask("/pdpb.PD/GetAllStores", request, pdpb.GetAllStoresResponse)
@@ -156,10 +156,10 @@ def test_pd_answers_as_tikvs_clients_require(kit: Any) -> None:
     serve(kit, body)
 
 
-def test_a_call_that_times_out_leaves_nothing_behind(kit: Any) -> None:
+def test_timed_out_call_leaks_no_request(kit: Any) -> None:
     async def main() -> None:
         addresses = {"n1": f"127.0.0.1:{kit.find_port()}"}
-        node = kit.toy("n1", addresses)  # never answers
+        node = kit.toy("n1", addresses)  # never responds
         async with kit.closing(node):
             await node.start()
             async with grpc.aio.insecure_channel(addresses["n1"]) as channel:
@@ -168,7 +168,7 @@ def test_a_call_that_times_out_leaves_nothing_behind(kit: Any) -> None:
                     await method(b"", timeout=0.2)
             ((sender, _),) = node.received
             await kit.wait_until(lambda: not node.transport._requests)
-            node.transport.send(sender, m.RawGetReply())  # too late, and harmless
+            node.transport.send(sender, m.RawGetReply())  # a late reply is ignored
 
     asyncio.run(main())
 

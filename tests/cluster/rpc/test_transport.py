@@ -1,4 +1,4 @@
-"""Links between nodes: order, best effort, and recovery within a second after any kind of cut."""
+"""Links between nodes: ordering, best-effort delivery, and recovery within a second."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HELD = Flow(hold=True)
 
 
 def batch(number: int) -> m.RaftBatch:
-    """A message that is identified by its term."""
+    """Build a message that is identified by its term."""
     kind = next(iter(MessageKind))
     message = Message(kind=kind, sender="n1", to="n2", term=number)
     return m.RaftBatch((m.RegionMessage(1, 1, 2, Epoch(), message),))
@@ -43,7 +43,7 @@ def is_up(node: Any, peer: str) -> Callable[[], bool]:
     return lambda: bool(node.transport.counts()[peer].connected)
 
 
-def test_messages_arrive_whole_and_in_order(kit: Any) -> None:
+def test_messages_arrive_intact_and_in_order(kit: Any) -> None:
     async def main() -> None:
         a, b = pair(kit)
         async with kit.closing(a, b):
@@ -86,7 +86,7 @@ def test_messages_to_a_dead_peer_are_dropped(kit: Any) -> None:
 
 
 class Resolver:
-    """Replaces DNS: ``n2.test`` is the loopback address, and other names do not exist."""
+    """A fake DNS in which ``n2.test`` resolves to loopback and no other name exists."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, delay_s: float = 0.0) -> None:
         self.names: list[str] = []
@@ -104,7 +104,7 @@ class Resolver:
 
 
 def named_pair(kit: Any) -> tuple[Any, Any]:
-    """n1 dials n2 by name, and has the names of a hundred stores that do not exist."""
+    """Create n1, which dials n2 by name and also lists a hundred nonexistent stores."""
     port = kit.find_port()
     addresses = {"n1": f"127.0.0.1:{kit.find_port()}", "n2": f"127.0.0.1:{port}"}
     names = {f"n{number}": f"n{number}.test:{port}" for number in range(2, 103)}
@@ -115,7 +115,7 @@ def named_pair(kit: Any) -> tuple[Any, Any]:
 def test_a_name_is_resolved_only_when_there_is_a_message_for_it(
     kit: Any, monkeypatch: pytest.MonkeyPatch, delay_s: float
 ) -> None:
-    """The first messages arrive, even if the lookup takes longer than a dial may."""
+    """The first messages arrive even if the lookup takes longer than the connect timeout."""
     resolver = Resolver(monkeypatch, delay_s)
 
     async def main() -> None:
@@ -156,7 +156,7 @@ def test_an_unreachable_peer_costs_one_lookup_per_second_while_it_has_messages(
     asyncio.run(main())
 
 
-def test_a_peer_that_starts_much_later_is_dialled_on_demand(
+def test_a_peer_that_starts_much_later_is_dialed_on_demand(
     kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport_module, "_EAGER_DIALS", 1)
@@ -176,7 +176,9 @@ def test_a_peer_that_starts_much_later_is_dialled_on_demand(
     asyncio.run(main())
 
 
-def test_a_full_queue_drops_the_newest(kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_queue_drops_the_newest_messages(
+    kit: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(transport_module, "MAX_FRAMES", 10)
 
     async def main() -> None:
@@ -185,7 +187,7 @@ def test_a_full_queue_drops_the_newest(kit: Any, monkeypatch: pytest.MonkeyPatch
             await a.start()
             await b.start()
             await kit.wait_until(is_up(a, "n2"))
-            for number in range(25):  # without a pause for the event loop
+            for number in range(25):  # without yielding to the event loop
                 a.transport.send("n2", batch(number))
             await kit.wait_until(lambda: len(b.received) >= 10)
             await asyncio.sleep(0.1)
@@ -195,7 +197,7 @@ def test_a_full_queue_drops_the_newest(kit: Any, monkeypatch: pytest.MonkeyPatch
     asyncio.run(main())
 
 
-def test_a_large_message_passes(kit: Any) -> None:
+def test_a_large_message_is_delivered(kit: Any) -> None:
     async def main() -> None:
         a, b = pair(kit)
         async with kit.closing(a, b):
@@ -209,7 +211,7 @@ def test_a_large_message_passes(kit: Any) -> None:
     asyncio.run(main())
 
 
-def test_probes_and_echoes(kit: Any) -> None:
+def test_probes_and_echoes_are_handled_by_the_transport(kit: Any) -> None:
     async def main() -> None:
         a, b = pair(kit)
         async with kit.closing(a, b):
@@ -224,7 +226,7 @@ def test_probes_and_echoes(kit: Any) -> None:
             took_ms = await a.transport.echo("n2", 2.0)
             assert 0 < took_ms < 2000
             assert a.received == b.received == []  # probes and echoes do not reach the node
-            with pytest.raises(ValueError, match="unknown peer 'n9'; known: n2"):
+            with pytest.raises(ValueError, match="unknown peer 'n9': expected one of n2"):
                 await a.transport.echo("n9", 1.0)
 
     asyncio.run(main())
@@ -245,8 +247,8 @@ def test_a_probe_waits_for_its_link_until_its_deadline(kit: Any) -> None:
     asyncio.run(main())
 
 
-def test_a_greeting_for_another_node_is_refused(kit: Any) -> None:
-    """If another node uses the port now, it must not get the messages."""
+def test_a_greeting_for_another_node_is_rejected(kit: Any) -> None:
+    """If the port has been reused by another node, that node must not receive the messages."""
 
     async def main() -> None:
         a, b = pair(kit)
@@ -266,7 +268,7 @@ def test_a_greeting_for_another_node_is_refused(kit: Any) -> None:
 
 
 @pytest.mark.parametrize("cut_s", [6.0, pytest.param(25.0, marks=pytest.mark.deep)])
-def test_a_link_is_used_within_a_second_of_its_return(kit: Any, cut_s: float) -> None:
+def test_a_link_is_used_within_a_second_of_healing(kit: Any, cut_s: float) -> None:
     async def link(cut: LinkState) -> None:
         proxy = kit.proxy(f"127.0.0.1:{kit.find_port()}")
         addresses = {

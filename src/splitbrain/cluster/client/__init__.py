@@ -1,24 +1,26 @@
-"""The client: raw operations and transactions, over regions that split, move and change their leader.
+"""The client: raw operations and transactions on regions that split, move and change leaders.
 
     raw             RawClient: single keys, scans and batches
-    txn             TxnClient and Transaction: transactions as the user sees them
-      txn_state       the state that the next ones share, and failpoints that pause a transaction
-      snapshot        its reads, and how they treat other transactions' locks
-      commit          its commit, and the meaning of each outcome
-      group_commit    many small transactions committed as one
-      resolver        the status of other transactions, whose locks it resolves
-    gc              GarbageDriver: moves the safe point below which old versions are collected
-    region_client   RegionClient: sends requests to the region of a key; all of the above use it
-      region_cache    regions, their leaders, and stores               pure
-      balancer        which replica gets a request; circuit breakers   pure
+    txn             TxnClient and Transaction: the public transaction API
+      txn_state       a transaction's shared state, and failpoints that pause it
+      snapshot        snapshot reads, and how they handle other transactions' locks
+      commit          the commit protocol and its possible outcomes
+      group_commit    commits many small transactions as one
+      resolver        checks the status of other transactions and resolves their locks
+    gc              GarbageDriver: advances the GC safe point
+    region_client   RegionClient: routes requests to regions, for all of the above
+      region_cache    cached regions, leaders and stores (no I/O)
+      balancer        replica selection and circuit breakers (no I/O)
       backoff         how long to wait before a retry, and when to give up
-      outcome         the meaning of an answer: applied, not applied or unknown
-    pd_client       PdClient: PD's leader, timestamps in batches, regions
+      outcome         classifies a response as applied, not applied or unknown
+    pd_client       PdClient: finds PD's leader, batches timestamps, looks up regions
 
-A read goes ``Transaction.get``, ``Snapshot.get``, ``RegionClient.ask`` and ``send``, ``Caller.call``; a
-write waits for ``Transaction.commit``, which is ``Committer.commit`` and, for each region, ``send``.
+A read passes through ``Transaction.get``, ``Snapshot.get``, ``RegionClient.ask``,
+``RegionClient.send`` and ``Caller.call``. A write is buffered until ``Transaction.commit``, which
+calls ``Committer.commit`` and then ``send`` for each region.
 
-Nothing here knows a network or a clock: requests go through a ``Caller``, waits through a ``Pacer``,
-both of ``splitbrain.env``, and random numbers come from a stream that the caller passes.  (asyncio is
-used for tasks and futures only.)  ``cluster.connect`` provides all of that for other programs.
+This package does not access the network or the clock directly. It sends requests through a
+``Caller`` and sleeps through a ``Pacer`` (both in ``splitbrain.env``), and draws random numbers
+from a stream that is passed in. It uses asyncio only for tasks and futures. ``cluster.connect``
+sets all of this up for applications.
 """

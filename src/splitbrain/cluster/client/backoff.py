@@ -1,20 +1,21 @@
-"""Backoff between retries, by kind of error, and the deadline of an operation.
+"""Retry backoff for each kind of error, and operation deadlines.
 
-Each kind of error has its own steps: base, 2 x base, 4 x base ... up to its cap.  TiKV's own clients
-wait 2 s for a busy store and 0.5 s for a PD without a leader.  This client retries sooner, because a
-test wants to see when the service is back.  Jitter keeps clients that failed together from retrying
-together:
+Each kind of error has its own sequence of steps: base, 2 x base, 4 x base and so on, up to a cap.
+TiKV's clients wait 2 s for a busy store and 0.5 s for a PD without a leader. This client retries
+sooner, so that a test can measure when the service recovers.
 
-    none          the whole step
-    equal         half of the step, and a random part of the other half
-    full          a random part of the step
-    added         the whole step, and a random part of the first step
-    decorrelated  between the first step and three times the previous wait
+Jitter prevents clients that failed together from retrying together. The wait for each mode is:
 
-Each operation has a deadline, and a budget for the time that it spends in backoff.
+    none          the full step
+    equal         half of the step plus a random fraction of the other half
+    full          a random fraction of the step
+    added         the full step plus a random fraction of the first step
+    decorrelated  a random time between the first step and three times the previous wait
 
-:func:`retry` is the loop in which every client (of raw keys, of regions, of the placement driver)
-repeats its requests.  ``outcome`` decides what may be repeated after an attempt of unknown outcome.
+Each operation has a deadline and a budget for the total time spent in backoff.
+
+:func:`retry` is the retry loop shared by the raw, region and PD clients. The ``outcome`` module
+determines which requests are safe to retry after an attempt with an unknown outcome.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 
 REDIRECTS_MAX = 2
-"""The client follows so many redirects in a row at once, then backs off."""
+"""The number of consecutive redirects that the client follows before it backs off."""
 
 Jitter = Literal["none", "equal", "full", "added", "decorrelated"]
 
 
 class BackoffKind(msgspec.Struct, frozen=True):
-    """The backoff for a kind of error: its first and its longest step in seconds."""
+    """The backoff for one kind of error, with its first and longest steps in seconds."""
 
     name: str
     base_s: float
@@ -62,16 +63,16 @@ BACKOFF_KINDS: dict[str, BackoffKind] = {
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """Changes to all kinds together, to compare retry strategies.
+    """Overrides that apply to every backoff kind, for comparing retry strategies.
 
     Attributes:
-        growth: factor from one step to the next; 1: all steps are equal.
-        jitter: replaces that of each kind.
+        growth: the factor between consecutive steps (1: constant backoff).
+        jitter: overrides the jitter of every kind.
         scale: multiplies every step, for a cluster whose timeouts are scaled.
-        base_s: replaces the first step of each kind.
-        cap_s: replaces the longest step of each kind.
-        tries_max: maximum number of attempts; 0: until the deadline.  Following a redirect is not a
-            new attempt.
+        base_s: overrides the first step of every kind.
+        cap_s: overrides the longest step of every kind.
+        tries_max: the maximum number of attempts (0: retry until the deadline). Following a
+            redirect does not count as an attempt.
     """
 
     growth: float = 2.0
@@ -92,11 +93,11 @@ RETRIES: Mapping[str, Policy] = {
     "5-tries": Policy(base_s=0.1, cap_s=3.0, jitter="added", tries_max=5),
     "10-tries": Policy(base_s=0.1, cap_s=3.0, jitter="none", tries_max=10),
 }
-"""Policies that services use, by name."""
+"""Commonly used retry policies, by name."""
 
 
 class Backoff:
-    """The backoff of one operation.  Pure: it returns durations, and the caller sleeps.
+    """The backoff state of one operation. It only computes durations; the caller sleeps.
 
     >>> from splitbrain.env.random import Random
     >>> backoff = Backoff(Random(1).stream("waits"), Policy(jitter="none"))
@@ -107,22 +108,22 @@ class Backoff:
     def __init__(self, stream: Stream, policy: Policy = Policy()) -> None:  # noqa: B008 - frozen
         self._stream = stream
         self._policy = policy
-        self._tries: dict[str, int] = {}
+        self._attempts: dict[str, int] = {}
         self._last_s = 0.0
 
     @property
     def exhausted(self) -> bool:
         """Whether the policy allows no further attempt."""
-        waits = sum(self._tries.values())
+        waits = sum(self._attempts.values())
         return 0 < self._policy.tries_max <= waits + 1
 
     def next_s(self, kind: BackoffKind) -> float:
-        """How long to wait before the next attempt, after an error of this kind."""
-        policy, tries = self._policy, self._tries.get(kind.name, 0)
-        self._tries[kind.name] = tries + 1
+        """Return how long to wait before retrying after an error of this kind."""
+        policy, attempts = self._policy, self._attempts.get(kind.name, 0)
+        self._attempts[kind.name] = attempts + 1
         base_s = (kind.base_s if policy.base_s is None else policy.base_s) * policy.scale
         cap_s = (kind.cap_s if policy.cap_s is None else policy.cap_s) * policy.scale
-        step_s = min(cap_s, base_s * policy.growth ** min(tries, 32))
+        step_s = min(cap_s, base_s * policy.growth ** min(attempts, 32))
         self._last_s = self._spread(policy.jitter or kind.jitter, step_s, base_s, cap_s)
         return self._last_s
 
@@ -140,19 +141,19 @@ class Backoff:
         return step_s / 2 + step_s / 2 * fraction
 
     def fork(self) -> Backoff:
-        """An independent copy."""
+        """Return an independent copy."""
         copy = Backoff(self._stream, self._policy)
-        copy._tries, copy._last_s = dict(self._tries), self._last_s
+        copy._attempts, copy._last_s = dict(self._attempts), self._last_s
         return copy
 
 
 class Retry(NamedTuple):
-    """An attempt has failed, and another may succeed.
+    """The result of a failed attempt that can be retried.
 
     Attributes:
-        backoff: the kind of backoff before the next attempt; empty: none.
-        redirected: the answer named another node.  It is asked at once, but after two redirects the
-            client backs off: nodes may name each other.
+        backoff: the kind of backoff before the next attempt (empty: retry immediately).
+        redirected: the response redirected the client to another node. The client follows two
+            redirects immediately and then backs off, because nodes can redirect to each other.
     """
 
     code: str
@@ -161,24 +162,24 @@ class Retry(NamedTuple):
 
 
 class RetriesExhausted(Definite):
-    """Deadline or budget is exceeded; ``code`` is the error that cost most of the time.
+    """The deadline or backoff budget was exceeded. ``code`` is the error that took most time.
 
-    The request may still have taken effect, if an attempt was not answered: see
+    If an attempt received no response, the request may still have taken effect. See
     :class:`~.region_client.Delivery`.
     """
 
     def __init__(self, code: str) -> None:
-        super().__init__(code, "out of time")
+        super().__init__(code, "retries exhausted")
 
 
 class RetryBudget:
-    """Deadline and backoff budget of one operation.
+    """The deadline and backoff budget of one operation.
 
     Attributes:
-        slept_s: time spent in backoff so far, including that before a fork.
+        slept_s: the time spent in backoff so far, including time inherited through ``fork``.
 
     Args:
-        least_s: no attempt begins with less time than this before the deadline.
+        least_s: the minimum time that must remain before the deadline to start an attempt.
     """
 
     def __init__(
@@ -199,7 +200,7 @@ class RetryBudget:
         self._lost_s_by_code: dict[str, float] = {}
 
     def fork(self) -> RetryBudget:
-        """A copy for one of several parallel parts: the deadline is the same, the backoff its own."""
+        """Return a copy for a parallel request, with the same deadline and a separate backoff."""
         copy = RetryBudget(
             self._pacer, self._backoff.fork(), timeout_s=0, budget_s=self._budget_s
         )
@@ -209,10 +210,11 @@ class RetryBudget:
         return copy
 
     def left_s(self, code: str = "too-late") -> float:
-        """Time until the deadline.
+        """Return the time remaining until the deadline.
 
         Raises:
-            RetriesExhausted: the deadline is over; with ``code`` if no attempt has failed so far.
+            RetriesExhausted: the deadline has passed. Its code is ``code`` if no attempt has failed
+                yet.
         """
         left_ns = self.deadline_ns - self._pacer.monotonic_ns()
         if left_ns <= self._least_ns:
@@ -222,10 +224,11 @@ class RetryBudget:
     async def pause(
         self, kind: str | BackoffKind, code: str = "", *, at_most_s: float | None = None
     ) -> None:
-        """Back off by one step of that kind, but not beyond the deadline or ``at_most_s``.
+        """Sleep for one backoff step, but not past the deadline or for more than ``at_most_s``.
 
         Raises:
-            RetriesExhausted: deadline or budget is exceeded, or the policy allows no further attempt.
+            RetriesExhausted: the deadline, the budget or the maximum number of attempts was
+                reached.
         """
         kind = BACKOFF_KINDS[kind] if isinstance(kind, str) else kind
         code = code or kind.name
@@ -243,7 +246,7 @@ class RetryBudget:
         await self._pacer.sleep(wait_s)
 
     def note_failure(self, code: str, left_s: float) -> None:
-        """An attempt that began when ``left_s`` were left has failed."""
+        """Record the failure of an attempt that started ``left_s`` before the deadline."""
         self._add_lost_time(
             code, left_s - (self.deadline_ns - self._pacer.monotonic_ns()) / 1e9
         )
@@ -252,7 +255,7 @@ class RetryBudget:
         self._lost_s_by_code[code] = self._lost_s_by_code.get(code, 0.0) + lost_s
 
     def _main_cause(self, default: str) -> str:
-        """The error code that cost most of the time, by failed attempts and backoff."""
+        """Return the error code that accounts for most time in failed attempts and backoff."""
         lost_s = self._lost_s_by_code
         return max(lost_s, key=lambda code: lost_s[code], default=default)
 
@@ -262,13 +265,14 @@ async def retry(
 ) -> Any:
     """Call ``attempt`` until it returns something other than :class:`Retry`, and return that.
 
+    Exceptions raised by ``attempt`` propagate without a retry.
+
     Args:
-        attempt: sends one request; its argument is the time until the deadline.
-        code: the error code if there is no time for the first attempt.
+        attempt: sends one request. Its argument is the time remaining until the deadline.
+        code: the error code to use if the deadline passes before the first attempt.
 
     Raises:
         RetriesExhausted: no attempt succeeded in time.
-        Whatever an attempt raises: it is not repeated.
     """
     redirects = 0
     while True:

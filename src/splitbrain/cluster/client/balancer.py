@@ -1,16 +1,16 @@
-"""Chooses among the replicas that may serve a request: load balancing, and circuit breakers.
+"""Replica selection: load balancing and circuit breakers.
 
 The balancing strategies are:
 
     turns        round robin
     weighted     weighted round robin
-    random       a random one
-    outstanding  the one with the fewest outstanding requests
-    latency      the one with the least (recent latency x (outstanding requests + 1)); the latency of a
-                 store without requests decays, so that it is tried again
-    topology     as latency, but a store in the client's own site counts as four times as fast
+    random       a random replica
+    outstanding  the replica with the fewest outstanding requests
+    latency      the replica with the lowest recent latency x (outstanding requests + 1);
+                 an idle store's latency decays, so the store is eventually tried again
+    topology     like latency, but a store at the client's site counts as four times as fast
 
-Pure: times and events are passed in.
+This module does no I/O. The caller passes in times and events.
 """
 
 from __future__ import annotations
@@ -30,31 +30,31 @@ from splitbrain.env.random import Stream
 BalancingStrategy = Literal["turns", "weighted", "random", "outstanding", "latency", "topology"]
 
 _OLD_WEIGHT = 0.8
-"""Weight of the old average when a new latency is added."""
+"""The weight of the previous value in the moving average of latencies."""
 _LATENCY_HALF_LIFE_S = 5.0
-"""Half-life of a latency while the store gets no requests."""
+"""The half-life of an idle store's latency estimate."""
 
 _SAME_SITE_ADVANTAGE = 4.0
-"""A store in another site has to be this many times faster to be chosen."""
+"""A store at another site must be this many times faster to be chosen."""
 
 
 class _Store:
-    """What a client knows of one store."""
+    """A client's load statistics for one store."""
 
-    __slots__ = ("answered_ns", "current_weight", "latency_s", "outstanding")
+    __slots__ = ("current_weight", "latency_s", "outstanding", "responded_ns")
 
     def __init__(self) -> None:
         self.outstanding = 0
-        self.latency_s = 0.0  # a store that never had a request comes first
-        self.answered_ns = 0
+        self.latency_s = 0.0  # zero, so that unused stores are tried first
+        self.responded_ns = 0
         self.current_weight = 0.0
 
 
 class Balancer:
-    """The balancer of one client; stores are identified by the names of their nodes.
+    """One client's load balancer. Stores are identified by node name.
 
     Args:
-        weights: for ``weighted``; a store without one has 1.
+        weights: each store's weight for the ``weighted`` strategy (default: 1).
     """
 
     def __init__(
@@ -68,11 +68,11 @@ class Balancer:
     def order(
         self, nodes: Sequence[str], shared_labels: Mapping[str, int], now_ns: int
     ) -> list[str]:
-        """These nodes, the best one first.
+        """Return the nodes in order of preference.
 
         Args:
-            nodes: the candidates in round-robin order, which decides between equal ones.
-            shared_labels: how many location labels each node shares with the client.
+            nodes: the candidates in round-robin order, which breaks ties.
+            shared_labels: the number of location labels that each node shares with the client.
         """
         if self._strategy == "turns":
             return list(nodes)
@@ -89,22 +89,22 @@ class Balancer:
         return sorted(nodes, key=sort_keys[self._strategy])
 
     def begin_request(self, node: str) -> None:
-        """Count a request that is sent to this node now."""
+        """Record that a request is being sent to ``node``."""
         self._store(node).outstanding += 1
 
     def cancel_request(self, node: str) -> None:
-        """The client has cancelled a request, which says nothing about the store."""
+        """Record a canceled request, without changing the store's latency estimate."""
         self._store(node).outstanding -= 1
 
     def end_request(self, node: str, latency_s: float, now_ns: int) -> None:
-        """A request was answered after ``latency_s``; a failure counts as a timeout."""
+        """Record a request that completed after ``latency_s``. Failures count as timeouts."""
         store = self._store(node)
         store.outstanding -= 1
-        store.answered_ns = now_ns
+        store.responded_ns = now_ns
         store.latency_s = _OLD_WEIGHT * store.latency_s + (1 - _OLD_WEIGHT) * latency_s
 
     def _weighted(self, nodes: Sequence[str]) -> list[str]:
-        """Smooth weighted round robin: all nodes gain their weight, the chosen one loses the sum."""
+        """Smooth weighted round robin: each node gains its weight; the winner loses the total."""
         weights = {node: self._weights.get(node, 1.0) for node in nodes}
         for node, weight in weights.items():
             self._store(node).current_weight += weight
@@ -115,7 +115,7 @@ class Balancer:
 
     def _cost_s(self, node: str, now_ns: int) -> float:
         store = self._store(node)
-        decay = math.exp2(-(now_ns - store.answered_ns) / 1e9 / _LATENCY_HALF_LIFE_S)
+        decay = math.exp2(-(now_ns - store.responded_ns) / 1e9 / _LATENCY_HALF_LIFE_S)
         return store.latency_s * decay * (store.outstanding + 1)
 
     def _store(self, node: str) -> _Store:
@@ -128,13 +128,13 @@ class Balancer:
 
 
 class Trip(msgspec.Struct, frozen=True, kw_only=True):
-    """What opens a breaker, and for how long.
+    """The conditions that open a circuit breaker, and how long it stays open.
 
     Attributes:
-        in_a_row: this number of consecutive failures opens it; 0: they do not.
-        window: number of latest requests for ``share``.
-        share: this share of failures among them, or more, opens it; 0: it does not.
-        cooldown_s: how long it stays open.
+        in_a_row: open after this many consecutive failures (0: disabled).
+        window: the number of recent requests that ``share`` applies to.
+        share: open when at least this fraction of the recent requests failed (0: disabled).
+        cooldown_s: how long the breaker stays open.
     """
 
     in_a_row: int = 5
@@ -144,18 +144,17 @@ class Trip(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Breaker:
-    """The breaker of one store.
+    """The circuit breaker for one store.
 
-    The caller keeps the number that ``begin_request`` returns until the request ends, so that the
-    answer to an older request does not end the current probe.
+        closed      requests are allowed until too many fail (see ``Trip``)
+        open        no requests are allowed for ``cooldown_s``
+        half open   one probe request is allowed; success closes the breaker, failure reopens it
 
-        closed      requests pass; several failures in a row, or a share of the latest requests, open it
-        open        no request passes for ``cooldown_s``
-        half open   then one request passes, the probe: its success closes the breaker, its failure
-                    opens it again
+    Only a lost or refused connection, a timeout and a "busy" response count as failures. Responses
+    such as "not leader" and "locked" do not.
 
-    Only a lost or refused connection, a timeout and "busy" are failures, not answers such as "not
-    leader" or "locked".
+    When a request ends, the caller passes back the number that ``begin_request`` returned. This
+    prevents a response to an older request from ending the current probe.
     """
 
     __slots__ = (
@@ -172,22 +171,22 @@ class Breaker:
         self._consecutive_failures = 0
         self._recent_failures: deque[bool] = deque(maxlen=trip.window)
         self._open_until_ns: int | None = None
-        self._current_probe = 0  # its number; 0: none is in flight
+        self._current_probe = 0  # the number of the probe in flight, or 0
         self._probe_count = 0
 
     @property
     def open(self) -> bool:
-        """Whether it is open or half open."""
+        """Whether the breaker is open or half open."""
         return self._open_until_ns is not None
 
     def allows_request(self, now_ns: int) -> bool:
-        """Whether a request may be sent."""
+        """Return whether a request may be sent."""
         if self._open_until_ns is None:
             return True
         return now_ns >= self._open_until_ns and not self._current_probe
 
     def begin_request(self) -> int:
-        """Count a request that is sent now; its number if it is a probe, else 0."""
+        """Record the start of a request. Return its probe number, or 0 if it is not a probe."""
         if self._open_until_ns is None or self._current_probe:
             return 0
         self._probe_count += 1
@@ -195,25 +194,25 @@ class Breaker:
         return self._current_probe
 
     def record_success(self, *, probe: int) -> None:
-        """The store has answered."""
+        """Record that the store responded."""
         if self._end_probe(probe):
             self.reset()
         self._consecutive_failures = 0
         self._recent_failures.append(False)
 
     def record_failure(self, now_ns: int, *, probe: int) -> None:
-        """The store has not answered, or was busy."""
+        """Record that the store was busy or did not respond."""
         self._consecutive_failures += 1
         self._recent_failures.append(True)
         if self._end_probe(probe) or (self._open_until_ns is None and self._should_trip()):
             self._open_until_ns = now_ns + int(self._trip.cooldown_s * 1e9)
 
     def record_cancellation(self, *, probe: int) -> None:
-        """The client has cancelled the request, which says nothing about the store."""
+        """Record a canceled request, which counts as neither a success nor a failure."""
         self._end_probe(probe)
 
     def _end_probe(self, probe: int) -> bool:
-        """End the current probe if this is its number, and return whether it is."""
+        """End the current probe if its number is ``probe``, and return whether it was ended."""
         if not probe or probe != self._current_probe:
             return False
         self._current_probe = 0
@@ -227,6 +226,6 @@ class Breaker:
         return window_full and 0 < trip.share * trip.window <= sum(self._recent_failures)
 
     def reset(self) -> None:
-        """Close the breaker: a probe or a health check has succeeded."""
+        """Close the breaker after a successful probe or health check."""
         self._open_until_ns, self._current_probe, self._consecutive_failures = None, 0, 0
         self._recent_failures.clear()

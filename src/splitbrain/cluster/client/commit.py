@@ -1,31 +1,33 @@
-"""The commit of one transaction: all keys are prewritten, then the commit of the primary decides.
+"""Two-phase commit of one transaction: prewrite all keys, then commit the primary key.
 
-Keys are grouped by region, in requests of at most ``batch_bytes``.  The client resolves other
-transactions' locks or waits for them; every other key error aborts the transaction.
+Keys are grouped by region and sent in requests of at most ``batch_bytes``. When the client
+encounters another transaction's lock, it resolves the lock or waits for it. Any other key error
+aborts the transaction.
 
-With ``async`` and ``one-phase`` there is no second phase, and the stores choose the commit
-timestamp.  The client still takes a timestamp first and sends it as a lower bound.  Otherwise the
-transaction could get a lower commit timestamp than one that was acknowledged before it began.  If a
-store falls back to two phases (0 in its reply), the whole transaction does.
+With ``async`` and ``one-phase``, the prewrite decides the outcome and the stores choose the commit
+timestamp. The client still fetches a timestamp first and sends it as a lower bound. Otherwise the
+transaction could get a lower commit timestamp than a transaction that was acknowledged before it
+began. If any store falls back to two-phase commit (by replying with timestamp 0), the whole
+transaction does.
 
-    outcome                                           raised          rolled back by the client
-    prewrite refused, or out of time                  Definite        yes
-      of an async or one-phase commit, some request
-      of which was never answered                     Undetermined    no: it may be committed
-      the same, but a key has a write conflict        Definite        no
-    no commit timestamp, or too old                   Definite        yes
-    primary's commit: TxnLockNotFound ...             Definite        no: another transaction did that
-    primary's commit: records may be collected        Undetermined    no: it is below the safe point
-    primary's commit: only refusals until deadline    Definite        no, as it has been sent
-    primary's commit: some attempt without answer
-      and none after it answered                      Undetermined    no
-      no answer, and in one phase it was tried before
-      without answer                                  Undetermined    no
-    primary committed, or all prewritten (async)      ok              no; the rest is background work
+    situation                                       raises        client rolls back
+    prewrite was rejected or timed out              Definite      yes
+      async or one-phase, with an unanswered        Undetermined  no: it may be committed
+        request
+      async or one-phase, with an unanswered        Definite      no
+        request and a write conflict
+    no commit timestamp, or transaction too old     Definite      yes
+    commit of the primary:
+      TxnLockNotFound or a similar error            Definite      no: already rolled back
+      its records may be garbage-collected          Undetermined  no: below the safe point
+      every attempt rejected until the deadline     Definite      no: the commit was sent
+      an unanswered attempt, and no later result    Undetermined  no
+      failed after an unanswered one-phase attempt  Undetermined  no
+    primary committed, or all prewritten (async)    nothing       no: finishes in background
 
-In two phases a prewrite without an answer is a definite failure, as the commit is never sent.  A
-rollback is sent only if no commit of the primary (async, one phase: no unanswered prewrite) was
-sent before.
+In two-phase commit, an unanswered prewrite is a definite failure, because the commit is never sent.
+The client rolls back only if it has not sent the primary's commit and, for async and one-phase
+commit, only if no prewrite went unanswered.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import Delivery, RegionClient
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
-from splitbrain.cluster.client.txn_state import Dropped, TxnState, refusal
+from splitbrain.cluster.client.txn_state import Dropped, TxnState, exception_for_key_error
 from splitbrain.cluster.messages.key_errors import (
     AlreadyExist,
     CommitTsExpired,
@@ -73,18 +75,18 @@ _COMMIT_KEYS_MAX = 256
 
 
 class Committer:
-    """Commits one transaction; ``commit`` or ``roll_back`` is called once.
+    """Commits one transaction. Call either ``commit`` or ``roll_back``, once.
 
-    Seams for seeded bugs: ``_prewrite_phase``, ``_second_phase``, ``_take_commit_ts``,
+    Seeded bugs override ``_prewrite_phase``, ``_second_phase``, ``_take_commit_ts`` and
     ``_raise_undetermined``.
 
     Args:
-        prewrite: replaces the first phase; see ``group_commit``.
+        prewrite: replaces the first phase (see ``group_commit``).
 
     Attributes:
-        keys: all keys that are written, the primary first.
-        rollback_task: the rollback after a failed commit.
-        probes: how often the changed path of each seeded bug of this class ran.
+        keys: all written keys, with the primary first.
+        rollback_task: the background rollback after a failed commit.
+        probes: how many times each seeded bug's modified code path ran.
     """
 
     def __init__(
@@ -103,17 +105,17 @@ class Committer:
         self.rollback_task: asyncio.Task[None] | None = None
         self.probes = {} if probes is None else probes
         self._prewrite = prewrite or self._prewrite_phase
-        self._deliveries: list[Delivery] = []  # of all prewrites
+        self._deliveries: list[Delivery] = []  # one for each prewrite batch
         self._decided_by_prewrite = False
-        self._cannot_commit = False  # an error has shown that it will never be committed
+        self._cannot_commit = False  # an error proved that the transaction can never commit
         self._floor_ts = 0
 
     async def commit(self, budget: RetryBudget) -> None:
         """Commit all mutations.
 
         Raises:
-            Definite: not committed.
-            Undetermined: it may be committed.
+            Definite: the transaction did not commit.
+            Undetermined: the transaction may have committed.
         """
         txn = self.txn
         try:
@@ -136,7 +138,7 @@ class Committer:
             txn.over = True
 
     def _abort(self, code: str) -> None:
-        """Roll back before the commit was sent, unless the transaction may already be committed."""
+        """Roll back before the commit is sent, unless the prewrites may have committed."""
         if self._may_be_committed():
             coverage.ROLLBACK_UNSAFE.reached()
             codes = (d.undetermined_code for d in self._deliveries if d.undetermined_code)
@@ -146,17 +148,17 @@ class Committer:
             self.rollback_task = self.regions.background.start(self.roll_back())
 
     def _may_be_committed(self) -> bool:
-        """Whether the prewrites may have committed the transaction."""
+        """Return whether the prewrites may have committed the transaction."""
         any_undetermined = any(d.ever_undetermined for d in self._deliveries)
         return self._decided_by_prewrite and any_undetermined and not self._cannot_commit
 
     def _raise_undetermined(self, code: str) -> NoReturn:
-        """Called when the transaction may be committed, now or later."""
+        """Raise ``Undetermined``: the transaction may have committed, or may still commit."""
         coverage.COMMIT_UNKNOWN.reached()
         raise Undetermined(code)
 
     async def timestamp(self, budget: RetryBudget) -> int:
-        """A fresh timestamp for the commit; the time of the request is kept for the history."""
+        """Fetch a timestamp for the commit, and record when it was requested for the history."""
         requested_ns = self.txn.now_ns()
         timestamp = await self.regions.pd.timestamp(budget)
         self.txn.requested_ns[timestamp] = requested_ns
@@ -165,7 +167,7 @@ class Committer:
     # -- prewriting --------------------------------------------------------------------------
 
     async def _prewrite_phase(self, budget: RetryBudget) -> bool:
-        """Prewrite all keys, and return whether that has committed the transaction."""
+        """Prewrite all keys, and return whether this committed the transaction."""
         txn = self.txn
         self.choose_primary()
         await self._choose_path(budget)
@@ -181,13 +183,13 @@ class Committer:
             txn.commit_ts = replies[0].one_pc_commit_ts if len(replies) == 1 else 0
         elif txn.path == "async" and all(reply.min_commit_ts for reply in replies):
             txn.commit_ts = max(reply.min_commit_ts for reply in replies)
-        if self._decided_by_prewrite and not txn.commit_ts:  # a store fell back
+        if self._decided_by_prewrite and not txn.commit_ts:  # a store fell back to 2PC
             coverage.PATH_FELL_BACK.reached()
             txn.path = "parallel"
         return bool(txn.commit_ts)
 
     def choose_primary(self) -> None:
-        """The primary is the first locked key, else the first written one."""
+        """Choose the primary: the first locked key, or else the first written key."""
         txn = self.txn
         if not txn.primary:
             written_keys = [k for k, m in txn.mutations.items() if m.kind != MutationKind.LOCK]
@@ -264,25 +266,26 @@ class Committer:
             for error in reply.errors:
                 if not isinstance(error, Locked):
                     self._cannot_commit |= isinstance(error, WriteConflict | AlreadyExist)
-                    if is_collected(error):  # an earlier attempt may have been served
+                    if is_collected(error):  # an earlier attempt may have been applied
                         delivery.note_undetermined("collected")
-                    raise refusal(error)
+                    raise exception_for_key_error(error)
                 locks.append(error.lock)
             await self._resolve_or_wait(locks, budget)
 
     async def _resolve_or_wait(self, locks: Sequence[LockInfo], budget: RetryBudget) -> None:
         """Resolve other transactions' locks, or wait for them.
 
-        An optimistic transaction waits only for transactions with a lower start_ts: the others, if
-        they commit, cause a write conflict anyway.  So two optimistic transactions never wait for
-        each other.  But if this one may be committed already, it waits for all, to read the records
-        below the lock.
+        An optimistic transaction waits only for transactions with a lower start_ts, because a newer
+        one would cause a write conflict anyway if it committed. Two optimistic transactions
+        therefore never wait for each other. The exception is a transaction that may already be
+        committed: it waits for any lock, so that it can check the records behind that lock.
 
-        A pessimistic transaction meets locks only on keys that it has read without a lock
-        (``_action``).  TiKV reports these locks with a TTL of 0, as if they had expired, because it
-        expects all relevant keys to be locked.  So the client assumes its own TTL instead, and checks
-        their primary.  A live transaction is a write conflict.  Waiting for it could be a deadlock that
-        no store detects, as it may wait for locks of this one.
+        A pessimistic transaction encounters locks only on keys that it read without locking (see
+        ``_action``). TiKV expects all relevant keys to be locked, and reports these locks with a
+        TTL of 0, as if they had expired. The client therefore substitutes its own TTL and checks
+        each lock's primary. A live transaction counts as a write conflict. That transaction may be
+        waiting for this one's locks, so waiting for it could cause a deadlock that no store
+        detects.
         """
         options = self.txn.options
         if not options.pessimistic:
@@ -302,7 +305,10 @@ class Committer:
         statuses = await self.resolver.resolve(locks_with_ttl, 0, budget)
         for lock in locks_with_ttl:
             if statuses[lock.start_ts].alive:
-                text = f"{lock.key!r}, read without a lock, is locked by {lock.start_ts}"
+                text = (
+                    f"key {lock.key!r} was read without a lock and is now locked by "
+                    f"transaction {lock.start_ts}"
+                )
                 raise Definite("write-conflict", text)
 
     def prewrite_request(self, keys: list[bytes]) -> Prewrite:
@@ -312,7 +318,7 @@ class Committer:
         min_commit_ts = max(self._floor_ts, for_update_ts if pessimistic else txn.start_ts) + 1
         max_commit_ts = self._floor_ts + (self.regions.options.safe_window_ms << LOGICAL_BITS)
         async_commit = txn.path == "async"
-        # If the region was split meanwhile, one request cannot commit all keys.
+        # If the region has split since the path was chosen, one request cannot commit all keys.
         one_phase = txn.path == "one-phase" and len(keys) == len(self.keys)
         if txn.path == "one-phase" and not one_phase:
             coverage.PATH_SPLIT.reached()
@@ -332,10 +338,11 @@ class Committer:
         )
 
     def _action(self, key: bytes) -> PessimisticAction:
-        """The check that the prewrite of a key needs.
+        """Return the check that the store must perform when it prewrites ``key``.
 
-        A pessimistic lock keeps other writers away only since it was granted.  A key that was read at
-        start_ts, without a lock, must not have been written since then, even if it was locked later.
+        A pessimistic lock only excludes other writers from the time it was granted. A key that was
+        read at start_ts without a lock must not have been written since start_ts, even if it was
+        locked later.
         """
         if key in self.txn.for_update_ts and key not in self.txn.read_unlocked:
             return PessimisticAction.DO_PESSIMISTIC_CHECK
@@ -344,19 +351,19 @@ class Committer:
     # -- second phase ------------------------------------------------------------------------
 
     async def _second_phase(self, budget: RetryBudget) -> None:
-        """Commit the primary, and thereby the transaction; then the secondaries."""
+        """Commit the primary, which commits the transaction, and then the secondaries."""
         commit_ts = await self._take_commit_ts(budget)
         secondaries = await self._commit_primary(commit_ts, budget)
         if self.txn.sequential:
             try:
                 await self._commit_secondaries(secondaries, self.regions.new_budget())
             except Definite:
-                return  # other transactions resolve the locks by the primary
+                return  # other transactions will resolve the remaining locks
         elif secondaries:
             self.regions.background.start(self._commit_secondaries(secondaries))
 
     async def _take_commit_ts(self, budget: RetryBudget) -> int:
-        """The commit timestamp, taken after all keys were prewritten."""
+        """Fetch the commit timestamp. All keys must already be prewritten."""
         try:
             return await self.timestamp(budget)
         except Definite as error:
@@ -364,7 +371,7 @@ class Committer:
             raise
 
     async def _commit_primary(self, commit_ts: int, budget: RetryBudget) -> list[bytes]:
-        """Commit the primary and other keys of its region, and return the remaining keys."""
+        """Commit the primary and other keys in its region, and return the remaining keys."""
         txn, delivery = self.txn, Delivery()
         await txn.reach_commit_step("before-commit-primary")
 
@@ -381,14 +388,14 @@ class Committer:
                 )
                 if reply.error is None:
                     if delivery.ever_undetermined:
-                        coverage.COMMIT_ANSWERED_LATER.reached()
+                        coverage.COMMIT_RETRY_SUCCEEDED.reached()
                     break
-                if is_collected(reply.error):  # it was committed or rolled back before
+                if is_collected(reply.error):  # already committed or rolled back
                     self._raise_undetermined("collected")
                 if not isinstance(reply.error, CommitTsExpired):
                     self._cannot_commit = True
-                    raise refusal(reply.error)
-                coverage.COMMIT_AGAIN_LATER.reached()
+                    raise exception_for_key_error(reply.error)
+                coverage.COMMIT_TS_EXPIRED.reached()
                 commit_ts = await self.timestamp(budget)
         except Definite as error:
             if delivery.undetermined_code:
@@ -397,7 +404,7 @@ class Committer:
                 coverage.COMMIT_NEVER_SENT.reached()
                 txn.commit_sent = False
                 self._abort(error.code)
-            elif self._may_be_committed():  # in one phase, before it fell back to two
+            elif self._may_be_committed():  # by a one-phase attempt before the fallback
                 self._raise_undetermined(error.code)
             raise
         txn.commit_ts = reply.commit_ts or commit_ts
@@ -406,7 +413,7 @@ class Committer:
         return [key for key in self.keys if key not in committed_keys]
 
     def _primary_region_keys(self, location: RegionLocation) -> tuple[bytes, ...]:
-        """The primary, and other keys of its region."""
+        """Return the keys to commit in one request: the primary and others in its region."""
         primary = self.txn.primary
         if self.txn.sequential:
             return (primary,)
@@ -426,7 +433,7 @@ class Committer:
     async def _commit_secondaries(
         self, keys: list[bytes], budget: RetryBudget | None = None
     ) -> None:
-        """Commit the secondary keys; the transaction is committed already."""
+        """Commit the secondary keys of an already committed transaction."""
         try:
             await self.txn.reach_commit_step("before-commit-secondaries")
             await self._commit_keys(keys, budget or self.regions.new_budget())
@@ -460,7 +467,7 @@ class Committer:
     async def roll_back(self) -> None:
         """Remove the locks, and leave rollback records that reject late prewrites."""
         txn, regions = self.txn, self.regions
-        assert not txn.commit_sent, "a rollback after the commit was sent"
+        assert not txn.commit_sent, "cannot roll back after the commit was sent"
         txn.over = True
         keys = dict.fromkeys(
             (*self.keys, *txn.for_update_ts) if txn.prewriting else txn.for_update_ts
@@ -469,7 +476,7 @@ class Committer:
         try:
             await txn.reach_commit_step("before-rollback")
         except Dropped:
-            return  # other transactions wait until the locks have expired
+            return  # other transactions must wait for the locks to expire
 
         async def roll_back_region(
             location: RegionLocation, region_keys: list[bytes], region_budget: RetryBudget
@@ -487,9 +494,10 @@ class Committer:
             await regions.for_each_region(list(keys), regions.new_budget(), roll_back_region)
 
     async def keep_alive(self) -> None:
-        """Send heartbeats, which extend the TTL of the primary's lock.
+        """Send heartbeats that extend the TTL of the primary lock.
 
-        This ends when the transaction is over or exceeds its limit; the caller may cancel it earlier.
+        Runs until the transaction ends, the transaction exceeds its time limit, or the caller
+        cancels the task.
         """
         txn, limit_s = self.txn, self.txn.options.limit_s
         heartbeat_s = txn.options.heartbeat_s

@@ -1,23 +1,25 @@
-"""Drives garbage collection: resolves old locks, then moves PD's GC safe point forward.
+"""Drives garbage collection by resolving old locks and then advancing PD's GC safe point.
 
     driver = GarbageDriver(client, life_s=600.0)
     await driver.round()          # or: await driver.run(every_s=60.0)
 
-One round:
+Each round has three steps:
 
-1. The new safe point is the oracle's time minus ``life_s``.
-2. All locks at or below it are resolved, in every region.  Otherwise the primary's commit record
-   could be collected (if the key has a newer version) while another key of the transaction is still
-   locked.  A reader of that key would find no record at the primary, and roll back half of an
-   acknowledged transaction.  A live transaction keeps the safe point below its start_ts.
-3. PD gets the new safe point.  It moves no further than services allow (:meth:`GarbageDriver.hold`),
-   and never back.
+1. Compute the new safe point: the timestamp oracle's time minus ``life_s``.
+2. Resolve all locks at or below the safe point, in every region.  If a transaction is still
+   live, lower the safe point to just below its start_ts.
+3. Send the safe point to PD.  PD never moves it backward, or past a service safe point
+   (see :meth:`GarbageDriver.hold`).
 
-One scan of each region is enough.  A transaction that takes a lock after the scan gets a commit
-timestamp above the safe point.  In two phases it takes that timestamp after all its locks.  A store
-that chooses the timestamp itself chooses a larger one than the scan's.
+Without step 2, a primary's commit record could be collected (if the key has a newer version) while
+another key of the transaction is still locked. A reader of that key would find no record at the
+primary and would roll back half of an acknowledged transaction.
 
-Any number of drivers may run: each resolves the locks below its own safe point.
+One scan of each region is enough, because a transaction that acquires a lock after the scan commits
+above the safe point. In two-phase commit, it fetches its commit timestamp after acquiring all its
+locks. If a store chooses the timestamp, it chooses one greater than the scan's.
+
+Any number of drivers can run concurrently. Each resolves the locks below its own safe point.
 """
 
 from __future__ import annotations
@@ -42,12 +44,12 @@ _LOCKS_MAX = 256
 
 
 class Round(msgspec.Struct, frozen=True):
-    """The result of a round.
+    """The result of one garbage collection round.
 
     Attributes:
-        wanted: the oracle's time minus ``life_s``.
+        wanted: the target safe point, which is the oracle's time minus ``life_s``.
         safe_point: PD's safe point after the round.
-        locks: number of locks found.
+        locks: the number of locks found.
     """
 
     wanted: int
@@ -59,31 +61,33 @@ BeforeUpdate = Callable[[int], Awaitable[None]]
 
 
 def check_life(life_s: float, limit_s: float) -> None:
-    """Check that versions live longer than transactions.
+    """Check that the GC life time is longer than the transaction time limit.
 
     Raises:
-        RequestError: a running transaction could need a version that is collected.
+        RequestError: a version could be collected while a running transaction still needs it.
     """
     if life_s <= limit_s:
         raise RequestError(
-            f"garbage may be collected after {life_s:g} s, and a transaction may last "
-            f"{limit_s:g} s; collect later, or limit transactions to less"
+            f"the garbage collection life time ({life_s:g} s) must be longer than the "
+            f"transaction time limit ({limit_s:g} s). Increase the life time or lower the "
+            "limit"
         )
 
 
 class GarbageDriver:
-    """Drives garbage collection, with the connections of a client.
+    """Drives garbage collection, using an existing client's connections.
 
-    Seam for seeded bugs: ``_resolve_region``.
+    Seeded bugs override ``_resolve_region``.
 
     Args:
-        client: its options have the timeouts for regions and PD.
-        life_s: the age from which a version may be collected.
-        limit_s: how long transactions may last (``TxnOptions.limit_s``).
-        before: called with the new safe point after its locks are resolved, before PD gets it.
+        client: provides the connections and the timeouts for regions and PD.
+        life_s: the age at which an old version can be collected.
+        limit_s: the transaction time limit (``TxnOptions.limit_s``).
+        before: called with the new safe point after the locks are resolved and before the safe
+            point is sent to PD.
 
     Attributes:
-        probes: how often the changed path of each seeded bug of this class ran.
+        probes: how many times each seeded bug's modified code path ran.
     """
 
     def __init__(
@@ -103,10 +107,10 @@ class GarbageDriver:
         self.probes = client.probes
 
     async def round(self) -> Round:
-        """One round.
+        """Run one round.
 
         Raises:
-            Definite: a region or PD did not answer in time; only locks were changed.
+            Definite: a region or PD did not respond in time. Some locks may have been resolved.
         """
         now_ts = await self._client.timestamp()
         target_ts = max(0, now_ts - (int(self._life_s * 1000) << LOGICAL_BITS))
@@ -122,7 +126,7 @@ class GarbageDriver:
         return Round(target_ts, reply.safe_point, locks)
 
     async def run(self, every_s: float) -> None:
-        """One round every ``every_s``, for ever; a failed one is ignored."""
+        """Run a round every ``every_s`` seconds until canceled, ignoring failed rounds."""
         while True:
             await self._regions.pacer.sleep(every_s)
             try:
@@ -131,24 +135,25 @@ class GarbageDriver:
                 continue
 
     async def hold(self, service: str, safe_point: int, ttl_s: int) -> int:
-        """Keep all versions from ``safe_point`` on for ``ttl_s`` seconds (0: release them).
+        """Keep all versions from ``safe_point`` onward for ``ttl_s`` seconds (0: release them).
 
         Returns:
-            The lowest safe point of all services; above ``safe_point``: the request was refused.
+            The lowest safe point of all services. A value above ``safe_point`` means that the
+                request was rejected.
 
         Raises:
-            Definite: PD did not answer in time.
+            Definite: PD did not respond in time.
         """
         return await _update_service_safe_point(self._regions, service, safe_point, ttl_s)
 
     # -- locks -----------------------------------------------------------------------------------
 
     async def _resolve_region(self, start: bytes, safe_point: int) -> tuple[bytes, int, int]:
-        """Resolve the locks of one region from ``start`` on.
+        """Resolve the locks in one region, beginning at the key ``start``.
 
         Returns:
-            The start of the next region (empty: there is none), the safe point that live transactions
-            allow, and the number of locks found.
+            The start key of the next region (empty after the last region), the highest safe point
+                that live transactions allow, and the number of locks found.
         """
         budget, count = self._regions.new_budget(), 0
         while True:
@@ -166,7 +171,7 @@ class GarbageDriver:
     async def _scan_locks(
         self, start: bytes, safe_point: int, budget: RetryBudget
     ) -> tuple[bytes, list[LockInfo]]:
-        """The end of the region that holds ``start``, and the region's locks from ``start`` on."""
+        """Return the end key of the region that contains ``start``, and its locks from there."""
 
         def request(location: RegionLocation) -> ScanLock:
             return ScanLock(safe_point, start, bound(location.region.end), _LOCKS_MAX)
@@ -190,17 +195,18 @@ async def _update_service_safe_point(
 
 
 class Holder:
-    """Keeps old versions as long as a service reads them, such as a report or a backup.
+    """Protects old versions from garbage collection while a report or backup reads them.
 
         holder = Holder(client, "nightly-report", ttl_s=60)
         await holder.keep(version)        # before each read at that version
 
-    They are kept until the service moves on to a newer version, or for ``ttl_s`` after its last call.
+    The versions are kept until the service moves to a newer version, or until ``ttl_s`` after its
+    last call.
 
     Args:
-        client: its connection to PD is used.
-        service: a unique name.
-        ttl_s: whole seconds, at least 1.
+        client: provides the connection to PD.
+        service: a unique name for the service.
+        ttl_s: the time to live in seconds, at least 1.
     """
 
     def __init__(self, client: TxnClient, service: str, *, ttl_s: int) -> None:
@@ -211,13 +217,13 @@ class Holder:
         self._renew_ns = 0
 
     async def keep(self, version: int) -> None:
-        """Keep all versions from ``version`` on.
+        """Keep all versions from ``version`` onward.
 
-        PD gets a request only for a new version, and to renew the TTL.  If the version may be collected
-        already, nothing is kept, and reads fail with ``collected``.
+        This contacts PD only if the version has changed or the TTL needs renewal. If the version is
+        already below the safe point, nothing is kept and reads fail with ``collected``.
 
         Raises:
-            Definite: PD did not answer in time.
+            Definite: PD did not respond in time.
         """
         now_ns = self._regions.pacer.monotonic_ns()
         if version == self._version and now_ns < self._renew_ns:

@@ -1,49 +1,52 @@
-"""Group commit: many small transactions that are committed as one.
+"""Group commit: commits many small transactions as one.
 
-For the stores the group is one Percolator transaction.  Its start_ts is just below that of its
-oldest member and is used by no other transaction (each member takes two timestamps when it begins).
-It has the mutations of all members, which share no key, and one primary and one commit timestamp.
+To the stores, a group is a single Percolator transaction. Its start_ts is just below that of its
+oldest member. No other transaction uses this timestamp, because each member fetches two timestamps
+when it begins. The group contains the mutations of all members, whose keys are disjoint, and has
+one primary and one commit timestamp.
 
     member    start_ts  writes          the group    start_ts 6, primary a, commit_ts 12
-    M1        7         a, b            locks        a b c d, all of start_ts 6
-    M2        9         c, d            then         the primary's record, (a, 12): both are committed
+    M1        7         a, b            locks        a b c d, all with start_ts 6
+    M2        9         c, d            commit       the record (a, 12) commits both members
 
-**Correctness.**  Write conflicts are checked from timestamp 6 on, so none is missed: none of M2's
-keys was committed in (6, 12], hence none in (9, 12].  Members read at their own start_ts, before
-the group's commit_ts, so none sees another's writes.  A transaction that begins after a member was
-acknowledged gets a timestamp above 12.
+**Correctness.** Write conflicts are checked from timestamp 6, so none is missed: if none of M2's
+keys was committed in (6, 12], none was committed in (9, 12]. Members read at their own start_ts,
+which is below the group's commit_ts, so they do not see each other's writes. A transaction that
+begins after a member was acknowledged gets a timestamp above 12.
 
-**Expelled members.**  A member fails if one of its keys was written after *its* start.  It commits
-alone if a key was written between the group's start and its own, or is locked by a live
-transaction.  Before the group is committed, all keys of expelled members are cleaned up
-(KvCleanup).  That removes their locks, which would otherwise count as committed with the primary,
-and leaves protected rollback records, which reject a late prewrite.  Without an answer to every
-cleanup the group is not committed.
+**Expelled members.** A member fails if one of its keys was written after its own start_ts. It
+commits separately if a key was written between the group's start_ts and its own, or is locked by a
+live transaction. Before the group commits, it sends KvCleanup for every key of the expelled
+members. This removes their locks, which would otherwise commit along with the primary, and leaves
+protected rollback records that reject a late prewrite. The group commits only if every cleanup is
+acknowledged.
 
-**Abort.**  Before the commit of the primary is sent, the group is rolled back if the owner of the
-primary is expelled, or if a member exceeds its time limit.  All other members then commit alone.
+**Abort.** Until the primary's commit is sent, the group rolls back if the member that owns the
+primary is expelled or if any member exceeds its time limit. The other members then commit
+separately.
 
-The outcome of the group is the outcome of each member, by the table in ``commit``.  The primary's
-record is the durable decision, and no member is acknowledged before it is confirmed.  Secondaries
-are committed in the background.
+Each remaining member has the same outcome as the group (see the table in ``commit``). The primary's
+commit record is the durable decision, and no member is acknowledged until that record is confirmed.
+Secondaries are committed in the background.
 
-**When a group begins.**  A transaction is committed at once if no group is in progress, together
-with all others of the same iteration of the event loop.  Otherwise it waits, and the next group
-begins when
+**When a group starts.** If no group is in progress, a transaction commits immediately, together
+with any others from the same iteration of the event loop. Otherwise it waits. The next group starts
+as soon as one of these conditions holds:
 
-    no group is in progress any more,
-    or ``group_members_max`` transactions wait,
-    or the first of them has waited for ``group_wait_s``.
+- No group is in progress.
+- ``group_members_max`` transactions are waiting.
+- The first transaction has waited for ``group_wait_s``.
 
-So a single transaction never waits.  Groups in progress at the same time share no key.  A transaction
-with a key of such a group waits for a later group, at most for the client's ``op_timeout_s``.  No other
-transaction overtakes it on its keys.
+A lone transaction therefore never waits. Concurrent groups have disjoint keys. A transaction that
+shares a key with a running group waits for a later group, for at most the client's
+``op_timeout_s``. Later transactions with any of the same keys queue behind it.
 
-One :class:`Coordinator` may serve any number of clients of one event loop.  It has no durable
-state: if the process dies, other transactions resolve the group's locks by its primary.
+One :class:`Coordinator` can serve any number of clients on one event loop. It has no durable state.
+If the process dies, other transactions resolve the group's locks by checking its primary.
 
-Three kinds of transactions commit by themselves, in parallel: pessimistic ones, whose locks have
-their own start_ts; serializable ones that have scanned a range; and large ones, which gain nothing.
+Three kinds of transactions always commit separately, using the ``parallel`` path: pessimistic
+transactions, whose locks carry their own start_ts; serializable transactions that have scanned a
+range; and large transactions, which would not benefit.
 """
 
 from __future__ import annotations
@@ -61,7 +64,7 @@ from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import Delivery, RegionClient, gather_all
 from splitbrain.cluster.client.resolver import Resolver
-from splitbrain.cluster.client.txn_state import TxnState, refusal
+from splitbrain.cluster.client.txn_state import TxnState, exception_for_key_error
 from splitbrain.cluster.messages.key_errors import (
     ConflictReason,
     Locked,
@@ -73,18 +76,18 @@ from splitbrain.errors import Definite, Undetermined
 
 _KEYS_MAX = 64
 _BATCH_BYTES = 256 * 1024
-_REFUSALS_MAX = 8
-"""The group is aborted after this number of refused prewrites in one region."""
+_REJECTED_PREWRITES_MAX = 8
+"""The group is aborted after this many rejected prewrites in one region."""
 
 
 class Coordinator:
-    """Lets transactions commit in groups.
+    """Collects transactions into groups and commits them.
 
-    Seam for seeded bugs: ``_group``.
+    Seeded bugs override ``_group``.
 
     Attributes:
-        group_count: groups so far.
-        member_count: their members.
+        group_count: the number of groups started so far.
+        member_count: the total number of members in those groups.
     """
 
     def __init__(self, regions: RegionClient, resolver: Resolver) -> None:
@@ -97,18 +100,18 @@ class Coordinator:
         self.group_count = self.member_count = 0
 
     def accepts(self, txn: TxnState) -> bool:
-        """Whether the transaction may be a group's member."""
+        """Return whether the transaction is eligible for group commit."""
         mutations = txn.mutations.values()
         size = sum(len(mutation.key) + len(mutation.value) for mutation in mutations)
         small = len(mutations) <= _KEYS_MAX and size <= txn.options.batch_bytes
         return small and not (txn.options.pessimistic or txn.scanned)
 
     async def commit(self, txn: TxnState) -> bool:
-        """Commit in a group; False: the transaction has to commit alone.
+        """Commit as part of a group. Return False if the transaction must commit separately.
 
         Raises:
-            Definite: not committed.
-            Undetermined: it may be committed.
+            Definite: the transaction did not commit.
+            Undetermined: the transaction may have committed.
         """
         loop = asyncio.get_running_loop()
         member = Member(txn, loop.create_future(), txn.now_ns())
@@ -127,14 +130,15 @@ class Coordinator:
         return not commits_alone
 
     def _schedule_next(self) -> None:
-        """Begin the next group when the first transaction has waited for ``group_wait_s``."""
+        """Schedule the next group for when the first waiter has waited ``group_wait_s``."""
         if self._timer is None or self._timer.done():
             first = self._waiting_members[0]
             left_s = self._regions.options.group_wait_s - self._waited_s(first)
             self._timer = self._regions.background.start(self._begin_after(left_s))
 
     async def _begin_after(self, wait_s: float) -> None:
-        # A transaction that has waited longer waits for a key, and begins when that key is free.
+        # If the wait is already over, the transaction is blocked on a key. It starts when the key
+        # is released.
         await self._regions.pacer.sleep(
             wait_s if wait_s > 0 else self._regions.options.group_wait_s
         )
@@ -176,8 +180,8 @@ class Coordinator:
         )
 
     def _ready_members(self) -> list[Member]:
-        """The members of the next group: none of their keys belongs to a group or an earlier waiter."""
-        # Remove transactions that were cancelled or exceed a time limit.
+        """Return the waiters that share no key with a running group or an earlier waiter."""
+        # Remove transactions that were canceled or have exceeded a time limit.
         self._waiting_members = [
             member
             for member in self._waiting_members
@@ -194,16 +198,20 @@ class Coordinator:
         return ready_members
 
     def _has_time(self, member: Member) -> bool:
-        """Whether the member may go on waiting; if not, it fails.
+        """Return whether the member can keep waiting, and fail it if not.
 
-        The limit is that of any other operation.  Without it a member could wait for one group after
-        another.
+        The usual operation timeout applies. Without it, a member could wait behind one group after
+        another indefinitely.
         """
         limit_s = self._regions.options.op_timeout_s
         try:
             member.txn.check_age()
             if self._waited_s(member) >= limit_s:
-                raise Definite("txn-timeout", f"waited for another's keys for {limit_s:g} s")
+                raise Definite(
+                    "txn-timeout",
+                    f"timed out after {limit_s:g} s waiting for keys held by another commit "
+                    "group",
+                )
         except Definite as error:
             member.fail(error)
             return False
@@ -214,7 +222,8 @@ class Coordinator:
     ) -> None:
         """Clean up after a group.
 
-        This is a callback, because a task that is cancelled before its first step runs no ``finally``.
+        This is a done callback because a task that is canceled before it starts does not run its
+        ``finally`` blocks.
         """
         for member in members:
             member.fail(Undetermined("client-dropped"))  # unless it already has an outcome
@@ -227,9 +236,10 @@ class Member(msgspec.Struct, frozen=True, eq=False):
     """A transaction in a group.
 
     Attributes:
-        outcome: True: committed.  False: it has to commit alone, and has no locks left.  Otherwise an
-            exception, Definite or Undetermined.
-        since_ns: when it began to wait.
+        outcome: resolves to True if the transaction committed, or to False if it must commit
+            separately, in which case it has no locks left. On failure it raises Definite or
+            Undetermined.
+        since_ns: when the transaction started waiting.
     """
 
     txn: TxnState
@@ -237,7 +247,7 @@ class Member(msgspec.Struct, frozen=True, eq=False):
     since_ns: int
 
     def set_outcome(self, committed: bool) -> None:
-        """Set the outcome, unless it has one."""
+        """Set the outcome, unless it is already set."""
         if not self.outcome.done():
             self.outcome.set_result(committed)
 
@@ -247,14 +257,16 @@ class Member(msgspec.Struct, frozen=True, eq=False):
 
 
 class _GroupAborted(Definite):
-    """The group is aborted, and most members may still commit alone."""
+    """The group was aborted, but most of its members can still commit separately."""
 
     def __init__(self) -> None:
-        super().__init__("group-given-up", "its members commit alone")
+        super().__init__(
+            "group-given-up", "the commit group was aborted; its members commit separately"
+        )
 
 
 def _merged_txn(members: Sequence[Member], regions: RegionClient) -> TxnState:
-    """The transaction of the group; it must end before any member exceeds its time limit."""
+    """Build the group's transaction, which expires as soon as any member's would."""
     txns = [member.txn for member in members]
     oldest = min(txns, key=lambda txn: txn.start_ts)
     began_ns = min(txn.began_ns for txn in txns)
@@ -274,9 +286,9 @@ def _merged_txn(members: Sequence[Member], regions: RegionClient) -> TxnState:
 
 
 class Group:
-    """Commits its members, which share no key; ``run`` is called once.
+    """Commits transactions with disjoint keys as one transaction. Call ``run`` once.
 
-    Seam for seeded bugs: ``_acknowledge``.
+    Seeded bugs override ``_acknowledge``.
     """
 
     def __init__(
@@ -286,12 +298,12 @@ class Group:
         self._regions = regions
         self._resolver = resolver
         self._committer = Committer(regions, resolver, self.txn, prewrite=self._prewrite)
-        self._members = tuple(members)  # without the expelled ones
+        self._members = tuple(members)  # expelled members are removed
         self._owner = {key: member for member in members for key in member.txn.mutations}
         self._expelled: dict[Member, Definite | None] = {}
 
     async def run(self, budget: RetryBudget) -> None:
-        """Commit, and set the outcome of every member; if this is cancelled, the caller sets it."""
+        """Commit and set every member's outcome. On cancellation, the caller must set them."""
         heartbeats = self._regions.background.start(self._committer.keep_alive())
         try:
             await self._committer.commit(budget)
@@ -311,7 +323,7 @@ class Group:
             member.set_outcome(True)
 
     def _fail_all(self, error: Exception) -> None:
-        """Set this error as the outcome of all members that have none."""
+        """Fail every member that does not have an outcome yet."""
         for member in (*self._members, *self._expelled):
             member.fail(error)
 
@@ -324,7 +336,7 @@ class Group:
             txn.requested_ns.update(group.requested_ns)
 
     async def _on_failure(self, error: Definite) -> None:
-        """The group is not committed: its members fail or commit alone."""
+        """Handle a failed group: each member either fails or commits separately."""
         if not isinstance(error, _GroupAborted) and error.code != "txn-timeout":
             self._fail_all(error)
             return
@@ -338,7 +350,7 @@ class Group:
     # -- prewriting --------------------------------------------------------------------------
 
     async def _prewrite(self, budget: RetryBudget) -> bool:
-        """Prewrite, and expel members with conflicts; see :class:`.Committer`."""
+        """Prewrite all keys and expel members that have conflicts. See :class:`.Committer`."""
         committer = self._committer
         committer.choose_primary()
         self._copy_facts()
@@ -353,7 +365,7 @@ class Group:
         self, location: RegionLocation, keys: list[bytes], budget: RetryBudget
     ) -> PrewriteReply:
         delivery = Delivery()
-        for _ in range(_REFUSALS_MAX):
+        for _ in range(_REJECTED_PREWRITES_MAX):
             self._check_primary()
             member_keys = [key for key in keys if self._owner[key] not in self._expelled]
             if not member_keys:
@@ -369,7 +381,7 @@ class Group:
 
     def _check_primary(self) -> None:
         if self._owner[self.txn.primary] in self._expelled:
-            coverage.GROUP_GIVEN_UP.reached()
+            coverage.GROUP_ABORTED.reached()
             raise _GroupAborted
 
     async def _expel_conflicting(self, errors: Sequence[TxnError], budget: RetryBudget) -> None:
@@ -382,14 +394,17 @@ class Group:
             conflict = error if isinstance(error, WriteConflict) else None
             reason = None if conflict is None else conflict.reason
             if owner is None or reason is ConflictReason.SELF_ROLLED_BACK:
-                raise refusal(error)
-            # A commit after the group's start but before the member's own is no conflict for the
+                raise exception_for_key_error(error)
+            # A commit between the group's start_ts and the member's does not conflict with the
             # member.
             commits_alone = (
                 conflict is not None and conflict.conflict_commit_ts <= owner.txn.start_ts
             )
-            self._expelled.setdefault(owner, None if commits_alone else refusal(error))
-        # Locks of ended transactions are resolved.  A member that meets a live one commits alone.
+            self._expelled.setdefault(
+                owner, None if commits_alone else exception_for_key_error(error)
+            )
+        # Resolve the locks of finished transactions. A member that is blocked by a live transaction
+        # commits separately.
         statuses = await self._resolver.resolve(locks, 0, budget) if locks else {}
         for lock in locks:
             if statuses[lock.start_ts].alive:
@@ -415,12 +430,14 @@ class Group:
     async def _clean_up(self, key: bytes, budget: RetryBudget) -> None:
         reply = await self._regions.ask(key, Cleanup(key, self.txn.start_ts), budget)
         if reply.error is not None:
-            raise refusal(reply.error)
-        assert not reply.commit_ts, f"{key!r} was committed at {reply.commit_ts} by nobody"
+            raise exception_for_key_error(reply.error)
+        assert not reply.commit_ts, (
+            f"key {key!r} of an expelled member was unexpectedly committed at {reply.commit_ts}"
+        )
 
     def _settle_expelled(self) -> None:
         for member, error in self._expelled.items():
-            if member.outcome.done():  # it may be committing alone by now
+            if member.outcome.done():  # it may already be committing separately
                 continue
             try:
                 if error is not None:

@@ -1,4 +1,4 @@
-"""Options of the client: everything that a test may want to compare."""
+"""Client and transaction options, covering the design choices that a test can compare."""
 
 from __future__ import annotations
 
@@ -14,22 +14,24 @@ from splitbrain.errors import RequestError
 ReadFrom = Literal["leader", "follower", "closest", "stale", "eventual"]
 """Which replica serves reads.
 
-    leader    linearizable, from the leader
-    follower  linearizable, from any follower, which asks the leader for a read index
-    closest   like follower, from the replica on ``home``, else from one with the most matching labels
-    stale     like closest, at a given version, if the replica's safe timestamp has reached it
-    eventual  from any replica, without a read index
+    leader    the leader; reads are linearizable
+    follower  any follower; reads are linearizable because it gets a read index from the leader
+    closest   like follower, but prefers the replica on ``home``, then the most matching labels
+    stale     the closest replica, at a given version that its safe timestamp has reached
+    eventual  any replica, without a read index
 """
 
 CommitPath = Literal["plain", "by-region", "parallel", "async", "one-phase", "group"]
 """How a transaction commits.
 
-    plain      two phases, one key after another, secondaries before the return
-    by-region  like plain, but with one Prewrite for all keys of a region
-    parallel   two phases, all regions in parallel, secondaries in the background
-    async      committed when all keys are prewritten; else parallel
-    one-phase  committed by one request, if one region has all keys; else parallel
-    group      several small optimistic transactions as one (see ``group_commit``); else parallel
+    plain      two-phase commit, one key at a time; returns after committing the secondaries
+    by-region  like plain, but with one Prewrite request per region
+    parallel   two-phase commit, all regions in parallel; secondaries commit in the background
+    async      commits as soon as all keys are prewritten
+    one-phase  commits with a single request if all keys are in one region
+    group      commits several small optimistic transactions as one (see ``group_commit``)
+
+``async``, ``one-phase`` and ``group`` fall back to ``parallel`` when they do not apply.
 """
 
 TxnIsolation = Literal["snapshot", "read-committed", "serializable"]
@@ -38,25 +40,32 @@ SAFE_WINDOW_MS = 2000
 
 
 class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a client.
+    """Timeouts, retries and replica selection for a client. Times are in seconds unless noted.
 
     Attributes:
-        op_timeout_s: deadline of one operation (get, scan, commit ...).
-        rpc_timeout_s: longest wait for one answer; None: a quarter of op_timeout_s.
-        pd_timeout_s: the same for PD.
-        budget_s: time that one operation may spend in backoff.
-        breaker: what opens a store's circuit breaker, and for how long.
-        health_s: interval of health checks for a store whose breaker is open; 0: none.
-        balancer: how to choose among several replicas, see ``balancer``.
-        weights: weights of stores, for ``weighted``.
-        home: the client's nearest node, for ``closest`` and ``stale``; may be empty.
-        labels: the client's location, for ``closest`` and ``stale``.
-        trust_refusals: False against a TiKV that is not ours; see ``outcome``.
-        region_idle_s: after this time without use a cached region is looked up again.
-        group_members_max: maximum size of a group commit.
-        group_wait_s: maximum time that a transaction waits for the next group.
-        safe_window_ms: how far ahead of the oracle a store may choose the timestamp of an async or
-            one-phase commit; beyond that the commit falls back to two phases.
+        op_timeout_s: the deadline for one operation, such as a get, scan or commit, including its
+            retries.
+        rpc_timeout_s: the timeout for one request to a store (None: a quarter of ``op_timeout_s``).
+        pd_timeout_s: the timeout for one request to the placement driver (PD).
+        budget_s: the total time that one operation may spend in backoff.
+        backoff: the retry policy, which controls backoff steps, jitter and the number of attempts.
+        breaker: the conditions that open a store's circuit breaker, and how long it stays open.
+        health_s: the interval between health checks of a store whose breaker is open (0: no health
+            checks).
+        balancer: how to choose among equally suitable replicas: ``turns`` (round robin),
+            ``weighted``, ``random``, ``outstanding``, ``latency`` or ``topology``.
+        weights: each store's weight for the ``weighted`` balancer, by node name.
+        home: the node closest to the client, if any. ``closest`` and ``stale`` reads prefer it.
+        labels: the client's location labels. ``closest`` and ``stale`` reads prefer stores with
+            matching labels.
+        trust_refusals: whether StaleCommand and RegionNotFound errors prove that a write was not
+            applied. They do for minitikv. Set this to False for a real TiKV.
+        region_idle_s: a cached region that has been unused for this long is looked up again.
+        group_members_max: the maximum number of transactions in a group commit.
+        group_wait_s: the maximum time that a transaction waits for the next group commit to start.
+        safe_window_ms: how far ahead of PD's clock, in milliseconds, a store may choose the
+            timestamp of an async or one-phase commit. Beyond that, the transaction falls back to
+            two-phase commit.
     """
 
     op_timeout_s: float = 2.0
@@ -85,24 +94,33 @@ _TXN_CHOICES = {
 
 
 class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of one transaction.
+    """Isolation, locking and commit settings for one transaction.
 
     Attributes:
-        pessimistic: lock keys when they are written or read for update, not at the commit.
-        isolation: ``snapshot``: reads are at start_ts; ``read-committed``: each read sees the latest
-            commits; ``serializable``: snapshot, and the commit fails if a key that was read has been
-            written since, or a new key has appeared in a scanned range (see ``snapshot``).
-        lock_newest: False: a pessimistic transaction locks a key only if nobody has written it since
-            the start, else ``write-conflict``.  So it overwrites only values of its snapshot.
-        lock_ttl_ms: after this time without a heartbeat the locks of a client expire.
-        heartbeat_s: interval of heartbeats; None: half of the TTL.  The transaction sends none while it
-            waits for the lock of another one, so after the TTL a reader may roll it back.
-        limit_s: an older transaction is rolled back instead of committed.
-        on_conflict: ``retry``: ``TxnClient.run`` retries after a write conflict; ``fail``: it does not.
-        read_from: for snapshot reads, see :data:`ReadFrom`.
-        wait_ms: how long a pessimistic lock request may wait on the store; < 0: not at all, 0: the
-            store's default.
-        batch_bytes: largest request of a commit, in bytes of keys and values.
+        pessimistic: lock each key when it is written or read for update, instead of at commit.
+        isolation: the isolation level. With ``snapshot``, all reads use the start timestamp. With
+            ``read-committed``, each read sees the latest commits. ``serializable`` is like
+            ``snapshot``, but the commit fails if a key that was read has since been written, or if
+            a new key has appeared in a scanned range.
+        lock_newest: whether a pessimistic lock applies to the latest version of a key. If False,
+            locking a key that was written after the transaction started fails with
+            ``write-conflict``, so the transaction only overwrites values from its snapshot.
+        commit_path: the commit protocol: ``plain``, ``by-region``, ``parallel``, ``async``,
+            ``one-phase`` or ``group``.
+        lock_ttl_ms: the transaction's locks expire after this many milliseconds without a
+            heartbeat.
+        heartbeat_s: the interval between heartbeats, in seconds (None: half of the lock TTL). No
+            heartbeats are sent while a prewrite waits for another transaction's lock, so a reader
+            can roll the transaction back if that wait exceeds the TTL.
+        limit_s: the time limit, in seconds. A transaction that exceeds it is rolled back.
+        on_conflict: whether ``TxnClient.run`` retries after a conflict (``retry``) or raises the
+            error (``fail``).
+        retries_max: the maximum number of times that ``TxnClient.run`` retries the transaction.
+        read_from: which replica serves reads: ``leader``, ``follower``, ``closest``, ``stale`` or
+            ``eventual``.
+        wait_ms: how long a pessimistic lock request may wait at the store, in milliseconds (0: the
+            default of 1 s; negative: do not wait). It is capped at half of the request timeout.
+        batch_bytes: the maximum size of one prewrite request, in bytes of keys and values.
     """
 
     pessimistic: bool = False
@@ -122,6 +140,10 @@ class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
         for name, choices in _TXN_CHOICES.items():
             if getattr(self, name) not in choices:
                 names = ", ".join(choices)
-                raise RequestError(f"{name}={getattr(self, name)!r}; known: {names}")
+                raise RequestError(
+                    f"invalid value {getattr(self, name)!r} for {name}: expected one of {names}"
+                )
         if self.lock_ttl_ms < 1:
-            raise RequestError(f"lock_ttl_ms={self.lock_ttl_ms}; give 1 or more")
+            raise RequestError(
+                f"invalid value {self.lock_ttl_ms} for lock_ttl_ms: expected at least 1"
+            )

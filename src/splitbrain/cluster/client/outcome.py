@@ -1,32 +1,34 @@
-"""Whether a request took effect, judged by its answer.  Every verdict rests on this table.
+"""Classifies a response by whether the request took effect. Every verdict depends on this.
 
-A client may report an operation as failed only if it certainly did not and will not take effect.  One
-wrong entry here makes a correct cluster invalid, or a broken one valid.
+A client may report an operation as failed only if the operation did not take effect and never will.
+One wrong entry in this table can make a correct cluster look invalid, or a broken one look valid.
 
-    answer, or exception                    read        write
-    answer without error                    DONE        DONE
+    response or exception                   read        write
+    response without an error               DONE        DONE
     NotLeader, ServerIsBusy, StaleCommand,
       StoreNotMatch, PeerNotMatch,
       RegionNotFound, EpochNotMatch,
       KeyNotInRegion, RegionNotInitialized,
       MaxTimestampNotSynced,
-      ProposalInMergingMode                 RETRY       RETRY       never in the log, or overwritten
-    ReadIndexNotReady, DataIsNotReady       RETRY       RETRY       reads only
-    EntryTooLarge, MismatchMode             REFUSED     REFUSED     no retry will help
+      ProposalInMergingMode                 RETRY       RETRY       not logged, or overwritten
+    ReadIndexNotReady, DataIsNotReady       RETRY       RETRY       only occurs for reads
+    EntryTooLarge, MismatchMode             REFUSED     REFUSED     not retryable
     ConnectionError                         RETRY       RETRY       not sent
     TimeoutError, EOFError                  RETRY       UNKNOWN     may still arrive
     UndeterminedResult, OtherError,
-      an answer of another kind             RETRY       UNKNOWN
+      a response of the wrong type          RETRY       UNKNOWN
 
-UNKNOWN ends a raw write: it is NOT sent again.  TiKV's own clients do send it again.  So a put may be
-applied twice and overwrite another client's put in between, and a CAS may fail because it has already
-succeeded (the seeded bugs C03 and C04 do the same).
+A raw write is never retried after UNKNOWN. TiKV's own clients do retry it. As a result, a put can
+be applied twice and overwrite another client's put in between, and a CAS can fail because its first
+attempt succeeded. The seeded bugs C03 and C04 reproduce this behavior.
 
-A write of a transaction may be sent again, because a store recognizes it by its start timestamp.  So
-its outcome is RETRY, with the flag ``undetermined``: it may have taken effect already.
+A transactional write is safe to retry, because the store recognizes duplicates by their start
+timestamp. Its outcome is therefore RETRY with the ``undetermined`` flag, which means that it may
+already have taken effect.
 
-minitikv answers StaleCommand and RegionNotFound only if the write was certainly not applied.  TiKV also
-answers them when it does not know; ``trust_refusals=False`` makes them UNKNOWN.
+minitikv returns StaleCommand and RegionNotFound only if the write was definitely not applied. TiKV
+also returns them when the outcome is unknown, so ``trust_refusals=False`` classifies them as
+UNKNOWN.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ REPLIES: dict[type, type] = {
     )
     for request, reply in zip(get_args(requests), get_args(replies), strict=True)
 }
-"""The class of the reply to each class of request."""
+"""Maps each request class to its reply class."""
 
 assert all(reply.__name__ == f"{request.__name__}Reply" for request, reply in REPLIES.items())
 
@@ -68,29 +70,28 @@ _READS: frozenset[type] = frozenset(
 
 
 _RAW_WRITES = frozenset(get_args(raw.RawRequest | raw.RawBatchRequest)) - _READS
-"""The only requests that may have another effect when they arrive a second time."""
+"""The only requests that are not idempotent."""
 
 
 class Fate(enum.Enum):
-    """What an attempt means for its request."""
+    """The classification of one attempt."""
 
     DONE = "done"
     RETRY = "retry"
-    """May be sent again."""
+    """The request can be sent again."""
     REFUSED = "refused"
-    """Certainly not done, and never will be."""
+    """The request was rejected and will never take effect."""
     UNKNOWN = "unknown"
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """How an attempt ended.
+    """The outcome of one attempt.
 
     Attributes:
-        fate: what it means for the request.
-        code: the error code in the history.
-        leader: the leader that a NotLeader names.
-        try_next_node: the next attempt goes to another node.
-        undetermined: the request may have taken effect, now or later.
+        code: the error code to record in the history.
+        leader: the leader hint from a NotLeader error.
+        try_next_node: whether the next attempt should go to another node.
+        undetermined: whether the request may have taken effect, or may still do so.
     """
 
     fate: Fate
@@ -120,30 +121,30 @@ _CODES: dict[type, tuple[Fate, str, bool]] = {
     TimeoutError: (Fate.UNKNOWN, "timeout", True),
     EOFError: (Fate.UNKNOWN, "connection-lost", True),
 }
-"""Fate, error code, and whether the next attempt goes to another node."""
+"""Maps an error type to its fate, its error code, and whether to try another node."""
 _UNSURE_IN_TIKV = (errors.StaleCommand, errors.RegionNotFound)
-"""Errors that TiKV also returns if it does not know whether the write was applied."""
+"""Errors that TiKV also returns when the outcome of a write is unknown."""
 
 
 def is_write(request: Any) -> bool:
-    """Whether the request may change anything."""
+    """Return whether the request can modify data."""
     return type(request) not in _READS
 
 
-def region_error(answer: Any) -> object:
-    is_raw = not hasattr(answer, "region_error")
-    return getattr(answer, "error" if is_raw else "region_error", None)
+def region_error(response: Any) -> object:
+    is_raw = not hasattr(response, "region_error")
+    return getattr(response, "error" if is_raw else "region_error", None)
 
 
-def judge(request: Any, answer: object, *, trust_refusals: bool = True) -> Outcome:
-    """How an attempt ended, by the answer to ``request`` or the exception that came instead.
+def classify_attempt(request: Any, response: object, *, trust_refusals: bool = True) -> Outcome:
+    """Classify an attempt from the response to ``request``, or from the exception it raised.
 
-    DONE means that the store has processed the request.  The answer to a transactional request may
-    still have key errors, which the caller has to check.
+    DONE means that the store processed the request. A transactional response can still contain key
+    errors, which the caller must check.
     """
-    cause: object = answer
-    if type(answer) is REPLIES[type(request)]:
-        cause = region_error(answer)
+    cause: object = response
+    if type(response) is REPLIES[type(request)]:
+        cause = region_error(response)
         if cause is None:
             return Outcome(Fate.DONE)
     for kind in type(cause).__mro__:

@@ -1,13 +1,14 @@
-"""The client of the placement driver: timestamps, regions, stores.
+"""The placement driver client, which fetches timestamps and looks up regions and stores.
 
-**Timestamps** are requested in batches.  Callers that arrive during a request wait for the next
-one, which gets a timestamp for each of them.  No caller gets a timestamp of a request that was sent
-before its call: it could be older than data that the caller has seen.
+**Timestamps** are requested in batches. Callers that arrive while a request is in flight wait for
+the next request, which fetches a timestamp for each of them. A caller never gets a timestamp from a
+request that was sent before its call, because that timestamp could be older than data the caller
+has already seen.
 
-**The leader** may be any member: the client follows redirects, and skips members that do not answer.
-Every request may be repeated, as lost timestamps and ids do no harm.
+**The leader** can be any member. The client follows redirects and skips members that do not
+respond. Every request is safe to retry, because unused timestamps and IDs are harmless.
 
-:func:`follow` keeps region caches up to date, so that stores have to refuse fewer requests.
+:func:`follow` keeps region caches up to date, so that stores reject fewer requests.
 """
 
 from __future__ import annotations
@@ -43,12 +44,12 @@ from splitbrain.errors import Definite
 _RETRYABLE_ERRORS = (PdNotLeader, PdBusy, PdUndetermined)
 _TSO_BATCH_MAX = 256
 FOLLOW_WAIT_S = 5.0
-"""How long PD may hold a request while nothing has changed."""
+"""How long PD may hold a watch request open when nothing has changed."""
 _FOLLOW_PAUSE_S = 5.0
 
 
 class PdFailed(Definite):
-    """PD's leader has answered with an error that no retry will help: ``pd-refused``."""
+    """PD's leader returned a non-retryable error. The error code is ``pd-refused``."""
 
     def __init__(self, error: Any) -> None:
         super().__init__("pd-refused", f"{error}")
@@ -56,7 +57,7 @@ class PdFailed(Definite):
 
 
 class _Waiter(NamedTuple):
-    """A caller that needs ``timestamp_count`` consecutive timestamps, and gets the last one."""
+    """A caller waiting for ``timestamp_count`` consecutive timestamps. It receives the last."""
 
     future: asyncio.Future[int]
     budget: RetryBudget
@@ -71,8 +72,8 @@ class PdClient:
     """One client's connection to PD.
 
     Attributes:
-        batches: Tso requests sent so far.
-        timestamps_served: callers that have got a timestamp so far.
+        batches: the number of Tso requests sent so far.
+        timestamps_served: the number of callers that have received a timestamp so far.
     """
 
     def __init__(
@@ -96,18 +97,18 @@ class PdClient:
     # -- one request -------------------------------------------------------------------------
 
     async def ask(self, request: Any, budget: RetryBudget) -> Any:
-        """The leader's answer.
+        """Send a request to PD's leader and return the response.
 
         Raises:
-            PdFailed: it is an error that no retry will help.
-            RetriesExhausted: no leader has answered in time.
+            PdFailed: the leader returned a non-retryable error.
+            RetriesExhausted: no leader responded in time.
         """
 
         async def attempt(left_s: float) -> Any:
-            answer = await self._attempt(request, left_s)
-            error = getattr(answer, "error", None)
-            if not isinstance(answer, Exception) and error is None:
-                return answer
+            response = await self._attempt(request, left_s)
+            error = getattr(response, "error", None)
+            if not isinstance(response, Exception) and error is None:
+                return response
             if error is not None and not isinstance(error, _RETRYABLE_ERRORS):
                 raise PdFailed(error)
             previous_leader = self._leader
@@ -124,7 +125,7 @@ class PdClient:
             return error
 
     async def _choose_leader(self, error: Any, budget: RetryBudget) -> None:
-        """Choose the member to ask next, after an error or no answer."""
+        """Choose the member for the next attempt after an error or a timeout."""
         if isinstance(error, PdBusy):
             return
         if isinstance(error, PdNotLeader) and error.leader in self._members:
@@ -133,19 +134,20 @@ class PdClient:
         coverage.PD_LOST.reached()
         index = self._members.index(self._leader)
         self._leader = self._members[(index + 1) % len(self._members)]
-        answer = await self._attempt(GetMembers(), budget.left_s("no-pd"))
-        if isinstance(answer, GetMembersReply) and answer.leader in self._members:
-            self._leader = answer.leader
+        response = await self._attempt(GetMembers(), budget.left_s("no-pd"))
+        if isinstance(response, GetMembersReply) and response.leader in self._members:
+            self._leader = response.leader
 
     # -- timestamps --------------------------------------------------------------------------
 
     async def timestamp(self, budget: RetryBudget, *, reserve_below: int = 0) -> int:
-        """A timestamp larger than any that PD gave out before this call.
+        """Return a timestamp greater than any that PD issued before this call.
 
-        ``reserve_below``: also reserve this number of timestamps just below it.
+        Args:
+            reserve_below: how many additional timestamps to reserve just below the result.
 
         Raises:
-            RetriesExhausted: PD gave none in time.
+            RetriesExhausted: PD did not issue a timestamp in time.
         """
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._waiters.append(_Waiter(future, budget, 1 + reserve_below))
@@ -154,7 +156,7 @@ class PdClient:
         return await future
 
     async def _serve(self) -> None:
-        """Request one batch after the other, until no caller waits."""
+        """Request batches of timestamps until no callers are waiting."""
         while self._waiters:
             batch = self._waiters[:_TSO_BATCH_MAX]
             self._waiters = self._waiters[_TSO_BATCH_MAX:]
@@ -173,11 +175,11 @@ class PdClient:
             most_urgent.fail(error)
             self._waiters[:0] = [waiter for waiter in batch if waiter is not most_urgent]
             return
-        except Exception as error:  # noqa: BLE001 - all waiters get it
+        except Exception as error:  # noqa: BLE001 - passed on to every waiter
             for waiter in batch:
                 waiter.fail(error)
             return
-        # The reply has the last timestamp of the batch: the others are just below it.
+        # The reply contains the last timestamp of the batch. The others immediately precede it.
         timestamp = compose_ts(reply.physical, reply.logical) - count
         for waiter in batch:
             timestamp += waiter.timestamp_count
@@ -188,11 +190,11 @@ class PdClient:
     # -- regions and stores ------------------------------------------------------------------
 
     async def region(self, key: bytes, budget: RetryBudget) -> PdRegion:
-        """The region that holds a stored key."""
+        """Return the region that contains ``key``, which must be in stored form."""
         return await self._region(GetRegion(key), budget)
 
     async def region_before(self, bound: bytes, budget: RetryBudget) -> PdRegion:
-        """The region of the keys just below ``bound``; empty: the last region."""
+        """Return the region just below ``bound``, or the last region if ``bound`` is empty."""
         if not bound:
             reply = await self.ask(ScanRegions(), budget)
             if not reply.regions:
@@ -210,7 +212,7 @@ class PdClient:
         return region
 
     async def stores(self, budget: RetryBudget) -> tuple[StoreMeta, ...]:
-        """All stores except tombstones."""
+        """Return all stores except tombstones."""
         reply = await self.ask(GetAllStores(exclude_tombstone=True), budget)
         stores: tuple[StoreMeta, ...] = reply.stores
         return stores
@@ -222,22 +224,22 @@ async def follow(
     pacer: Pacer,
     new_budget: Callable[[], RetryBudget],
 ) -> NoReturn:
-    """Update the caches whenever PD reports a change of regions or stores, until it is cancelled.
+    """Update the caches whenever PD reports a region or store change, until canceled.
 
-    This only saves time: without it a client learns the same from refusals, one region at a time.  Only
-    minitikv's PD reports changes.  If it does not answer, the client goes on without, and tries again
-    every few seconds.
+    This is only an optimization. Without it, the client learns about the same changes from region
+    errors, one region at a time. Only minitikv's PD reports changes. If PD does not respond, this
+    retries every few seconds.
 
     Args:
-        pd: used for nothing else.  Its timeout is longer than ``FOLLOW_WAIT_S``, as PD holds a request
-            that long.
-        new_budget: makes the budget of each request, longer than ``FOLLOW_WAIT_S``.
+        pd: a dedicated PD client. Its timeout must exceed ``FOLLOW_WAIT_S``, because PD holds a
+            request open for that long.
+        new_budget: creates the budget for each request, which must also exceed ``FOLLOW_WAIT_S``.
     """
     term = revision = 0
     while True:
         try:
             changes = await pd.ask(WatchTopology(term, revision, FOLLOW_WAIT_S), new_budget())
-            # The reply to TiKV's own request has the stores' addresses, too.
+            # Use TiKV's standard request, because its reply includes the store addresses.
             stores = await pd.stores(new_budget()) if changes.stores else ()
         except Definite:
             await pacer.sleep(_FOLLOW_PAUSE_S)
@@ -246,9 +248,9 @@ async def follow(
         for cache in caches:
             cache.put_stores(stores)
             for pd_region in changes.regions:
-                # A new leader of PD does not know the leaders of all regions yet, and reports them
-                # later.  Removed regions need no action: the regions that have their keys now replace
-                # them.
+                # A newly elected PD leader does not have every region's leader yet, and reports the
+                # missing ones later. Removed regions need no handling, because the regions that
+                # took over their keys replace them in the cache.
                 if pd_region.leader is not None:
                     cache.insert(pd_region.region, pd_region.leader, now_ns)
         term, revision = changes.term, changes.revision

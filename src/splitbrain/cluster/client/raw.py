@@ -1,39 +1,41 @@
-"""A client of raw operations: leader redirect, deadline, backoff, and honest outcomes.
+"""The raw key-value client, with leader redirects, deadlines and backoff.
 
     client = RawClient(caller, pacer, nodes, stream, node="n1", options=RawOptions(op_timeout_s=2))
     await client.put(b"k", b"v")
     await client.cas(b"k", b"v", b"w")
 
-Each operation ends in one of three ways: it returns (it happened), it raises ``Definite`` (it
-certainly did not), or it raises ``Undetermined`` (unknown).  ``outcome`` has the table.  Codes of
-``Definite``:
+An operation that returns has taken effect. Otherwise it raises ``Definite`` (it did not take
+effect) or ``Undetermined`` (the outcome is unknown). See ``outcome`` for the rules.
 
-    cas-mismatch               the key had another value, which is in ``observed``
-    no-leader, busy, refused, stale-command ...   all attempts were refused until the deadline; this is
-                               the code of the last one
-    timeout                    a read got no answer until the deadline
+``Definite`` has these codes:
+
+    cas-mismatch               the key had a different value, available in ``observed``
+    no-leader, busy, refused,  every attempt was rejected until the deadline; the code is that of
+      stale-command ...        the last attempt
+    timeout                    a read received no response before the deadline
     too-late                   there was no time left for the first attempt
-    too-large, mismatch-mode   refused, and no retry will help
-    no-region, no-pd ...       the region of the key was not found
+    too-large, mismatch-mode   the request was rejected with a non-retryable error
+    no-region, no-pd ...       the key's region could not be located
 
-Codes of ``Undetermined``: ``timeout``, ``connection-lost``, ``undetermined-result`` ...: how the one
-attempt ended that may have taken effect; ``partial``: a batch over several regions is done in one
-region, and certainly not in another one.
+The code of ``Undetermined`` describes the attempt that may have taken effect: ``timeout``,
+``connection-lost``, ``undetermined-result`` and so on. The code ``partial`` means that a batch was
+applied in one region and failed in another.
 
-With ``regions`` the client finds the region of each key.  Without it, all requests go to the one region
-over all stores with which a cluster begins.  Scans and batches are atomic in each region, but not over
-several regions.
+If ``regions`` is given, the client looks up each key's region. Otherwise all requests go to the
+cluster's initial region, which has a replica on every store. Scans and batches are atomic within a
+region, but not across regions.
 
-**Why a client is bound to a node.**  A client that always asks the newest leader never sees the
-answers of a deposed one.  So each client is bound to one node (or, for regions without a replica
-there, always to the same other node).  An option says how often it asks that node:
+**Why a client is bound to a node.** A client that always contacts the current leader never sees
+responses from a deposed one. Each client is therefore bound to one node, or to a fixed substitute
+for regions that have no replica on that node. The ``prefer`` option controls how often it contacts
+that node:
 
-- ``bound`` (default): the client remembers the leader for about one election timeout.  After that, or
-  after an error, it asks its own node first.  While the leader is stable, most operations take one
-  attempt.  If the client's node is a leader that was cut off, the client returns to it within a
-  timeout.
-- ``always``: every operation begins at the client's node.
-- ``leader-cache``: the leader is remembered until an error, as in TiKV's clients.
+- ``bound`` (default): the client caches the leader for about one election timeout.  After
+  that, or after an error, it tries its bound node first.  While the leader is stable, most
+  operations need one attempt.  If the bound node is a leader that is partitioned from its
+  followers, the client returns to it within one timeout.
+- ``always``: every operation starts at the bound node.
+- ``leader-cache``: the client caches the leader until an error occurs, like TiKV's clients.
 """
 
 from __future__ import annotations
@@ -53,7 +55,13 @@ from splitbrain.cluster.client.backoff import (
     retry,
 )
 from splitbrain.cluster.client.options import ReadFrom
-from splitbrain.cluster.client.outcome import Fate, Outcome, is_write, judge, region_error
+from splitbrain.cluster.client.outcome import (
+    Fate,
+    Outcome,
+    classify_attempt,
+    is_write,
+    region_error,
+)
 from splitbrain.cluster.client.region_cache import (
     ABOVE_ALL_KEYS,
     STALE_REGION_ERRORS,
@@ -80,22 +88,22 @@ Preference = Literal["bound", "always", "leader-cache"]
 
 
 class RawOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How a client behaves.
+    """Options for a :class:`RawClient`.
 
     Attributes:
-        op_timeout_s: deadline of one operation; two election timeouts is a good choice.
-        attempt_timeout_s: longest wait for one attempt of a READ, which may then go to another node;
-            None: a quarter of op_timeout_s.  A write waits for its answer until the deadline, as it may
-            not be sent again.
-        forget_s: how long ``prefer="bound"`` remembers a leader; None: half of op_timeout_s, which
-            is one election timeout if op_timeout_s is two.
-        backoff_base_s: first step of the backoff; a redirect does not wait.
-        backoff_cap_s: largest step.
-        retry: changes to the backoff, and the number of attempts.
-        trust_refusals: False against a TiKV that is not ours; see ``outcome``.
-        cas_removes: whether stores remove a key by compare-and-swap, as minitikv's do.
-        read_from: ``leader``; with all other values the client's own node serves its reads, see
-            ``options``.
+        op_timeout_s: the deadline for one operation. Twice the election timeout is a good choice.
+        attempt_timeout_s: the timeout for one attempt of a read, which can then be retried on
+            another node (None: a quarter of ``op_timeout_s``). A write waits until the deadline,
+            because it is not safe to retry.
+        forget_s: how long ``prefer="bound"`` caches a leader (None: half of ``op_timeout_s``, which
+            is typically one election timeout).
+        backoff_base_s: the first backoff step. Redirects are followed without backoff.
+        backoff_cap_s: the longest backoff step.
+        retry: backoff overrides and the maximum number of attempts.
+        trust_refusals: set to False for a real TiKV (see ``outcome``).
+        cas_removes: whether the stores can delete a key by compare-and-swap, as minitikv can.
+        read_from: with any value other than ``leader``, reads go to the client's bound node (see
+            ``options``).
     """
 
     op_timeout_s: float = 2.0
@@ -111,18 +119,18 @@ class RawOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RawClient:
-    """One client; any number of operations at a time.
+    """A raw key-value client that supports concurrent operations.
 
-    Seams for seeded bugs: ``_raise_undetermined``, ``_execute``, ``_attempt``.
+    Seeded bugs override ``_raise_undetermined``, ``_execute`` and ``_attempt``.
 
     Args:
-        nodes: the nodes with a store.
+        nodes: the nodes that run a store.
         node: the node that the client is bound to.
-        regions: finds the region of each key.
+        regions: looks up the region of each key.
 
     Attributes:
-        attempts: requests sent so far.
-        probes: how often the changed path of each seeded bug of this class ran.
+        attempts: the number of requests sent so far.
+        probes: how many times each seeded bug's modified code path ran.
     """
 
     def __init__(
@@ -149,8 +157,8 @@ class RawClient:
         self.probes: dict[str, int] = {}
 
     async def get(self, key: bytes) -> bytes | None:
-        answer, _ = await self._execute(RawGet(key))
-        value: bytes | None = answer.value
+        response, _ = await self._execute(RawGet(key))
+        value: bytes | None = response.value
         return value
 
     async def put(self, key: bytes, value: bytes) -> None:
@@ -160,18 +168,19 @@ class RawClient:
         await self._execute(RawDelete(key))
 
     async def cas(self, key: bytes, old: bytes | None, new: bytes | None) -> None:
-        """Set ``new`` (None: remove) if the value is ``old`` (None: absent).
+        """Set the key to ``new`` if its value is ``old``. None stands for an absent key.
 
-        Released TiKV servers cannot remove a key like this: they store an empty value and report
+        Released versions of TiKV cannot delete a key this way. They store an empty value and report
         success.
         """
         if new is None and not self._options.cas_removes:
             raise Definite(
-                "unsupported", "TiKV removes no key by compare-and-swap; use delete, or a value"
+                "unsupported",
+                "TiKV cannot delete a key by compare-and-swap. Use delete, or pass a new value",
             )
-        answer, _ = await self._execute(RawCas(key, old, new))
-        if not answer.succeed:
-            raise Definite("cas-mismatch", observed=answer.previous)
+        response, _ = await self._execute(RawCas(key, old, new))
+        if not response.succeed:
+            raise Definite("cas-mismatch", observed=response.previous)
 
     async def scan(
         self,
@@ -182,16 +191,17 @@ class RawClient:
         reverse: bool = False,
         key_only: bool = False,
     ) -> tuple[tuple[bytes, bytes], ...]:
-        """Up to ``limit`` pairs of [start, end) in order; empty ``end``: no upper bound.
+        """Return up to ``limit`` pairs in [start, end), in order. An empty ``end`` is unbounded.
 
-        With ``reverse``: from ``start`` (not included; empty: unbounded) down to ``end`` (included).
+        With ``reverse``, scan from ``start`` (exclusive; unbounded if empty) down to ``end``
+        (inclusive).
         """
         pairs: list[tuple[bytes, bytes]] = []
         start = start or ABOVE_ALL_KEYS if reverse else start
         request: Any = RawScan(start, end, limit, reverse=reverse, key_only=key_only)
         while request is not None:
-            answer, request = await self._execute(request)
-            pairs += answer.pairs
+            response, request = await self._execute(request)
+            pairs += response.pairs
             if len(pairs) >= limit:
                 break
             if request is not None:
@@ -202,12 +212,12 @@ class RawClient:
         pairs: dict[bytes, bytes] = {}
         request = RawBatchGet(tuple(sorted(set(keys)))) if keys else None
         while request is not None:
-            answer, request = await self._execute(request)
-            pairs.update(answer.pairs)
+            response, request = await self._execute(request)
+            pairs.update(response.pairs)
         return {key: pairs[key] for key in keys if key in pairs}
 
     async def batch_put(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        """Set several keys; of two values for one key the last counts."""
+        """Set several keys. If a key appears more than once, its last value wins."""
         if pairs:
             await self._write_batch(RawBatchPut(tuple(sorted(dict(pairs).items()))))
 
@@ -226,16 +236,16 @@ class RawClient:
                 raise
 
     async def close(self) -> None:
-        """End the client."""
         await self._caller.close()
 
-    # -- one operation of one region -----------------------------------------------------------
+    # -- one operation on one region -----------------------------------------------------------
 
     async def _execute(self, request: Any) -> tuple[Any, Any]:
-        """Send the part of a request in its first region, and retry until its outcome is clear.
+        """Send the part of a request that falls in its first region, retrying as needed.
 
         Returns:
-            The answer to that part, and a request for the keys in later regions (None: there are none).
+            The response for that part, and a request for the remaining keys (None if there are
+                none).
         """
         options, timeout_s = self._options, self._options.op_timeout_s
         budget = RetryBudget(
@@ -243,21 +253,24 @@ class RawClient:
             Backoff(self._stream, options.retry),
             timeout_s=timeout_s,
             budget_s=timeout_s,
-            # A write with hardly any time left would most likely be undetermined: failing is better.
+            # A write sent just before the deadline would probably be indeterminate, so fail it
+            # instead.
             least_s=timeout_s / 40 if is_write(request) else 0,
         )
         operation = _Operation()
         try:
-            answer = await retry(
+            response = await retry(
                 lambda left_s: self._route_and_attempt(request, operation, budget),
                 budget,
                 operation.code,
             )
         except RetriesExhausted:
             raise Definite(
-                operation.code, f"no success within {timeout_s:g} s, last node {operation.node}"
+                operation.code,
+                f"no attempt succeeded within {timeout_s:g} s (last node tried: "
+                f"{operation.node})",
             ) from None
-        return answer, operation.remaining_request
+        return response, operation.remaining_request
 
     async def _route_and_attempt(
         self, request: Any, operation: _Operation, budget: RetryBudget
@@ -270,22 +283,22 @@ class RawClient:
             )
             operation.node = self._first_node(target.route, request)
         (route, location), node = operation.target, operation.node
-        answer = await self._attempt(
+        response = await self._attempt(
             node, self._with_context(operation.region_request, location, node), budget.left_s()
         )
-        outcome = judge(request, answer, trust_refusals=options.trust_refusals)
+        outcome = classify_attempt(request, response, trust_refusals=options.trust_refusals)
         now_ns = self._pacer.monotonic_ns()
         if outcome.fate is Fate.DONE:
             if is_write(request) or options.read_from == "leader":
                 route.record_leader(node, now_ns)
-            return answer
+            return response
         if outcome.fate is Fate.UNKNOWN:
             route.avoid_node(node, now_ns)
             self._raise_undetermined(outcome)
         if outcome.fate is Fate.REFUSED:
-            raise Definite(outcome.code, f"by {node}")
+            raise Definite(outcome.code, f"rejected by {node}")
         operation.code = outcome.code
-        region_stale = self._handle_stale_region(location, answer, node)
+        region_stale = self._handle_stale_region(location, response, node)
         if region_stale:
             operation.node = ""
         elif outcome.try_next_node:
@@ -296,7 +309,7 @@ class RawClient:
         )
 
     async def _attempt(self, node: str, request: Any, left_s: float) -> object:
-        """Send one request; the answer, or the exception that came instead."""
+        """Send one request. Return the response, or the network error that occurred."""
         timeout_s = left_s
         if not is_write(request):
             limit_s = self._options.attempt_timeout_s
@@ -304,19 +317,19 @@ class RawClient:
             timeout_s = min(left_s, limit_s)
         self.attempts += 1
         try:
-            answer: object = await self._caller.call(node, request, timeout_s=timeout_s)
+            response: object = await self._caller.call(node, request, timeout_s=timeout_s)
         except (ConnectionError, TimeoutError, EOFError) as error:
             return error
-        return answer
+        return response
 
     def _raise_undetermined(self, outcome: Outcome) -> NoReturn:
-        """An attempt of a write may have taken effect, or may still do so."""
+        """Raise ``Undetermined`` for a write that may have taken effect, or may still do so."""
         raise Undetermined(outcome.code)
 
     # -- routing -------------------------------------------------------------------------------
 
     async def _locate(self, request: Any, left_s: float) -> _Target:
-        """The region of the request's first key."""
+        """Locate the region of the request's first key."""
         regions = self._regions
         if regions is None:
             return _Target(self._default_route, None)
@@ -327,7 +340,7 @@ class RawClient:
             else:
                 location = await regions.locate(_first_key(request), budget)
         except RetriesExhausted as error:
-            raise Definite(error.code, "its region was not found") from None
+            raise Definite(error.code, "cannot locate the key's region") from None
         return _Target(self._route_to(location, regions), location)
 
     def _route_to(self, location: RegionLocation, regions: RegionClient) -> Route:
@@ -355,7 +368,7 @@ class RawClient:
         return route.first_node(self._pacer.monotonic_ns())
 
     def _with_context(self, request: Any, location: RegionLocation | None, node: str) -> Any:
-        """The request, addressed to the region's replica on ``node``."""
+        """Return the request, addressed to the region's replica on ``node``."""
         context = Context()
         if location is not None and self._regions is not None:
             store = self._regions.cache.store_on(node)
@@ -373,10 +386,10 @@ class RawClient:
         return msgspec.structs.replace(request, context=context)
 
     def _handle_stale_region(
-        self, location: RegionLocation | None, answer: object, node: str
+        self, location: RegionLocation | None, response: object, node: str
     ) -> bool:
-        """Update the cache if the answer says that the region is stale, and return whether it does."""
-        cause = region_error(answer)
+        """Return whether the response reports a stale region, and update the cache if so."""
+        cause = region_error(response)
         is_stale = isinstance(cause, STALE_REGION_ERRORS)
         if location is None or self._regions is None or not is_stale:
             return False
@@ -389,13 +402,13 @@ class RawClient:
 
 
 class _Target(NamedTuple):
-    """The route to a region's leader, and the region (None: the only one)."""
+    """The route to a region's leader, and the region (None in a single-region cluster)."""
 
     route: Route
     location: RegionLocation | None
 
     def split_request(self, request: Any) -> tuple[Any, Any]:
-        """The part of a request in the region, and a request for the rest (None: there is none)."""
+        """Split a request into the part in this region and the remainder (None if empty)."""
         if self.location is None:
             return request, None
         region = self.location.region
@@ -415,7 +428,7 @@ class _Target(NamedTuple):
 
 
 class _Operation:
-    """The state of one operation: its region, the next node to ask, and the last error code."""
+    """The state of one operation: its region, the next node to try and the last error code."""
 
     target: _Target
     region_request: Any
@@ -436,20 +449,25 @@ def _first_key(request: Any) -> bytes:
 
 
 class Route:
-    """One client's cache of a region's leader.  Pure: times are passed in.
+    """One client's cache of a region's leader. The caller passes in the current time.
 
     Attributes:
-        nodes: the nodes with a replica.
-        bound_node: the client's own node.
+        nodes: the nodes that have a replica of the region.
+        bound_node: the node that the client is bound to.
     """
 
     def __init__(
         self, nodes: Sequence[str], node: str, *, prefer: Preference, forget_ns: int
     ) -> None:
         if node not in nodes:
-            raise RequestError(f"client's node {node!r} is not one of {', '.join(nodes)}")
+            raise RequestError(
+                f"cannot bind the client to node {node!r}: expected one of {', '.join(nodes)}"
+            )
         if prefer not in get_args(Preference):
-            raise RequestError(f"prefer={prefer!r}; known: {', '.join(get_args(Preference))}")
+            raise RequestError(
+                f"invalid value {prefer!r} for prefer: expected one of "
+                f"{', '.join(get_args(Preference))}"
+            )
         self.nodes = tuple(nodes)
         self.bound_node = node
         self._prefer = prefer
@@ -458,19 +476,19 @@ class Route:
         self._learned_ns = 0
 
     def first_node(self, now_ns: int) -> str:
-        """The node for an operation's first attempt."""
+        """Return the node for an operation's first attempt."""
         if self._prefer == "always":
             return self.bound_node
         stale = self._prefer == "bound" and now_ns - self._learned_ns >= self._forget_ns
         return self.bound_node if stale or not self._leader else self._leader
 
     def record_leader(self, node: str, now_ns: int) -> None:
-        """``node`` has served a request, so it is the leader, or was."""
+        """Record that ``node`` served a request as the leader."""
         if node != self._leader:
             self._leader, self._learned_ns = node, now_ns
 
     def next_node(self, node: str, leader_hint: str, now_ns: int) -> str:
-        """The node to ask after a refusal by ``node``, which may have named a leader."""
+        """Return the node to try after ``node`` rejected a request, using its leader hint."""
         if leader_hint in self.nodes and leader_hint != node:
             self._leader, self._learned_ns = leader_hint, now_ns
             return leader_hint
@@ -479,9 +497,9 @@ class Route:
         return self._leader or self._node_after(node)
 
     def avoid_node(self, node: str, now_ns: int) -> None:
-        """``node`` has not answered: begin the next operations at another node for a while.
+        """Start operations at another node for a while, because ``node`` did not respond.
 
-        Otherwise all operations of a client would time out while its own node hangs.
+        Otherwise, all of a client's operations would time out while its bound node hangs.
         """
         self._leader, self._learned_ns = self._node_after(node), now_ns
 

@@ -1,14 +1,16 @@
-"""The client's cache of regions: their ranges, their leaders, and the stores.
+"""The client's cache of region ranges, region leaders and stores.
 
-An entry may be stale at any time.  Then the store refuses the request, and the entry is corrected.
-Rules (TiKV's Go client):
+Any entry can be stale. In that case the store rejects the request and the client corrects the
+entry. The rules follow TiKV's Go client:
 
-- a region is inserted unless the cache has the same region with a larger version or conf_version, or
-  an overlapping region with a larger version; overlapping older regions are removed;
-- an entry that was not used for ``idle_s`` is ignored;
-- after a store has failed, all regions that it led are looked up again at their next use.
+- A region is not inserted if the cache has the same region with a greater version or
+  conf_version, or an overlapping region with a greater version.  Inserting a region evicts
+  older regions that overlap it.
+- An entry that has been unused for ``idle_s`` is ignored.
+- After a store fails, each region that it led is looked up again on its next use.
 
-Keys and bounds are as stored (encoded in transactional mode).  Pure: times are passed in.
+Keys and boundaries are in stored form (encoded in transactional mode). The caller passes in the
+current time.
 
     >>> from splitbrain.cluster.messages.region import Epoch
     >>> cache = RegionCache()
@@ -48,13 +50,13 @@ STALE_REGION_ERRORS = (
     RegionNotFound,
     StoreNotMatch,
 )
-"""Errors that say that the cached region is stale; see :meth:`RegionCache.on_region_error`."""
+"""Errors that indicate a stale cached region. See :meth:`RegionCache.on_region_error`."""
 
 ABOVE_ALL_KEYS = b"\xff" * (8 * 1024 + 1)
-"""Above every key that a store accepts (TiKV's ``max-key-size`` is 8 KiB).
+"""A key greater than any that a store accepts (TiKV's ``max-key-size`` is 8 KiB).
 
-It is the upper bound of a reverse scan over all keys.  For a store, an empty upper bound there is the
-lowest key, so it would return nothing.
+It serves as the upper bound of a reverse scan over all keys. A store treats an empty upper bound in
+a reverse scan as the lowest key, and would return nothing.
 """
 
 
@@ -75,7 +77,7 @@ class _Entry:
 
 
 class RegionCache:
-    """Regions by start key, stores by id."""
+    """Caches regions by start key and stores by ID."""
 
     def __init__(self, *, idle_s: float = 600.0) -> None:
         self._idle_ns = int(idle_s * 1e9)
@@ -85,14 +87,14 @@ class RegionCache:
     # -- regions -----------------------------------------------------------------------------
 
     def find(self, key: bytes, now_ns: int) -> RegionLocation | None:
-        """The region that holds ``key``, if the cache has a fresh entry."""
+        """Return the region that contains ``key``, if the cache has a fresh entry for it."""
         index = self._entries.bisect_right(key) - 1
         if index < 0:
             return None
         return self._use_if_fresh(self._entries.peekitem(index)[1], key, now_ns)
 
     def find_before(self, bound: bytes, now_ns: int) -> RegionLocation | None:
-        """The region of the keys just below ``bound`` (empty: the last region)."""
+        """Return the region just below ``bound``, or the last region if ``bound`` is empty."""
         index = (self._entries.bisect_left(bound) if bound else len(self._entries)) - 1
         if index < 0:
             return None
@@ -111,7 +113,7 @@ class RegionCache:
         return entry.location
 
     def insert(self, region: Region, leader: Peer | None, now_ns: int) -> bool:
-        """Cache a region; False: the cache has a newer one."""
+        """Cache a region. Return False if the cache already has a newer one."""
         overlaps = list(self._overlapping_entries(region))
         conflicts = overlaps + [
             entry
@@ -120,7 +122,7 @@ class RegionCache:
         ]
         newer_entries = [e for e in conflicts if _is_newer(e.location.region, region)]
         for entry in newer_entries:
-            entry.stale = False  # PD knows nothing newer
+            entry.stale = False  # PD has nothing newer than the cached entry
         if newer_entries:
             return False
         for entry in conflicts:
@@ -139,7 +141,7 @@ class RegionCache:
                 yield entry
 
     def drop(self, location: RegionLocation) -> None:
-        """Remove this region, unless the cache has a newer one by now."""
+        """Remove the region, unless it has already been replaced by a newer one."""
         entry = self._entries.get(location.region.start)
         if entry is not None and entry.location.region == location.region:
             del self._entries[location.region.start]
@@ -147,7 +149,7 @@ class RegionCache:
     def on_region_error(
         self, location: RegionLocation, error: object, store_id: int, now_ns: int
     ) -> None:
-        """A store has refused a request to this region: replace it by the regions in the error."""
+        """Handle a region error by replacing the region with those listed in the error."""
         self.drop(location)
         if isinstance(error, StoreNotMatch):
             self._stores.pop(store_id, None)
@@ -156,7 +158,7 @@ class RegionCache:
                 self.insert(region, region.peer_on(store_id), now_ns)
 
     def update_leader(self, location: RegionLocation, leader: Peer | None) -> RegionLocation:
-        """Cache the region's leader (None: unknown), and return the updated location."""
+        """Cache the region's leader (None if unknown), and return the updated location."""
         changed = msgspec.structs.replace(location, leader=leader)
         entry = self._entries.get(location.region.start)
         if entry is not None and entry.location.region == location.region:
@@ -178,12 +180,12 @@ class RegionCache:
         return self._stores.get(store_id)
 
     def store_on(self, node: str) -> StoreMeta | None:
-        """The store on a node; the newest one if it was replaced."""
+        """Return the store on a node, or the newest one if the node has had several."""
         stores = [store for store in self._stores.values() if store.node == node]
         return max(stores, key=lambda store: store.id) if stores else None
 
     def on_store_failure(self, store_id: int) -> None:
-        """Have all regions looked up again that this store led."""
+        """Mark all regions led by this store as stale, so that they are looked up again."""
         for entry in self._entries.values():
             leader = entry.location.leader
             if leader is not None and leader.store_id == store_id:
@@ -200,7 +202,7 @@ def _is_newer(cached_region: Region, new_region: Region) -> bool:
 
 
 def cut_scan(scan: S, start: bytes, end: bytes) -> tuple[S, bytes | None]:
-    """The part of a scan in the region [start, end), and where the next part starts (None: done).
+    """Clip a scan to the region [start, end). Also return the next start key, or None.
 
     >>> region_scan, next_start = cut_scan(RawScan(b"a", b"z"), b"", b"m")
     >>> region_scan.end, next_start
@@ -216,5 +218,5 @@ def cut_scan(scan: S, start: bytes, end: bytes) -> tuple[S, bytes | None]:
 
 
 def _min_end(first: bytes, second: bytes) -> bytes:
-    """The lower of two upper bounds; empty: unbounded."""
+    """Return the lower of two upper bounds, where an empty bound is unbounded."""
     return min(first, second) if first and second else first or second

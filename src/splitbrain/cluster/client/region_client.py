@@ -1,34 +1,34 @@
-"""Sends requests to regions: finds a key's region and its leader, and retries when they change.
+"""Routes requests to a key's region and its leader, and retries when either changes.
 
-All operations of a client share one :class:`RegionClient`.  It has the client of the placement driver,
-the region cache, a circuit breaker for each store, and the client's background tasks.
+All of a client's operations share one :class:`RegionClient`. It owns the PD client, the region
+cache, a circuit breaker for each store, and the client's background tasks.
 
-``ask`` finds the region of a key and sends a request there; ``for_each_region`` splits a request for
-many keys by region.  Both call ``send``, which sends one request to one region.  It chooses a replica
-and a timeout, and reacts to errors:
+``ask`` locates a key's region and sends a request to it. ``for_each_region`` splits a multi-key
+request by region. Both use ``send``, which sends one request to one region, chooses a replica and a
+timeout, and handles errors as follows:
 
-    region error, or exception          reaction
-    NotLeader that names a peer         ask that peer at once
-    NotLeader                           back off, ask the next peer
-    EpochNotMatch                       cache the regions in the error; RegionMoved
-      without regions                   forget the region, back off; RegionMoved
-      with an older region than ours    back off, ask the same peer again
+    region error or exception           reaction
+    NotLeader with a leader hint        retry on that peer immediately
+    NotLeader without a hint            back off, retry on the next peer
+    EpochNotMatch                       cache the regions in the error; raise RegionMoved
+      without regions                   evict the region, back off; raise RegionMoved
+      older than the cached region      back off, retry on the same peer
     RegionNotFound, KeyNotInRegion,
-      PeerNotMatch                      forget the region, back off; RegionMoved
-    StoreNotMatch                       forget region and store, back off; RegionMoved
-    StaleCommand                        ask the same peer again
-    ServerIsBusy                        leader: back off, ask again; follower: ask the next peer
-    DataIsNotReady                      ask the leader
+      PeerNotMatch                      evict the region, back off; raise RegionMoved
+    StoreNotMatch                       evict region and store, back off; raise RegionMoved
+    StaleCommand                        retry on the same peer
+    ServerIsBusy                        leader read: back off, retry; otherwise try the next peer
+    DataIsNotReady                      retry on the leader
     MaxTimestampNotSynced, RegionNotInitialized, ReadIndexNotReady, ProposalInMergingMode
-                                        back off, ask again
-    EntryTooLarge, MismatchMode         Definite
-    no connection, no answer            ask the next peer
-    UndeterminedResult, another answer  back off, ask again
+                                        back off, retry
+    EntryTooLarge, MismatchMode         raise Definite
+    connection error or timeout         retry on the next peer
+    UndeterminedResult, anything else   back off, retry
 
-After :class:`RegionMoved` the keys may be in other regions, so the caller locates them again.
+After :class:`RegionMoved`, the keys may be in other regions, so the caller must locate them again.
 
-Requests of transactions are sent again even if an earlier attempt may have taken effect (see
-``outcome``).  :class:`Delivery` tells the caller whether that is so.
+Transactional requests are retried even if an earlier attempt may have taken effect (see
+``outcome``). :class:`Delivery` records whether there was such an attempt.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from splitbrain.cluster.client.backoff import (
 )
 from splitbrain.cluster.client.balancer import Balancer, Breaker
 from splitbrain.cluster.client.options import ClientOptions, ReadFrom
-from splitbrain.cluster.client.outcome import Fate, Outcome, judge, region_error
+from splitbrain.cluster.client.outcome import Fate, Outcome, classify_attempt, region_error
 from splitbrain.cluster.client.pd_client import PdClient, PdFailed
 from splitbrain.cluster.client.region_cache import (
     STALE_REGION_ERRORS,
@@ -77,7 +77,7 @@ REPLICA_READ: dict[ReadFrom, ReplicaRead] = {
     "stale": ReplicaRead.STALE,
     "eventual": ReplicaRead.EVENTUAL,
 }
-"""The field ``replica_read`` of a request's context, by option."""
+"""Maps the ``read_from`` option to the ``replica_read`` field of a request's context."""
 _BACKOFFS: dict[type, str] = {
     errors.MaxTimestampNotSynced: "max-ts",
     errors.RegionNotInitialized: "not-initialized",
@@ -85,22 +85,24 @@ _BACKOFFS: dict[type, str] = {
     errors.ProposalInMergingMode: "region-miss",
     errors.ServerIsBusy: "busy",
 }
-"""The kind of backoff after a region error; after all others ``rpc``."""
+"""The backoff kind for each region error. Errors that are not listed use ``rpc``."""
 _NETWORK_ERRORS = (ConnectionError, TimeoutError, EOFError)
 
 
 class RegionMoved(Exception):
-    """The keys may be in other regions now: locate them again."""
+    """The keys may have moved to other regions and must be located again."""
 
 
 class Delivery:
-    """What is known of the attempts of one request: it may have taken effect without an answer.
+    """Tracks whether a request may have taken effect without a response.
 
     Attributes:
-        undetermined_code: how an attempt of unknown outcome ended: ``timeout``, ``connection-lost``
-            ...; empty: there is none.  A later answer to the same request clears it.
-        ever_undetermined: there was such an attempt, also if a later one was answered.
-        sent: at least one attempt was sent.
+        undetermined_code: the error code of an attempt with an unknown outcome, such as ``timeout``
+            or ``connection-lost``, or empty if there was none. A later successful attempt clears
+            it.
+        ever_undetermined: whether any attempt had an unknown outcome, even if a later one
+            succeeded.
+        sent: whether at least one attempt was sent.
     """
 
     def __init__(self) -> None:
@@ -109,7 +111,7 @@ class Delivery:
         self.sent = False
 
     def note_undetermined(self, code: str) -> None:
-        """Record an attempt of unknown outcome."""
+        """Record an attempt with an unknown outcome."""
         self.undetermined_code, self.ever_undetermined = code, True
 
 
@@ -125,20 +127,20 @@ class _SendState:
         self.tried_peers: set[int] = set()
         self.redirects = 0
         self.error_code = "no-leader"
-        self.probe = 0  # the breaker's number of the latest request, if it is a probe
+        self.probe = 0  # the breaker's probe number for the latest attempt, or 0
 
 
 class RegionClient:
-    """One client's connection to the placement driver and to regions.
+    """One client's connection to the placement driver and the regions.
 
-    Callers pass user keys.  In transactional mode stores hold encoded keys; only this class converts
-    them.
+    Callers pass user keys. In transactional mode, stores hold encoded keys, and only this class
+    converts between the two forms.
 
     Attributes:
-        call: sends one request to one node, once.
-        background: tasks that go on after an operation has returned.
-        attempts: requests sent to regions so far, by the store's node.
-        rpc_timeout_s: longest wait for one answer.
+        call: sends one request to one node, without retries.
+        background: tasks that continue after an operation has returned.
+        attempts: the number of requests sent to regions so far, by node.
+        rpc_timeout_s: the timeout for one request.
     """
 
     def __init__(
@@ -157,7 +159,8 @@ class RegionClient:
         self.pd = PdClient(caller, pacer, members, timeout_s=options.pd_timeout_s)
         self.cache = RegionCache(idle_s=options.region_idle_s)
         self.background = Background()
-        # Of stores with an open breaker.  They may never end, so nobody waits for them.
+        # Health checks may never finish, so they are kept apart from the tasks that ``wait_idle``
+        # waits for.
         self._health_checks = Background()
         self._checked_stores: set[int] = set()
         limit_s = options.rpc_timeout_s
@@ -170,7 +173,7 @@ class RegionClient:
         self._rotation = 0
 
     def new_budget(self, timeout_s: float | None = None) -> RetryBudget:
-        """The deadline and the backoff budget of an operation that begins now."""
+        """Create the deadline and backoff budget for an operation that starts now."""
         options = self.options
         return RetryBudget(
             self.pacer,
@@ -187,17 +190,17 @@ class RegionClient:
     # -- keys --------------------------------------------------------------------------------
 
     def stored_key(self, key: bytes) -> bytes:
-        """The stored form of a user's key."""
+        """Convert a user key to its stored form."""
         return encode_key(key) if self._encoded else key
 
     def user_bound(self, stored_bound: bytes) -> bytes:
-        """The user's key of a region's bound; empty stays empty."""
+        """Convert a region boundary to a user key. An empty boundary stays empty."""
         return decode_key(stored_bound) if self._encoded and stored_bound else stored_bound
 
     # -- finding regions ---------------------------------------------------------------------
 
     async def locate(self, key: bytes, budget: RetryBudget) -> RegionLocation:
-        """The region that holds a user's key."""
+        """Return the region that contains a user key."""
         stored = self.stored_key(key)
         while True:
             location = self.cache.find(stored, self.pacer.monotonic_ns())
@@ -206,7 +209,7 @@ class RegionClient:
             await self._load_region(lambda: self.pd.region(stored, budget), budget)
 
     async def locate_before(self, bound: bytes, budget: RetryBudget) -> RegionLocation:
-        """The region of the keys just below a user key; empty: the last region."""
+        """Return the region just below a user key, or the last region if the key is empty."""
         stored = self.stored_key(bound) if bound else b""
         while True:
             location = self.cache.find_before(stored, self.pacer.monotonic_ns())
@@ -242,11 +245,11 @@ class RegionClient:
         delivery: Delivery | None = None,
         read_from: ReadFrom = "leader",
     ) -> Any:
-        """Send a request to the region of ``key``, and return its answer; see :meth:`send`."""
-        answer, _ = await self.ask_region(
+        """Send a request to the region of ``key`` and return the response. See :meth:`send`."""
+        response, _ = await self.ask_region(
             key, lambda _: request, budget, delivery=delivery, read_from=read_from
         )
-        return answer
+        return response
 
     async def ask_region(
         self,
@@ -257,23 +260,23 @@ class RegionClient:
         delivery: Delivery | None = None,
         read_from: ReadFrom = "leader",
     ) -> tuple[Any, RegionLocation]:
-        """Send a request that depends on the region of ``key``; the answer, and that region."""
+        """Build and send a request for the region of ``key``. Return the response and region."""
         for moves in itertools.count(1):
             location = await self.locate(key, budget)
             try:
-                answer = await self.send(
+                response = await self.send(
                     request(location), location, budget, delivery=delivery, read_from=read_from
                 )
             except RegionMoved:
                 await self.back_off_after_move(moves, budget)
             else:
-                return answer, location
+                return response, location
         raise AssertionError("unreachable")
 
     async def back_off_after_move(self, moves: int, budget: RetryBudget) -> None:
-        """Back off if the region of an operation has moved for the third time or more.
+        """Back off once an operation's region has moved more than twice.
 
-        Otherwise stores that contradict each other, or PD, would be asked in a tight loop.
+        Without this, stores that disagree with each other or with PD would cause a busy loop.
         """
         if moves > 2:
             await budget.pause("region-miss")
@@ -281,7 +284,7 @@ class RegionClient:
     async def keys_by_region(
         self, keys: Sequence[bytes], budget: RetryBudget
     ) -> list[tuple[RegionLocation, list[bytes]]]:
-        """Each region with its keys, in the order of the regions' first keys in ``keys``."""
+        """Group keys by region, with the regions in order of first appearance in ``keys``."""
         groups: dict[bytes, tuple[RegionLocation, list[bytes]]] = {}
         for key in keys:
             location = await self.locate(key, budget)
@@ -296,10 +299,10 @@ class RegionClient:
         *,
         parallel: bool = True,
     ) -> list[T]:
-        """Call ``operation`` for the keys of each region; if a region has moved, split its keys again.
+        """Call ``operation`` with each region's keys, and regroup the keys if a region moves.
 
-        Raises:
-            The exception of one region, after the operation has ended in all regions.
+        If the operation fails in any region, one of the exceptions is raised after it has finished
+        in all regions.
         """
 
         async def run_region(
@@ -339,40 +342,44 @@ class RegionClient:
         delivery: Delivery | None = None,
         read_from: ReadFrom = "leader",
     ) -> Any:
-        """The region's answer, which has no region error.
+        """Send a request to a region, and return a response that has no region error.
 
         Raises:
-            RegionMoved: locate the keys again.
-            Definite: the request was refused, and no retry will help.
-            RetriesExhausted: no replica served it in time; ``delivery`` says whether it may have taken
-                effect.
+            RegionMoved: the keys must be located again.
+            Definite: the request was rejected with a non-retryable error.
+            RetriesExhausted: no replica served the request in time. ``delivery`` records whether it
+                may have taken effect.
         """
         self._rotation += 1
         state = _SendState(location, read_from, delivery or Delivery())
 
         async def attempt(left_s: float) -> Any:
             peer, store = self._choose_replica(state)
-            if peer is None or store is None:  # PD may know better
+            if peer is None or store is None:  # PD may have newer information
                 coverage.NO_REPLICA.reached()
                 self.cache.drop(state.location)
                 await budget.pause("rpc", state.error_code)
                 raise RegionMoved
-            answer = await self._attempt(request, state, peer, store, left_s)
-            outcome = judge(request, answer, trust_refusals=self.options.trust_refusals)
-            self._record_outcome(outcome, answer, store, state)
+            response = await self._attempt(request, state, peer, store, left_s)
+            outcome = classify_attempt(
+                request, response, trust_refusals=self.options.trust_refusals
+            )
+            self._record_outcome(outcome, response, store, state)
             if outcome.fate is Fate.DONE:
-                return answer
+                return response
             if outcome.fate is Fate.REFUSED:
-                raise Definite(outcome.code, f"by {store.node}")
+                raise Definite(outcome.code, f"rejected by {store.node}")
             if outcome.fate is Fate.UNKNOWN:
-                raise Undetermined(outcome.code, f"by {store.node}")
+                raise Undetermined(
+                    outcome.code, f"the outcome of the request to {store.node} is unknown"
+                )
             state.error_code = outcome.code
-            return await self._react(answer, outcome.code, state, peer, budget)
+            return await self._react(response, outcome.code, state, peer, budget)
 
         return await retry(attempt, budget, state.error_code)
 
     def _choose_replica(self, state: _SendState) -> tuple[Peer | None, StoreMeta | None]:
-        """The best replica that was not tried yet and whose store's breaker is closed."""
+        """Return the best untried replica whose circuit breaker allows a request."""
         now_ns = self.pacer.monotonic_ns()
         location, read_from = state.location, state.read_from
         leader = location.leader
@@ -380,13 +387,13 @@ class RegionClient:
             read_from == "leader"
             and leader is not None
             and leader in location.region.peers
-            and self._may_ask(leader, state, now_ns)
+            and self._is_eligible(leader, state, now_ns)
         ):
-            return leader, self.cache.store(leader.store_id)  # nearly always; saves the sorting
+            return leader, self.cache.store(leader.store_id)  # fast path: no sorting
         candidates = (
             peer
             for peer in self.replicas(location, read_from)
-            if self._may_ask(peer, state, now_ns)
+            if self._is_eligible(peer, state, now_ns)
         )
         peer = next(candidates, None)
         if peer is None:
@@ -397,7 +404,7 @@ class RegionClient:
             peer = self._choose_balanced([peer, *equals])
         return peer, self.cache.store(peer.store_id)
 
-    def _may_ask(self, peer: Peer, state: _SendState, now_ns: int) -> bool:
+    def _is_eligible(self, peer: Peer, state: _SendState, now_ns: int) -> bool:
         return (
             peer.id not in state.tried_peers
             and self.cache.store(peer.store_id) is not None
@@ -405,7 +412,7 @@ class RegionClient:
         )
 
     def replicas(self, location: RegionLocation, read_from: ReadFrom) -> list[Peer]:
-        """The peers of a region in the order in which to ask them; equal ones take turns."""
+        """Return a region's peers in order of preference, rotating among equal ones."""
         peers = list(location.region.peers)
         if peers and read_from != "leader":
             offset = self._rotation % len(peers)
@@ -415,7 +422,7 @@ class RegionClient:
     def _rank(
         self, location: RegionLocation, read_from: ReadFrom
     ) -> Callable[[Peer], tuple[int, int]]:
-        """A sort key of peers for ``read_from``; the balancer chooses only between equal ones."""
+        """Return a sort key that ranks peers for ``read_from``. The balancer only breaks ties."""
         leader = None if location.leader is None else location.leader.id
         options = self.options
 
@@ -436,7 +443,7 @@ class RegionClient:
         return rank
 
     def _choose_balanced(self, peers: list[Peer]) -> Peer:
-        """The peer that the balancer chooses."""
+        """Choose among equally ranked peers with the load balancer."""
         peer_by_node, shared_labels = dict[str, Peer](), dict[str, int]()
         for peer in peers:
             store = self.cache.store(peer.store_id)
@@ -458,7 +465,7 @@ class RegionClient:
     async def _attempt(
         self, request: Any, state: _SendState, peer: Peer, store: StoreMeta, left_s: float
     ) -> Any:
-        """Send one request; the answer, or the exception that came instead."""
+        """Send one request. Return the response, or the network error that occurred."""
         region = state.location.region
         context = msgspec.structs.replace(
             request.context,
@@ -477,45 +484,46 @@ class RegionClient:
         self._balancer.begin_request(store.node)
         began_ns = self.pacer.monotonic_ns()
         self.attempts[store.node] = self.attempts.get(store.node, 0) + 1
-        answer: Any
+        response: Any
         try:
-            answer = await self.call(store.node, addressed_request, timeout_s=timeout_s)
+            response = await self.call(store.node, addressed_request, timeout_s=timeout_s)
         except _NETWORK_ERRORS as error:
-            answer = error
+            response = error
         except BaseException:
             breaker.record_cancellation(probe=state.probe)
             self._balancer.cancel_request(store.node)
             raise
         now_ns = self.pacer.monotonic_ns()
         took_s = (now_ns - began_ns) / 1e9
-        if _store_failed(answer):
-            took_s = max(took_s, self.rpc_timeout_s)  # a quick refusal is not a quick store
+        if _store_failed(response):
+            # A fast failure must not look like low latency
+            took_s = max(took_s, self.rpc_timeout_s)
         self._balancer.end_request(store.node, took_s, now_ns)
-        return answer
+        return response
 
     def _record_outcome(
-        self, outcome: Outcome, answer: Any, store: StoreMeta, state: _SendState
+        self, outcome: Outcome, response: Any, store: StoreMeta, state: _SendState
     ) -> None:
         """Update the store's breaker and the request's delivery."""
         breaker, delivery = self._breaker(store.id), state.delivery
-        if _store_failed(answer):
+        if _store_failed(response):
             breaker.record_failure(self.pacer.monotonic_ns(), probe=state.probe)
             if breaker.open and self.options.health_s and store.id not in self._checked_stores:
                 self._checked_stores.add(store.id)
                 self._health_checks.start(self._check_health(store, breaker))
         else:
             breaker.record_success(probe=state.probe)
-        if not isinstance(answer, ConnectionError):
+        if not isinstance(response, ConnectionError):
             delivery.sent = True
         if outcome.undetermined:
             delivery.note_undetermined(outcome.code)
-        elif outcome.fate is Fate.DONE:  # a refusal says nothing about an earlier attempt
+        elif outcome.fate is Fate.DONE:  # a rejection does not settle an earlier attempt
             delivery.undetermined_code = ""
 
     async def _check_health(self, store: StoreMeta, breaker: Breaker) -> None:
-        """Check a store's health until it answers, then close its breaker.
+        """Poll a store until it responds, then close its circuit breaker.
 
-        Any answer will do: the request names no region.
+        The request does not specify a region, so any response counts as healthy.
         """
         while breaker.open:
             await self.pacer.sleep(self.options.health_s)
@@ -525,15 +533,15 @@ class RegionClient:
         self._checked_stores.discard(store.id)
 
     async def _react(
-        self, answer: Any, code: str, state: _SendState, peer: Peer, budget: RetryBudget
+        self, response: Any, code: str, state: _SendState, peer: Peer, budget: RetryBudget
     ) -> Retry:
-        """Choose the next peer and the backoff before it.
+        """Choose the peer and the backoff for the next attempt.
 
         Raises:
-            RegionMoved: the keys have to be located again.
+            RegionMoved: the keys must be located again.
         """
-        cause = region_error(answer)
-        if isinstance(answer, _NETWORK_ERRORS):
+        cause = region_error(response)
+        if isinstance(response, _NETWORK_ERRORS):
             state.tried_peers.add(peer.id)
             self.cache.on_store_failure(peer.store_id)
             leader = state.location.leader
@@ -569,31 +577,32 @@ class RegionClient:
         store = self.cache.store_on(cause.leader) if cause.leader else None
         leader = state.location.region.peer_on(store.id) if store is not None else None
         state.tried_peers.add(peer.id)
-        # A store that does not serve follower reads answers NotLeader, too.
+        # A store that does not serve follower reads also returns NotLeader.
         state.read_from = "leader"
         state.location = self.cache.update_leader(state.location, leader)
         if leader is None or leader.id == peer.id:
             return Retry("no-leader", "no-leader")
         state.redirects += 1
         if leader.id in state.tried_peers or state.redirects > REDIRECTS_MAX:
-            coverage.LEADERS_DISAGREE.reached()  # they name each other
+            coverage.LEADERS_DISAGREE.reached()  # a redirect loop
             state.redirects = 0
             state.tried_peers.clear()
             return Retry("no-leader", "no-leader")
         return Retry("no-leader")
 
 
-def _store_failed(answer: object) -> bool:
-    """Whether the store has failed; errors about keys and leaders are no failure of the store."""
-    return isinstance(answer, _NETWORK_ERRORS) or isinstance(
-        region_error(answer), errors.ServerIsBusy
+def _store_failed(response: object) -> bool:
+    """Return whether the store itself failed, as opposed to a key or leader error."""
+    return isinstance(response, _NETWORK_ERRORS) or isinstance(
+        region_error(response), errors.ServerIsBusy
     )
 
 
 class Background:
-    """Tasks that go on after an operation has returned: commits of secondaries, old locks, heartbeats.
+    """Tasks that outlive an operation: secondary commits, lock resolution and heartbeats.
 
-    Their failures are ignored: the next transaction that meets a leftover lock resolves it.
+    Their failures are ignored, because the next transaction that encounters a leftover lock
+    resolves it.
     """
 
     def __init__(self) -> None:
@@ -601,7 +610,8 @@ class Background:
 
     def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[None]:
         """Run ``work`` as a task."""
-        # The coroutine itself is the task: wrapped, it would never be awaited if cancelled early.
+        # Do not wrap the coroutine. If a wrapper were canceled before it started, the coroutine
+        # would never be awaited.
         task: asyncio.Task[None] = asyncio.create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._on_done)
@@ -614,7 +624,7 @@ class Background:
             raise error
 
     async def wait_idle(self) -> None:
-        """Wait until all tasks have ended."""
+        """Wait until all tasks have finished."""
         while self._tasks:
             await asyncio.gather(*self._tasks, return_exceptions=True)
 
@@ -627,9 +637,9 @@ class Background:
 
 
 async def gather_all(coroutines: Any) -> list[Any]:
-    """The results of all parts, after ALL have ended; or the most important exception.
+    """Wait for every coroutine, then return the results or raise the most specific exception.
 
-    No part may still run when the operation is reported as failed.
+    Nothing may still be running when the operation is reported as failed.
     """
     results = await asyncio.gather(*coroutines, return_exceptions=True)
     errors = [result for result in results if isinstance(result, BaseException)]

@@ -1,26 +1,26 @@
-"""Resolves other transactions' locks: checks the status of each transaction, and finishes it.
+"""Resolves other transactions' locks by checking each transaction's status.
 
-The primary key decides whether a transaction is committed, so CheckTxnStatus goes to its store:
+The primary key determines whether a transaction is committed, so the client sends CheckTxnStatus to
+the primary's store:
 
-    answer                              meaning
-    commit_ts > 0                       committed: final
-    all 0                               rolled back, perhaps just now because its TTL had expired: final
-    ttl_ms > 0                          alive; with MIN_COMMIT_TS_PUSHED it will commit after the
-                                        reader's timestamp, so the reader may ignore the lock
-    ttl_ms > 0, an async commit         alive until its TTL has expired by the oracle's time; then all
-                                        secondaries are checked (CheckSecondaryLocks): committed if
-                                        all are prewritten, else rolled back
-    TxnNotFound                         its primary is not prewritten YET: alive until the TTL of this
-                                        lock has expired; then the request is repeated with
-                                        rollback_if_not_exist, which rejects a later prewrite
-    undecided actions                   the transaction's status is unknown, but this pessimistic lock
-                                        can be removed
+    response                     meaning
+    commit_ts > 0                committed (final)
+    all fields 0                 rolled back, possibly by this request after the TTL expired (final)
+    ttl_ms > 0                   alive; with MIN_COMMIT_TS_PUSHED it will commit after the reader's
+                                 timestamp, so the reader can ignore the lock
+    ttl_ms > 0, async commit     alive until its TTL expires by the oracle's clock; after that,
+                                 CheckSecondaryLocks decides: committed if all secondaries are
+                                 prewritten, otherwise rolled back
+    TxnNotFound                  the primary is not prewritten yet; alive until this lock's TTL
+                                 expires; after that, the request is repeated with
+                                 rollback_if_not_exist, which blocks a late prewrite
+    an action in _UNDECIDED      the status is unknown, but this pessimistic lock can be removed
 
-Final statuses are cached, and the locks of such transactions are resolved.  ResolveLock does that for
-single keys if the transaction is small, else for the whole region; PessimisticRollback removes
-pessimistic locks.
+Final statuses are cached, and those transactions' locks are resolved with ResolveLock: key by key
+for a small transaction, and a whole region at a time for a large one. Pessimistic locks are removed
+with PessimisticRollback.
 
-Seams for seeded bugs: ``_check_txn_status``, ``_missing_primary_status``.
+Seeded bugs override ``_check_txn_status`` and ``_missing_primary_status``.
 """
 
 from __future__ import annotations
@@ -61,11 +61,11 @@ class Status(msgspec.Struct, frozen=True):
     """The status of a transaction.
 
     Attributes:
-        final: committed at ``commit_ts``, or (0) rolled back.
-        undecided: not final, but its pessimistic lock may be removed.
-        pushed: alive, and will commit after the reader's timestamp.
-        left_ms: time until its TTL expires, unless a heartbeat extends it.
-        async_keys: all keys of an async commit whose secondaries were checked here.
+        final: the transaction committed at ``commit_ts``, or rolled back if ``commit_ts`` is 0.
+        undecided: the status is not final, but the pessimistic lock can be removed.
+        pushed: the transaction is alive and can only commit after the reader's timestamp.
+        left_ms: the time until its TTL expires, unless a heartbeat extends it.
+        async_keys: all keys of an async commit, if this client checked its secondaries.
     """
 
     final: bool = False
@@ -77,15 +77,15 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def alive(self) -> bool:
-        """Whether its locks must be respected."""
+        """Whether the transaction's locks must be respected."""
         return not (self.final or self.undecided)
 
 
 class Resolver:
-    """Resolves the locks that one client meets.
+    """Resolves the locks that one client encounters.
 
     Attributes:
-        probes: how often the changed path of each seeded bug of this class ran.
+        probes: how many times each seeded bug's modified code path ran.
     """
 
     def __init__(self, regions: RegionClient, probes: dict[str, int] | None = None) -> None:
@@ -96,10 +96,12 @@ class Resolver:
     async def resolve(
         self, locks: Iterable[LockInfo], caller_ts: int, budget: RetryBudget
     ) -> dict[int, Status]:
-        """The status of each lock's transaction by its start_ts; the locks of ended ones are resolved.
+        """Resolve the locks of finished transactions, and return each status by start_ts.
 
-        ``caller_ts``: the timestamp of a reader, for which locks are resolved in the background; 0: the
-        caller is a writer, which pushes no transaction and waits for the resolution.
+        Args:
+            caller_ts: the reader's timestamp, or 0 for a writer. A reader resolves locks in the
+                background. A writer waits for the resolution and does not push any transaction's
+                min_commit_ts.
         """
         statuses: dict[int, Status] = {}
         ended_locks: list[tuple[LockInfo, Status]] = []
@@ -119,7 +121,7 @@ class Resolver:
     async def resolve_or_wait(
         self, locks: Sequence[LockInfo], budget: RetryBudget, max_start_ts: int = TS_MAX
     ) -> None:
-        """For a writer: resolve the locks of ended transactions, and wait for live ones.
+        """Resolve the locks of finished transactions for a writer, and wait for live ones.
 
         Raises:
             Definite: write-conflict, if a live transaction began after ``max_start_ts``.
@@ -131,14 +133,14 @@ class Resolver:
         newer_txns = [start_ts for start_ts in live_txns if start_ts > max_start_ts]
         if newer_txns:
             raise Definite(
-                "write-conflict", f"{max(newer_txns)}, which began later, holds a lock"
+                "write-conflict", f"a key is locked by the newer transaction {max(newer_txns)}"
             )
         if live_txns:
             longest_s = (max(live_txns.values()) + 1) / 1e3
             await budget.pause("lock", "lock-timeout", at_most_s=longest_s)
 
     async def status(self, lock: LockInfo, caller_ts: int, budget: RetryBudget) -> Status:
-        """The status of the lock's transaction."""
+        """Return the status of the transaction that holds the lock."""
         cached_status = self._final_statuses.get(lock.start_ts)
         if cached_status is not None:
             return cached_status
@@ -178,7 +180,7 @@ class Resolver:
                 continue
             if isinstance(reply.error, PrimaryMismatch):
                 coverage.PRIMARY_OTHER.reached()
-                # The transaction has another primary by now, and does not need this lock any more.
+                # The transaction has switched to another primary and no longer needs this lock.
                 return Status(undecided=lock.kind is LockKind.PESSIMISTIC, left_ms=lock.ttl_ms)
             if reply.error is not None:
                 raise Definite("primary-refused", f"{reply.error}")
@@ -190,7 +192,7 @@ class Resolver:
     def _missing_primary_status(
         self, lock: LockInfo, expired: bool, now_ts: int
     ) -> Status | None:
-        """The status if the primary is not prewritten; None: check again, and have it rolled back."""
+        """Return the status when the primary is not prewritten, or None to roll it back."""
         if expired or lock.ttl_ms == 0:
             return None
         return Status(left_ms=_left_ms(lock.start_ts, lock.ttl_ms, now_ts))
@@ -203,9 +205,10 @@ class Resolver:
         force_sync_commit: bool,
         budget: RetryBudget,
     ) -> Status | None:
-        """The status by the reply of the primary's store.
+        """Derive the status from the reply of the primary's store.
 
-        None: an async commit has fallen back to two phases, so only its primary decides.
+        Returns None if an async commit has fallen back to two-phase commit, in which case only the
+        primary determines the outcome.
         """
         if reply.action in _UNDECIDED:
             return Status(undecided=True)
@@ -221,9 +224,9 @@ class Resolver:
         return Status(pushed=pushed, left_ms=max(0, left_ms))
 
     async def _check_secondaries(self, primary: LockInfo, budget: RetryBudget) -> Status | None:
-        """The status of an async commit: committed if and only if all its keys are prewritten.
+        """Return the status of an async commit, which commits only if all keys are prewritten.
 
-        None: it has fallen back to two phases.
+        Returns None if the transaction has fallen back to two-phase commit.
         """
 
         async def check_region(
@@ -258,7 +261,7 @@ class Resolver:
     async def resolve_ended(
         self, ended_locks: Sequence[tuple[LockInfo, Status]], budget: RetryBudget
     ) -> None:
-        """Resolve the locks of ended transactions; of large transactions all locks in the region."""
+        """Resolve finished transactions' locks, a whole region at a time for large ones."""
         by_txn: dict[tuple[int, bool], list[tuple[LockInfo, Status]]] = {}
         for lock, status in ended_locks:
             pessimistic = lock.kind is LockKind.PESSIMISTIC
@@ -270,7 +273,7 @@ class Resolver:
     async def _resolve_txn_locks(
         self, locks: Sequence[tuple[LockInfo, Status]], budget: RetryBudget
     ) -> None:
-        """Resolve locks of one transaction; either all of them are pessimistic or none."""
+        """Resolve one transaction's locks, which are either all pessimistic or all prewritten."""
         (first, status), lock_keys = locks[0], [lock.key for lock, _ in locks]
         pessimistic = first.kind is LockKind.PESSIMISTIC
         if not (pessimistic or status.final):
@@ -296,5 +299,5 @@ class Resolver:
 
 
 def _left_ms(start_ts: int, ttl_ms: int, now_ts: int) -> int:
-    """Time until a lock expires; negative: it has expired."""
+    """Return the time until a lock expires, which is negative if it already has."""
     return physical_ms(start_ts) + ttl_ms - physical_ms(now_ts)

@@ -1,24 +1,25 @@
 """Snapshot reads at one timestamp.
 
-If a read meets a lock, the status of its transaction is checked (see ``resolver``).  The reader
-ignores the lock if the transaction was rolled back or commits after the reader's timestamp
-(``resolved_locks`` in the next request).  If the transaction committed before that timestamp, the read
-returns the lock's value (``committed_locks``).  Otherwise the reader waits.
+When a read encounters a lock, the client checks the status of the lock's transaction (see
+``resolver``). If that transaction rolled back, or commits after the reader's timestamp, the reader
+ignores the lock (``resolved_locks`` in the next request). If it committed before the reader's
+timestamp, the read returns the lock's value (``committed_locks``). Otherwise the reader waits.
 
-**Phantoms.**  A serializable transaction must not miss a key that has appeared in a range it
-scanned.  Keys that the scan returned are locked at the commit, like all keys that were read.  To
-detect new keys, the ranges are scanned again at the commit timestamp, after the prewrite and before
-the primary's commit.
+**Phantoms.** A serializable transaction must detect keys that were inserted into a range after it
+scanned that range. The keys that the scan returned are locked at commit, like all keys that were
+read. To detect new keys, the client scans each range again at the commit timestamp, after the
+prewrite and before it commits the primary.
 
-That is sufficient.  The second scan raises the stores' ``max_ts``, so a transaction that chooses
-its commit timestamp there later gets a larger one.  A transaction that already has a smaller one
-was prewritten before, so the scan meets its lock, and waits or pushes it.  So nothing can be
-committed in the range afterwards at or below that timestamp.  If the commit needs a larger
-timestamp, the ranges are scanned again.
+One rescan is sufficient. It raises the stores' ``max_ts``, so any transaction whose commit
+timestamp those stores choose later gets a greater one. A transaction that already has a smaller
+commit timestamp has already prewritten, so the rescan encounters its lock and either waits or
+pushes it. Nothing can therefore commit in the range at or below that timestamp afterward. If the
+commit needs a greater timestamp, the ranges are scanned again.
 
-This needs two phases: async and one-phase commits have no timestamp before they are committed.
+This requires two-phase commit, because async and one-phase commits have no commit timestamp until
+they are committed.
 
-Seam for seeded bugs: ``_before_region``.
+Seeded bugs override ``_before_region``.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _REMEMBERED_TXNS_MAX = 1024
 
 
 class Snapshot:
-    """Reads at ``version``.  Each transaction has its own, with the locks that it may ignore."""
+    """One transaction's reader at ``version``, which tracks the locks that it can ignore."""
 
     def __init__(
         self,
@@ -99,7 +100,7 @@ class Snapshot:
         *,
         reverse: bool = False,
     ) -> list[tuple[bytes, bytes]]:
-        """Up to ``limit`` pairs of [start, end), read region by region; see ``messages.txn.Scan``."""
+        """Read up to ``limit`` pairs in [start, end), region by region (see ``txn.Scan``)."""
         regions, pairs = self._regions, list[tuple[bytes, bytes]]()
         find = regions.locate_before if reverse else regions.locate
         if reverse:
@@ -127,7 +128,7 @@ class Snapshot:
         return pairs
 
     async def _before_region(self, budget: RetryBudget) -> None:
-        """Called before a scan reads the next region; all regions are read at the same timestamp."""
+        """Hook that runs before a scan reads each region. All regions use the same timestamp."""
 
     async def _send(self, request: Any, location: RegionLocation, budget: RetryBudget) -> Any:
         return await self._regions.send(request, location, budget, read_from=self._read_from)
@@ -140,7 +141,7 @@ class Snapshot:
         )
 
     async def _handle_locks(self, reply: Any, budget: RetryBudget) -> bool:
-        """Handle the locks in a reply; True: the request has to be sent again."""
+        """Handle the locks in a reply, and return whether the request must be sent again."""
         errors = [reply.error, *(pair.error for pair in getattr(reply, "pairs", ()))]
         locks: list[LockInfo] = []
         for error in errors:
@@ -168,14 +169,14 @@ class Snapshot:
 
 
 def _remember(transactions: dict[int, None], start_ts: int) -> None:
-    """Add a transaction, and forget the oldest one if there are too many."""
+    """Add a transaction, evicting the oldest one if there are too many."""
     transactions[start_ts] = None
     if len(transactions) > _REMEMBERED_TXNS_MAX:
         del transactions[next(iter(transactions))]
 
 
 class ScannedRange(msgspec.Struct, frozen=True):
-    """The keys that a scan of [start, end) returned; empty ``end``: unbounded."""
+    """The keys that a scan of [start, end) returned. An empty ``end`` is unbounded."""
 
     start: bytes
     end: bytes
@@ -185,7 +186,7 @@ class ScannedRange(msgspec.Struct, frozen=True):
     def from_scan(
         cls, start: bytes, end: bytes, keys: list[bytes], limit: int, reverse: bool
     ) -> ScannedRange:
-        """The range that a scan has read: it ends at the last key if the scan reached its limit."""
+        """Return the range that a scan covered, which ends at the last key if it hit its limit."""
         low, high = (end, start) if reverse else (start, end)
         if len(keys) >= limit and reverse:
             low = max(low, keys[-1])
@@ -194,15 +195,19 @@ class ScannedRange(msgspec.Struct, frozen=True):
         return cls(low, high, frozenset(keys))
 
     async def check(self, reader: Snapshot, budget: RetryBudget) -> None:
-        """Check that no key has appeared up to the reader's version.
+        """Check that the range has no new keys at the reader's version.
 
         Raises:
-            Definite: write-conflict; a key has appeared.
+            Definite: write-conflict, if there is a new key.
             RetriesExhausted: the range could not be read in time.
         """
-        # The keys of the first scan are locked, so they still exist.  One more pair shows a new key.
+        # The keys from the first scan are locked and so still exist. Reading one extra pair is
+        # enough to detect a new key.
         pairs = await reader.scan(self.start, self.end, len(self.keys) + 1, budget)
         for key, _ in pairs:
             if key not in self.keys:
                 coverage.SCANNED_KEY_APPEARED.reached()
-                raise Definite("write-conflict", f"{key!r} has appeared in a scanned range")
+                raise Definite(
+                    "write-conflict",
+                    f"key {key!r} was inserted into a range that this transaction scanned",
+                )

@@ -1,4 +1,4 @@
-"""Transactions: read a snapshot, buffer the writes, commit all or nothing.
+"""Transactions, which read from a snapshot, buffer their writes and commit atomically.
 
     client = TxnClient(caller, pacer, pd_members, stream, options=ClientOptions())
     txn = await client.begin(TxnOptions(commit_path="async"))
@@ -7,30 +7,32 @@
 
 ``await client.run(body, TxnOptions())`` also retries the transaction after a write conflict.
 
-Each operation returns or raises ``Definite``: then the transaction is not committed, and never will be.
-Only ``commit`` raises ``Undetermined``, too.  Codes of ``Definite``:
+Any operation can raise ``Definite``, which means that the transaction did not commit and never
+will. Only ``commit`` can also raise ``Undetermined``. ``Definite`` has these codes:
 
-    write-conflict      another transaction has written a key since the start (serializable: or a key
-                        that was read)
-    deadlock            the transaction was the victim of a deadlock
-    already-exists      the key of an insert exists
-    aborted             another transaction has rolled this one back after its locks had expired
-    txn-timeout         the transaction was older than ``limit_s``
+    write-conflict      another transaction wrote one of this transaction's keys after it began
+                        (with serializable isolation, this includes keys that were only read)
+    deadlock            the transaction was chosen as a deadlock victim
+    already-exists      an inserted key already exists
+    aborted             the locks expired, and another transaction rolled this one back
+    txn-timeout         the transaction ran for longer than ``limit_s``
     lock-timeout        another transaction held a lock until the deadline
-    collected           the version, or the transaction itself, is older than the GC safe point
-    no-leader, no-pd, no-region, busy, refused ...     no node served the request until the deadline
-    timeout             no answer until the deadline, to a read or to a prewrite in two phases
+    collected           the version or the transaction is older than the GC safe point
+    no-leader, no-pd, no-region, busy, refused ...     no node served the request in time
+    timeout             a read or a two-phase prewrite received no response before the deadline
 
-Codes of ``Undetermined``: ``timeout``, ``connection-lost``, ``undetermined-result`` ...: see
-``commit``; ``client-dropped``: a fail point has ended the client.
+The codes of ``Undetermined`` include ``timeout``, ``connection-lost`` and ``undetermined-result``
+(see ``commit``). ``client-dropped`` means that a failpoint simulated a client crash.
 
-**A pessimistic transaction** locks each key before its commit.  The key is locked and read at a fresh
-``for_update_ts``: the transaction sees all commits up to that timestamp, and no other transaction can
-write the key until it ends.  If the key has a commit above that timestamp, the client takes a new one.
-With ``lock_newest=False`` the timestamp is that of the start, and a newer write is a conflict.
-The first locked key becomes the primary.  The store lets a request wait for another transaction's lock
-(``wait_ms``) and detects deadlocks.  After that wait the client checks the status of the lock's
-transaction, whose client may be dead.
+**A pessimistic transaction** locks each key before it commits. It locks and reads the key at a
+fresh ``for_update_ts``, so it sees all commits up to that timestamp, and no other transaction can
+write the key until it ends. If the key was committed after that timestamp, the client retries with
+a new one. With ``lock_newest=False``, it uses the start timestamp instead, and a newer write is a
+conflict.
+
+The first locked key becomes the primary. A lock request waits at the store for up to ``wait_ms`` if
+another transaction holds the lock, and the store detects deadlocks. After the wait, the client
+checks the status of the lock holder, in case that transaction's client has crashed.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ from splitbrain.cluster.client.txn_state import (
     Facts,
     Hook,
     TxnState,
-    refusal,
+    exception_for_key_error,
 )
 from splitbrain.cluster.messages.key_errors import Locked, LockInfo, WriteConflict
 from splitbrain.cluster.messages.pd import GetGcSafePoint
@@ -77,14 +79,15 @@ _SCAN_ALL = 1 << 20
 
 
 class TxnClient:
-    """One client of a transactional cluster; any number of transactions at a time.
+    """A client for a transactional cluster that supports concurrent transactions.
 
-    Seams for seeded bugs: the classes given as arguments, ``_may_retry`` and ``timestamp``.
+    Seeded bugs replace the classes passed as arguments, or override ``_may_retry`` and
+    ``timestamp``.
 
     Attributes:
-        regions: sends requests to PD and regions for all its transactions.
-        coordinator: commits groups of transactions; may be shared with other clients.
-        probes: how often the changed path of each seeded bug of this client ran.
+        regions: sends the requests of all transactions to PD and the regions.
+        coordinator: runs group commits, and can be shared with other clients.
+        probes: how many times each seeded bug's modified code path ran.
     """
 
     def __init__(
@@ -114,34 +117,38 @@ class TxnClient:
         self._safe_point_requested_ns = -_SAFE_POINT_REFRESH_NS
 
     async def timestamp(self, *, reserve_below: int = 0) -> int:
-        """A fresh timestamp; ``reserve_below``: also reserve this number of timestamps just below it.
+        """Return a fresh timestamp, also reserving ``reserve_below`` timestamps just below it.
 
         Raises:
-            Definite: PD gave none in time.
+            Definite: PD did not issue a timestamp in time.
         """
         try:
             return await self.regions.pd.timestamp(
                 self.regions.new_budget(), reserve_below=reserve_below
             )
         except RetriesExhausted as error:
-            raise Definite(error.code, "no timestamp") from None
+            raise Definite(
+                error.code, "cannot get a timestamp from the placement driver"
+            ) from None
 
     async def safe_timestamp(self, keys: Sequence[bytes]) -> int:
-        """The newest version that the closest replica of each key's region can read without its leader.
+        """Return the newest version at which the closest replicas can serve stale reads of ``keys``.
 
             version = await client.safe_timestamp([b"a", b"b"])
             txn = await client.begin(TxnOptions(read_from="stale"), version=version)
 
-        It is usually a little older than now; if a replica is cut off from its leader, it may be much
-        older.
+        The version is usually slightly in the past. It can be much older if a replica is
+        partitioned from its leader.
 
         Raises:
-            Definite: no replica of some region had one in time; ``data-not-ready`` or another code.
+            Definite: no replica of one of the regions reported a safe timestamp in time. The code
+                is usually ``data-not-ready``.
             RequestError: ``keys`` is empty.
         """
         if not keys:
             raise RequestError(
-                "a safe timestamp needs at least one key: each region has its own"
+                "safe_timestamp requires at least one key, because each region has a "
+                "separate safe timestamp"
             )
         regions = self.regions
         budget = regions.new_budget()
@@ -158,10 +165,10 @@ class TxnClient:
                         regions.cache.drop(location)
                 await budget.pause("region-miss", "data-not-ready")
         except RetriesExhausted as error:
-            raise Definite(error.code, "no safe timestamp") from None
+            raise Definite(error.code, "no replica reported a safe timestamp") from None
 
     async def _replica_safe_ts(self, location: RegionLocation, budget: RetryBudget) -> int:
-        """The safe timestamp of the closest replica that has one; 0: none has one."""
+        """Return the safe timestamp of the closest replica that has one, or 0 if none does."""
         regions, region = self.regions, location.region
         for peer in regions.replicas(location, "stale"):
             store = regions.cache.store(peer.store_id)
@@ -184,10 +191,11 @@ class TxnClient:
         version: int = 0,
         hook: Hook | None = None,
     ) -> Transaction:
-        """A transaction that starts now, or a read-only one at ``version``.
+        """Begin a transaction. If ``version`` is given, it is read-only at that timestamp.
 
         Raises:
-            Definite: collected: ``version`` is older than the GC safe point; or PD gave no timestamp.
+            Definite: ``version`` is older than the GC safe point (``collected``), or PD did not
+                issue a timestamp in time.
         """
         if version:
             self._check_not_collected(version)
@@ -204,17 +212,20 @@ class TxnClient:
         return Transaction(committer, self.coordinator, reader, read_only=bool(version))
 
     def _check_not_collected(self, version: int) -> None:
-        """Refuse an older version that is known to be collected.
+        """Reject a version that is below the cached GC safe point.
 
-        The safe point is refreshed in the background while older versions are read; no read waits for
-        it.  If it is stale here, the stores refuse the read.
+        Historical reads refresh the safe point in the background and never wait for it. If the
+        cached value is out of date, the stores reject the read instead.
         """
         now_ns = self.regions.pacer.monotonic_ns()
         if now_ns - self._safe_point_requested_ns >= _SAFE_POINT_REFRESH_NS:
             self._safe_point_requested_ns = now_ns
             self.regions.background.start(self._refresh_safe_point(self.regions.new_budget()))
         if version < self._safe_point:
-            raise Definite("collected", f"version {version}, safe point {self._safe_point}")
+            raise Definite(
+                "collected",
+                f"version {version} is older than the GC safe point {self._safe_point}",
+            )
 
     async def _refresh_safe_point(self, budget: RetryBudget) -> None:
         reply = await self.regions.pd.ask(GetGcSafePoint(), budget)
@@ -227,7 +238,7 @@ class TxnClient:
         *,
         version: int = 0,
     ) -> T:
-        """Run ``body`` in a transaction (see ``begin``) and commit it; retry after a conflict."""
+        """Run ``body`` in a transaction (see ``begin``) and commit it, retrying on conflicts."""
         retry_budget = self.regions.new_budget(timeout_s=options.limit_s)
         now_ns = self.regions.pacer.monotonic_ns
         for retries_left in range(options.retries_max, -1, -1):
@@ -245,7 +256,7 @@ class TxnClient:
             else:
                 self.conflict_stats.add(now_ns() - began_ns, None)
                 return result
-        raise AssertionError("unreachable: the last try raises")
+        raise AssertionError("unreachable: the last attempt raises")
 
     async def _run_once(
         self, body: Callable[[Transaction], Awaitable[T]], options: TxnOptions, version: int
@@ -254,8 +265,8 @@ class TxnClient:
         try:
             result = await body(txn)
         except Exception as error:
-            # Transactions that wait for its locks get them before the next attempt: otherwise the
-            # victim of a deadlock would soon be in the same deadlock again.
+            # Let waiting transactions acquire the released locks before the next attempt. Otherwise
+            # a deadlock victim would soon run into the same deadlock again.
             await txn.rollback(wait=options.pessimistic and self._may_retry(error, options))
             raise
         except BaseException:
@@ -265,22 +276,22 @@ class TxnClient:
         return result
 
     def _may_retry(self, error: Exception, options: TxnOptions) -> bool:
-        """Whether to run the transaction again: only if it certainly was not committed."""
+        """Return whether to retry, which is only safe if the transaction definitely failed."""
         conflict = isinstance(error, Definite) and error.code in RETRYABLE
         return conflict and options.on_conflict == "retry"
 
     async def close(self) -> None:
-        """Close the client; other transactions resolve the locks that it leaves."""
+        """Close the client. Other transactions will resolve any locks that it leaves behind."""
         await self.regions.close()
         await self._caller.close()
 
 
 class Transaction:
-    """One transaction; call one operation at a time.  Made by :meth:`TxnClient.begin`.
+    """A transaction, created by :meth:`TxnClient.begin`. Run only one operation at a time.
 
     Attributes:
-        over: ``commit`` or ``rollback`` was called, whatever the outcome.
-        read_at: the timestamp of the last read with isolation ``read-committed``; 0: start_ts.
+        over: whether ``commit`` or ``rollback`` has been called, regardless of the outcome.
+        read_at: the timestamp of the last ``read-committed`` read, or 0 if reads use start_ts.
     """
 
     def __init__(
@@ -298,7 +309,7 @@ class Transaction:
         self._regions, self._resolver = committer.regions, committer.resolver
         self._state = committer.txn
         self._locked_values: dict[bytes, bytes | None] = {}
-        """The value of each locked key at the time of the lock."""
+        """The value of each locked key when it was locked."""
         self._committing = False
         self._heartbeats: asyncio.Task[None] | None = None
         self._rollback_task: asyncio.Task[None] | None = None
@@ -308,13 +319,13 @@ class Transaction:
 
     @property
     def facts(self) -> Facts:
-        """Timestamps, primary and commit path, as far as they are known; also after an exception."""
+        """The timestamps, primary and commit path known so far, even after an exception."""
         return self._state.facts()
 
     # -- reading -----------------------------------------------------------------------------
 
     async def get(self, key: bytes) -> bytes | None:
-        """The value, or None; without a lock."""
+        """Return the key's value, or None if it does not exist, without locking the key."""
         self._check_usable()
         own_write = self._state.mutations.get(key)
         if own_write is not None and own_write.kind is not MutationKind.LOCK:
@@ -343,9 +354,10 @@ class Transaction:
     async def scan(
         self, start: bytes = b"", end: bytes = b"", *, limit: int = 0, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
-        """Up to ``limit`` (0: all) pairs of [start, end), ascending; empty ``end``: unbounded.
+        """Return up to ``limit`` pairs (0: all) in [start, end). An empty ``end`` is unbounded.
 
-        With ``reverse`` from ``start`` (not included; empty: unbounded) down to ``end`` (included).
+        Keys are in ascending order. With ``reverse``, scan from ``start`` (exclusive; unbounded if
+        empty) down to ``end`` (inclusive).
         """
         self._check_usable()
         own_writes = {
@@ -354,7 +366,7 @@ class Transaction:
             if mutation.kind is not MutationKind.LOCK and _covers(key, start, end, reverse)
         }
         max_pairs = limit or _SCAN_ALL
-        scan_limit = max_pairs + len(own_writes)  # own writes may hide so many pairs
+        scan_limit = max_pairs + len(own_writes)  # each buffered write can hide one pair
         budget = self._regions.new_budget()
         reader = await self._snapshot(budget)
         pairs: dict[bytes, bytes | None] = dict(
@@ -370,7 +382,7 @@ class Transaction:
         return [(k, v) for k, v in merged if v is not None][:max_pairs]
 
     def _track_reads(self, keys: Iterable[bytes]) -> None:
-        """Remember keys read without a lock: the commit of a serializable transaction checks them."""
+        """Record keys read without a lock, which a serializable transaction checks at commit."""
         if self._state.options.isolation == "serializable":
             self._state.read_unlocked.update(dict.fromkeys(keys))
 
@@ -383,26 +395,28 @@ class Transaction:
     # -- writing -----------------------------------------------------------------------------
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Set the value at the commit; a pessimistic transaction locks the key now."""
+        """Buffer a write until the commit. A pessimistic transaction locks the key immediately."""
         await self._write(Mutation(MutationKind.PUT, key, value))
 
     async def delete(self, key: bytes) -> None:
-        """Remove the key at the commit."""
+        """Buffer a deletion until the commit."""
         await self._write(Mutation(MutationKind.DELETE, key))
 
     async def insert(self, key: bytes, value: bytes) -> None:
-        """Set the value of a key that must not exist: ``already-exists``, now or at the commit."""
+        """Write a new key. If it exists, this call or the commit fails with ``already-exists``."""
         self._check_usable(writes=True)
         options, mutations = self._state.options, self._state.mutations
         if key in mutations and mutations[key].kind is not MutationKind.LOCK:
             if _own_value(mutations[key]) is not None:
-                raise Definite("already-exists", "written by this transaction")
+                raise Definite(
+                    "already-exists", "the key was already written by this transaction"
+                )
             await self.put(key, value)
         elif options.pessimistic:
             await self._write(Mutation(MutationKind.PUT, key, value), should_not_exist=True)
         else:
-            # This read waits for locks, as their transactions may be committed already.  A commit after
-            # the start is a write conflict at the prewrite.
+            # This read must wait for locks, because their transactions may already be committed. A
+            # commit after start_ts is detected by the prewrite as a write conflict.
             budget = self._regions.new_budget()
             reader = await self._snapshot(budget, read_committed=False)
             if await reader.get(key, budget) is not None:
@@ -416,18 +430,21 @@ class Transaction:
         self._state.mutations[mutation.key] = mutation
 
     async def get_for_update(self, key: bytes) -> bytes | None:
-        """Lock the key until the transaction ends, and return its newest value or None.
+        """Lock the key until the transaction ends, and return its latest value or None.
 
-        Only for pessimistic transactions.  Later calls return the same value, at the time of the lock,
-        or the transaction's own write.
+        Requires a pessimistic transaction. Later calls return the value from when the key was
+        locked, or the transaction's own write.
         """
         return (await self.lock([key]))[key]
 
     async def lock(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Lock keys without writing them; their values, see ``get_for_update``."""
+        """Lock keys without writing them, and return their values as ``get_for_update`` does."""
         self._check_usable(writes=True)
         if not self._state.options.pessimistic:
-            raise Definite("not-pessimistic", "an optimistic transaction locks at its commit")
+            raise Definite(
+                "not-pessimistic",
+                "only a pessimistic transaction can lock keys before it commits",
+            )
         values = await self._lock(dict.fromkeys(keys, False))
         for key in keys:
             mutation = self._state.mutations.setdefault(key, Mutation(MutationKind.LOCK, key))
@@ -436,14 +453,14 @@ class Transaction:
         return values
 
     async def _lock(self, keys: dict[bytes, bool]) -> dict[bytes, bytes | None]:
-        """Lock keys; their values at the time of the lock.
+        """Lock keys, and return their values from when they were locked.
 
-        No key is locked twice.  If the first lock was lost and another transaction has written the key,
-        a second lock would be granted, and the prewrite, which checks only keys without a lock, would
-        miss the conflict.
+        A key is never locked twice. If the first lock had been lost and another transaction had
+        written the key, a second lock would still be granted. The prewrite would then miss the
+        conflict, because it checks only unlocked keys.
 
         Args:
-            keys: the keys, and for each whether it should not exist.
+            keys: maps each key to whether it is required not to exist.
         """
         new_keys = {key: keys[key] for key in keys if key not in self._locked_values}
         if new_keys:
@@ -459,7 +476,7 @@ class Transaction:
         try:
             values = await self._request_locks(keys, self._regions.new_budget())
         except Definite as error:
-            # The transaction cannot continue if it does not know which keys are locked.
+            # The transaction cannot continue, because it is unknown which keys are locked.
             self._failure_code = error.code
             raise
         await self._state.reach_step("after-lock")
@@ -468,11 +485,13 @@ class Transaction:
     async def _request_locks(
         self, keys: Mapping[bytes, bool], budget: RetryBudget
     ) -> dict[bytes, bytes | None]:
-        """Lock all keys, and return their values, None if they do not exist; see ``_lock``.
+        """Lock all keys and return their values, with None for missing keys. See ``_lock``.
+
+        Some keys may remain locked after an exception.
 
         Raises:
-            Definite: already-exists, deadlock, aborted ...; some keys may still be locked.
-            RetriesExhausted: no success in time; some keys may still be locked.
+            Definite: with a code such as already-exists, deadlock or aborted.
+            RetriesExhausted: the locks were not acquired in time.
         """
         state, newest_commit_ts = self._state, 0
         is_first_lock = not state.for_update_ts
@@ -491,20 +510,25 @@ class Transaction:
                 lock = functools.partial(
                     self._request_region_locks, keys, for_update_ts, is_first_lock
                 )
-                # All transactions lock regions one by one in the same order: fewer deadlocks.
+                # Locking regions one at a time in a fixed order reduces deadlocks.
                 values_by_region = await self._regions.for_each_region(
                     sorted(keys), budget, lock, parallel=False
                 )
             except _NewerCommit as conflict:
                 if not state.options.lock_newest:
-                    raise Definite("write-conflict", "written since the start") from None
+                    raise Definite(
+                        "write-conflict", "the key was written after the transaction began"
+                    ) from None
                 coverage.LOCK_RETRIED.reached()
                 newest_commit_ts = conflict.commit_ts
                 continue
             except RetriesExhausted:
-                # All stores answered, and other transactions were always faster.
+                # The stores responded, but another transaction won the race every time.
                 if newest_commit_ts and not budget.slept_s:
-                    raise Definite("lock-timeout", "others had the key until the end") from None
+                    raise Definite(
+                        "lock-timeout",
+                        "other transactions kept writing the key until the deadline",
+                    ) from None
                 raise
             state.confirmed_locks.update(dict.fromkeys(keys, for_update_ts))
             return {key: value for part in values_by_region for key, value in part.items()}
@@ -539,12 +563,12 @@ class Transaction:
                 if isinstance(error, WriteConflict):
                     raise _NewerCommit(error.conflict_commit_ts)
                 if not isinstance(error, Locked):
-                    raise refusal(error)
+                    raise exception_for_key_error(error)
                 locks.append(error.lock)
             await self._resolver.resolve_or_wait(locks, budget)
 
     def _wait_ms(self) -> int:
-        """How long a lock request may wait on the store; its answer must arrive before the timeout."""
+        """Return how long a lock request may wait at the store and still respond in time."""
         configured_ms = self._state.options.wait_ms
         longest_ms = int(self._regions.rpc_timeout_s * 500)
         return configured_ms if configured_ms < 0 else min(configured_ms or 1000, longest_ms)
@@ -555,8 +579,8 @@ class Transaction:
         """Commit all writes.
 
         Raises:
-            Definite: not committed, and never will be.
-            Undetermined: it may be committed, now or later.
+            Definite: the transaction did not commit and never will.
+            Undetermined: the transaction may have committed, or may still commit.
         """
         self.over = True
         try:
@@ -581,7 +605,7 @@ class Transaction:
         return self.facts
 
     def _note_outcome(self, commit_ts: int) -> None:
-        if not self._state.group_ts:  # its locks and records are the group's
+        if not self._state.group_ts:  # a group member's locks and records belong to the group
             serializable = self._state.options.isolation == "serializable"
             note_outcome(self._state.start_ts, commit_ts, serializable=serializable)
 
@@ -596,7 +620,7 @@ class Transaction:
         await self._committer.commit(budget)
 
     async def rollback(self, *, wait: bool = False) -> None:
-        """Roll back.  Locks are removed in the background; with ``wait`` before the method returns."""
+        """Roll back. Locks are removed in the background, unless ``wait`` is true."""
         self.over = True
         self._start_rollback()
         self._stop_heartbeats()
@@ -612,11 +636,17 @@ class Transaction:
 
     def _check_usable(self, *, writes: bool = False) -> None:
         if self._failure_code:
-            raise Definite(self._failure_code, "the transaction was given up for it")
+            raise Definite(
+                self._failure_code, "the transaction was aborted by this error earlier"
+            )
         if self._state.over:
-            raise Definite("txn-over", "it was committed or rolled back before")
+            raise Definite(
+                "txn-over", "the transaction has already been committed or rolled back"
+            )
         if writes and self._read_only:
-            raise Definite("read-only", "as of an older timestamp")
+            raise Definite(
+                "read-only", "cannot write in a transaction that reads at a past timestamp"
+            )
         self._state.check_age()
 
     def _start_heartbeats(self) -> None:
@@ -624,9 +654,9 @@ class Transaction:
             self._heartbeats = self._regions.background.start(self._keep_locks_alive())
 
     async def _keep_locks_alive(self) -> None:
-        """Keep the locks alive until the transaction is over; remove them after its time limit."""
+        """Keep the locks alive until the transaction ends, or roll back at its time limit."""
         await self._committer.keep_alive()
-        if not (self._state.over or self._committing):  # else the committer handles it
+        if not (self._state.over or self._committing):  # otherwise the committer handles it
             coverage.TXN_EXPIRED.reached()
             self._failure_code = "txn-timeout"  # the next operation raises this
             self._start_rollback()
@@ -637,7 +667,7 @@ class Transaction:
 
 
 class _NewerCommit(Exception):
-    """Another transaction has written a key after for_update_ts, at ``commit_ts``."""
+    """Another transaction committed a key at ``commit_ts``, which is after for_update_ts."""
 
     def __init__(self, commit_ts: int) -> None:
         super().__init__(commit_ts)
@@ -645,12 +675,12 @@ class _NewerCommit(Exception):
 
 
 def _own_value(mutation: Mutation) -> bytes | None:
-    """The value that the transaction reads after this write."""
+    """Return the value that the transaction reads after this write."""
     return None if mutation.kind is MutationKind.DELETE else mutation.value
 
 
 def _covers(key: bytes, start: bytes, end: bytes, reverse: bool) -> bool:
-    """Whether a scan from ``start`` to ``end`` covers the key; see ``Transaction.scan``."""
+    """Return whether a scan from ``start`` to ``end`` covers the key (see ``Transaction.scan``)."""
     if reverse:
         return key >= end and (not start or key < start)
     return key >= start and (not end or key < end)

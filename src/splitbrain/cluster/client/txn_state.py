@@ -1,6 +1,6 @@
-"""The state of one transaction, shared by the classes that read, lock and commit for it.
+"""The state of one transaction, shared by the classes that read, lock and commit.
 
-Its failpoints and the statistics of its conflicts are here too.
+This module also defines the client's failpoints and conflict statistics.
 """
 
 from __future__ import annotations
@@ -44,18 +44,18 @@ Step = Literal[
     "before-rollback",
 ]
 STEPS: tuple[str, ...] = get_args(Step)
-"""In the order of a transaction; only pessimistic ones have the steps of locks."""
+"""The steps in execution order. Only pessimistic transactions reach the lock steps."""
 
 
 class Dropped(Exception):
-    """Raised by a hook: the client is dead."""
+    """Raised by a hook to simulate a client crash."""
 
 
 class StepFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A fault at steps of transactions.
+    """A fault to inject at the given transaction steps.
 
     Attributes:
-        count: how often it hits; a transaction may be hit at several steps.
+        count: how many times the fault fires. It can fire at several steps of one transaction.
     """
 
     action: Literal["pause", "drop"]
@@ -66,13 +66,16 @@ class StepFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         for step in self.steps:
             if step not in STEPS:
-                raise UnknownName("step of a transaction", step, STEPS)
+                raise UnknownName("transaction step", step, STEPS)
         if not self.steps or self.count < 1 or self.pause_s < 0:
-            raise ValueError("a step fault: wants steps, a count from 1, and a pause_s from 0")
+            raise ValueError(
+                "invalid step fault: expected at least one step, a count of at least 1 and "
+                "a non-negative pause_s"
+            )
 
 
 class ClientFailpoints:
-    """The armed faults, and counts by step.
+    """The armed client faults, with counters for each transaction step.
 
         failpoints = ClientFailpoints(pacer)
         client = TxnClient(..., hook=failpoints.hook)
@@ -80,16 +83,16 @@ class ClientFailpoints:
         ...
         failpoints.disarm("p1");  failpoints.counts()
 
-    A transaction calls its client's hook when it begins, around each lock, and before and after each
-    phase of the commit.  The hook may sleep: the client is paused and sends no heartbeats, perhaps
-    until its locks have expired.  Or it raises :class:`Dropped`: the client is dead, and sends no
-    further request of the transaction.  The commit timestamp is taken before ``before-commit-primary``.
-    Only groups have the steps ``before-expel`` and ``after-expel``, see ``group_commit``.
+    A transaction calls its client's hook when it begins, around each lock request, and before and
+    after each commit phase. If the hook sleeps, the client is paused and sends no heartbeats, so
+    its locks may expire. If the hook raises :class:`Dropped`, the client behaves as if it had
+    crashed and sends no more requests for the transaction. The commit timestamp is fetched before
+    ``before-commit-primary``. Only group commits reach ``before-expel`` and ``after-expel``.
 
-    All clients of a runner share one ``ClientFailpoints``.  A fault hits the next ``count``
-    transactions, of any client, that reach one of its steps.  ``counts`` reports how many transactions
-    reached each step, how many were paused there and for how long by their own clock, and how many
-    ended there.
+    All clients in a runner share one ``ClientFailpoints``. A fault fires for the next ``count``
+    transactions, from any client, that reach one of its steps. ``counts`` reports how many
+    transactions reached, paused at and were dropped at each step, and the longest pause by the
+    client's clock.
     """
 
     def __init__(self, pacer: Pacer) -> None:
@@ -101,18 +104,18 @@ class ClientFailpoints:
         self._longest_pause_ns = 0
 
     def arm(self, id_: str, fault: StepFault) -> None:
-        """Inject this fault from now on; it replaces an earlier one with that id."""
+        """Arm a fault, replacing any earlier fault with the same ID."""
         self._armed_faults[id_] = (fault, fault.count)
 
     def disarm(self, id_: str | None = None) -> None:
-        """Remove the fault of that id; None: all faults."""
+        """Disarm the fault with this ID, or all faults if the ID is None."""
         if id_ is None:
             self._armed_faults.clear()
         else:
             self._armed_faults.pop(id_, None)
 
     def counts(self) -> dict[str, Any]:
-        """Counts by step since the start; the longest pause in ms."""
+        """Return the cumulative counts for each step, and the longest pause in milliseconds."""
         return {
             "passed": dict(self._pass_counts),
             "paused": dict(self._pause_counts),
@@ -122,10 +125,10 @@ class ClientFailpoints:
         }
 
     async def hook(self, step: Step, _: object) -> None:
-        """A transaction has reached a step.
+        """Record that a transaction reached ``step``, and inject any fault that is armed for it.
 
         Raises:
-            Dropped: the client is dead.
+            Dropped: the fault simulates a client crash.
         """
         self._pass_counts[step] += 1
         fault = self._take(step) if self._armed_faults else None
@@ -142,7 +145,7 @@ class ClientFailpoints:
         )
 
     def _take(self, step: str) -> StepFault | None:
-        """Use up one hit of the first fault that is armed for the step; None: there is none."""
+        """Return the first fault armed for the step, if any, and decrement its count."""
         for id_, (fault, remaining) in self._armed_faults.items():
             if step in fault.steps:
                 if remaining > 1:
@@ -157,17 +160,19 @@ class ClientFailpoints:
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What is known of a transaction, for its history.
+    """The details of a transaction that are recorded in the history.
 
     Attributes:
-        start_ts: the timestamp of its reads.
-        commit_ts: 0: unknown, or not committed.
-        primary: its primary key; empty if it wrote nothing.
-        path: how it was committed, which may be simpler than the option.
-        for_update_ts: if pessimistic, the timestamp at which each key was locked.
-        prewritten_ns: when the last prewrite was answered, by the client's monotonic clock; 0: not yet.
-        commit_asked_ns: when ``commit_ts`` was requested, by the same clock; 0: the stores chose it.
-        group_ts: start_ts of its locks and records if it was in a group commit; else 0.
+        start_ts: the timestamp at which it reads.
+        commit_ts: the commit timestamp, or 0 if it did not commit or the outcome is unknown.
+        primary: the primary key, or empty if it wrote nothing.
+        path: the commit path that was used, which may be a fallback from the requested one.
+        for_update_ts: the timestamp at which a pessimistic transaction locked each key.
+        prewritten_ns: when the last prewrite completed, by the client's monotonic clock (0: not
+            yet).
+        commit_asked_ns: when ``commit_ts`` was requested, by the same clock (0: the stores chose
+            it).
+        group_ts: the start_ts on its locks and records if it was in a group commit, otherwise 0.
     """
 
     start_ts: int
@@ -184,22 +189,22 @@ class TxnState:
     """The mutable state of one transaction.
 
     Attributes:
-        mutations: its writes, in the order of the first write to each key.
-        for_update_ts: the keys that it has locked, or may have locked, with the timestamps of the
-            locks.
-        confirmed_locks: the same for the keys whose lock a store has confirmed.
-        prewriting: there may be prewritten locks.
-        commit_sent: the commit of the primary was sent, so the client cannot roll back any more.
-        over: it is committed, rolled back or undetermined, or its client is dead.
+        mutations: the buffered writes, in the order in which each key was first written.
+        for_update_ts: the lock timestamp of each key that is locked or may be locked.
+        confirmed_locks: the lock timestamp of each key whose lock a store has confirmed.
+        prewriting: whether prewritten locks may exist.
+        commit_sent: whether the primary's commit was sent, after which the client cannot roll back.
+        over: whether the transaction has ended, with any outcome, or its client has crashed.
         prewritten_ns: see :class:`Facts`.
-        requested_ns: by timestamp that was requested for the commit, the time of the request.
-        in_hook: the transaction is paused at a fail point and sends no heartbeats.
-        lock_waits: how many of its prewrites wait for other transactions' locks.  Meanwhile its own TTL
-            is not extended: the others may wait for its locks, a deadlock that no store detects.
+        requested_ns: when each candidate commit timestamp was requested.
+        in_hook: whether the transaction is paused at a failpoint, where it sends no heartbeats.
+        lock_waits: the number of prewrites that are waiting for other transactions' locks. The TTL
+            is not extended during such a wait, because the other transactions may be waiting for
+            this one's locks, and no store would detect that deadlock.
         group_ts: see :class:`Facts`.
         scanned: the ranges that a serializable transaction has scanned.
-        read_unlocked: keys that a serializable transaction has read at start_ts, without a lock.
-        hook: called at each step, if there is one; see ``ClientFailpoints``.
+        read_unlocked: the keys that a serializable transaction has read at start_ts without a lock.
+        hook: an optional function that is called at each step (see ``ClientFailpoints``).
     """
 
     def __init__(
@@ -238,18 +243,18 @@ class TxnState:
 
     @property
     def sequential(self) -> bool:
-        """Whether it sends one request after another, until the last secondary is committed."""
+        """Whether all commit requests, including those for secondaries, are sent one at a time."""
         return self.path in ("plain", "by-region")
 
     def now_ns(self) -> int:
-        """The time by the client's monotonic clock."""
+        """Return the time on the client's monotonic clock."""
         return self._pacer.monotonic_ns()
 
     def age_s(self) -> float:
         return (self.now_ns() - self.began_ns) / 1e9
 
     def ttl_ms(self) -> int:
-        """The TTL of a lock that expires lock_ttl_ms from now; stores count it from start_ts."""
+        """Return a TTL that expires lock_ttl_ms from now. Stores measure TTLs from start_ts."""
         return int(self.age_s() * 1e3) + self.options.lock_ttl_ms
 
     def check_age(self) -> None:
@@ -259,13 +264,16 @@ class TxnState:
             Definite: txn-timeout.
         """
         if self.age_s() > self.options.limit_s:
-            raise Definite("txn-timeout", f"older than {self.options.limit_s:g} s")
+            raise Definite(
+                "txn-timeout",
+                f"the transaction exceeded its time limit of {self.options.limit_s:g} s",
+            )
 
     async def reach_commit_step(self, name: Step) -> None:
         """Call the hook at a step of the commit.
 
         Raises:
-            Dropped: a fail point has ended the client.
+            Dropped: a failpoint simulated a client crash.
         """
         if self.hook is None:
             return
@@ -292,8 +300,8 @@ class TxnState:
 Hook: TypeAlias = Callable[[Step, TxnState], Awaitable[None]]
 
 
-def refusal(error: TxnError) -> Definite:
-    """The exception for a key error that has ended a transaction."""
+def exception_for_key_error(error: TxnError) -> Definite:
+    """Convert a key error that aborts a transaction to an exception."""
     code = "collected" if is_collected(error) else "aborted"
     if isinstance(error, WriteConflict):
         if error.reason is not ConflictReason.SELF_ROLLED_BACK:
@@ -307,22 +315,22 @@ def refusal(error: TxnError) -> Definite:
     return Definite(code, f"{error}")
 
 
-# -- the cost of conflicts ---------------------------------------------------------------------
+# -- conflict statistics -----------------------------------------------------------------------
 
 
 RETRYABLE = frozenset({"write-conflict", "deadlock", "aborted"})
-"""Conflicts after which a retry may succeed at once."""
+"""Conflicts after which an immediate retry may succeed."""
 _CONFLICTS = RETRYABLE | {"lock-timeout"}
 
 
 class ConflictStats(msgspec.Struct):
-    """Statistics over all transactions that one client has run by ``TxnClient.run``.
+    """Statistics for all transactions that one client has run with ``TxnClient.run``.
 
     Attributes:
-        aborts: attempts that were aborted because of another transaction.
-        deadlocks: those that were the victim of a deadlock.
-        spent_ns: duration of all attempts, without the backoff between them.
-        wasted_ns: duration of the aborted ones.
+        aborts: the number of attempts that were aborted because of another transaction.
+        deadlocks: the number of attempts that were deadlock victims.
+        spent_ns: the total duration of all attempts, excluding backoff.
+        wasted_ns: the total duration of the aborted attempts.
     """
 
     aborts: int = 0
@@ -331,7 +339,7 @@ class ConflictStats(msgspec.Struct):
     wasted_ns: int = 0
 
     def add(self, duration_ns: int, error: Exception | None) -> None:
-        """Count one attempt; ``error``: what ended it, None if it was committed."""
+        """Record one attempt. ``error`` is its exception, or None if it committed."""
         self.spent_ns += duration_ns
         if isinstance(error, Definite) and error.code in _CONFLICTS:
             self.aborts += 1

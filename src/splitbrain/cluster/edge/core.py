@@ -1,4 +1,4 @@
-"""The core of an edge proxy, without clock, disk and network, and the delivery of its batches.
+"""The state of an edge proxy, independent of clock, disk and network, and batch delivery.
 
 >>> core = EdgeCore("a1", "p1", 0, (), max_age_ns=1000)
 >>> core.add(Write(1, "append", "log", b"x"))
@@ -26,7 +26,7 @@ CACHED_MAX: Final = 10_000
 
 
 def key_bytes(key: str) -> bytes:
-    """The bytes of a key, in whose text lone surrogates stand for bytes that are not UTF-8."""
+    """Encode a key as bytes. Lone surrogates represent bytes that are not valid UTF-8."""
     return key.encode(errors="surrogateescape")
 
 
@@ -36,7 +36,7 @@ def key_text(data: bytes) -> str:
 
 
 class Write(msgspec.Struct, frozen=True):
-    """A write of the device; the writes of a queue are ordered by their numbers."""
+    """A write from the device. The writes in a queue are ordered by number."""
 
     number: int
     action: Action
@@ -44,19 +44,19 @@ class Write(msgspec.Struct, frozen=True):
     value: bytes = b""
 
     def apply_to(self, value: bytes | None) -> bytes | None:
-        """The new value of the key if its old one is ``value``; None: it does not exist."""
+        """Return the result of applying this write to ``value``. None stands for an absent key."""
         if self.action == "append":
             return (value or b"") + self.value
         return self.value if self.action == "put" else None
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """A request of the proxy to the cluster, for one transaction.
+    """The work that the proxy sends to the cluster in one transaction.
 
     Attributes:
-        writer: the name of this process.
-        inherited_number: the last number that was in the queue when the process started.
-        writes: writes to apply in order, except those that have already taken effect.
+        writer: the unique name of the proxy process.
+        inherited_number: the last number in the queue when the process started.
+        writes: the writes to apply in order, skipping any that have already taken effect.
     """
 
     identity: str
@@ -67,12 +67,12 @@ class Batch(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The cluster's answer to a batch.
+    """The result of delivering a batch.
 
     Attributes:
-        number: the number of the queue's last write that has taken effect.
-        values: the values of all keys that were read or written, after the transaction.
-        is_copied: another proxy uses a copy of this queue, so nothing was done.
+        number: the number of the queue's last applied write.
+        values: the value, after the transaction, of each key that was read or written.
+        is_copied: nothing was applied, because another proxy is using a copy of this queue.
     """
 
     number: int
@@ -81,7 +81,7 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """The value that the cluster had at most ``age_ns`` ago, with the pending writes applied."""
+    """A value read from the cluster at most ``age_ns`` ago, with pending writes applied."""
 
     value: bytes | None
     age_ns: int
@@ -91,10 +91,10 @@ class EdgeCore:
     """The pending writes and the cache of one proxy.
 
     Args:
-        writer: a name that no other process has.
+        writer: a unique name for this process.
         last_number: the number of the queue's newest write.
         pending_writes: the writes in the queue.
-        max_age_ns: older values are not returned to the device.
+        max_age_ns: the maximum age of a value that is returned to the device.
     """
 
     def __init__(
@@ -119,16 +119,16 @@ class EdgeCore:
 
     @property
     def pending_count(self) -> int:
-        """How many writes have not reached the cluster, as far as the proxy knows."""
+        """The number of writes whose delivery has not been confirmed."""
         return len(self._pending_writes)
 
     def is_pending(self, number: int) -> bool:
-        """Whether the write with this number, or an earlier one, is still pending."""
+        """Return whether any write up to this number is still pending."""
         return bool(self._pending_writes) and self._pending_writes[0].number <= number
 
     def add(self, write: Write) -> None:
         """Add a write that is already on disk."""
-        assert write.number > self.last_number, "numbers of a queue only grow"
+        assert write.number > self.last_number, "write numbers must increase"
         self.last_number = write.number
         self._append(write)
 
@@ -137,7 +137,7 @@ class EdgeCore:
         self._pending_by_key.setdefault(write.key, deque()).append(write)
 
     def read(self, key: str, now_ns: int) -> Reading | None:
-        """The value for the device; None if the cached one is missing or too old."""
+        """Return the key's value, or None if the cached value is missing or too old."""
         value, as_of_ns = None, now_ns
         key_writes = list(self._pending_by_key.get(key, ()))
         overwrites = [
@@ -157,7 +157,7 @@ class EdgeCore:
         return Reading(value, now_ns - as_of_ns)
 
     def next_batch(self) -> Batch | None:
-        """The next request to the cluster; None if there is nothing to write or read."""
+        """Return the next batch to deliver, or None if there is nothing to write or read."""
         writes: list[Write] = []
         size = 0
         for write in self._pending_writes:
@@ -171,21 +171,22 @@ class EdgeCore:
         return Batch(self.identity, self._writer, self.inherited_number, tuple(writes), keys)
 
     def rename(self, identity: str) -> tuple[Write, ...]:
-        """Continue under a new identity with the pending writes of this process, which are returned.
+        """Switch to a new identity, and return the pending writes that this process accepted.
 
-        The writes that it inherited have taken effect.
+        The writes inherited from an earlier process are dropped, because they have already taken
+        effect.
         """
         self.identity = identity
         self._remove_delivered(self.inherited_number)
         return tuple(self._pending_writes)
 
     def on_answer(self, batch: Batch, answer: Answer, started_ns: int) -> None:
-        """Update writes and cache by the answer to a batch that was sent at ``started_ns`` or later."""
+        """Update the pending writes and the cache from a batch sent at or after ``started_ns``."""
         self._remove_delivered(answer.number)
         for key in batch.keys:
             self._requested_keys.pop(key, None)
         for key, value in answer.values.items():
-            self._cache.pop(key, None)  # so that the oldest come first
+            self._cache.pop(key, None)  # keep the cache in order of age
             self._cache[key] = value, started_ns
         while len(self._cache) > CACHED_MAX:
             del self._cache[next(iter(self._cache))]
@@ -196,7 +197,7 @@ class EdgeCore:
             self._pending_by_key[key].popleft()
             if not self._pending_by_key[key]:
                 del self._pending_by_key[key]
-            # The cached value lacks that write; the answer may have a new one.
+            # The cached value does not include this write. The batch result may supply a newer one.
             self._cache.pop(key, None)
 
 
@@ -204,29 +205,29 @@ class EdgeCore:
 
 
 class Keys(Protocol):
-    """The keys of a running transaction, which reads its own writes."""
+    """Access to keys within a transaction that reads its own writes."""
 
     async def get(self, key: str) -> bytes | None:
-        """The value, or None."""
+        """Return the value, or None if the key does not exist."""
 
     async def put(self, key: str, value: bytes) -> None:
         """Set the value when the transaction commits."""
 
     async def delete(self, key: str) -> None:
-        """Remove the key when it commits."""
+        """Delete the key when the transaction commits."""
 
 
 def number_key(identity: str) -> str:
-    """The key for the number of a queue's last write that took effect, and for its writer."""
+    """Return the key that stores the number and writer of a queue's last applied write."""
     return f"splitbrain-edge/{identity}"
 
 
 async def deliver(keys: Keys, batch: Batch) -> Answer:
-    """Apply the writes that have not taken effect yet; the caller commits.
+    """Apply the writes that have not taken effect yet. The caller commits the transaction.
 
-    Two attempts with the same write both write its number, so at most one of them commits.  If the
-    process has neither written nor inherited the stored number, another process uses a copy of the
-    queue.
+    Two attempts to deliver the same write both update the counter key, so at most one of them
+    commits. If this process neither wrote nor inherited the stored number, another process is using
+    a copy of the queue.
     """
     counter_key = number_key(batch.identity)
     number_text, _, writer = (await keys.get(counter_key) or b"0").partition(b" ")

@@ -1,7 +1,7 @@
-"""An edge proxy: its core, its queue and its cluster, in simulation or on a real device.
+"""An edge proxy, which connects a core and a queue to a simulated or real cluster.
 
-``run`` delivers writes until it is cancelled.  Meanwhile the device's program writes and reads.  Each
-*step* is reported, so that a test can kill the process there.
+``run`` delivers writes until it is canceled, while the device reads and writes concurrently. The
+proxy reports each *step* of a write, so that a test can kill the process at that point.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ from splitbrain.env import Pacer
 from splitbrain.errors import Definite
 
 Exchange = Callable[[Batch], Awaitable[Answer]]
-"""Delivers a batch to the cluster, in one transaction.  After any exception the batch is sent again."""
+"""Delivers a batch to the cluster in one transaction. Any exception causes a retry."""
 
 STEPS: Final = ("write-asked", "write-queued", "before-send", "after-send", "after-forget")
-"""The steps of a write, in order; it is acknowledged after the second one."""
+"""The steps of a write, in order. The write is acknowledged after the second step."""
 
-_TRIES_MAX: Final = 3
+_READ_ATTEMPTS_MAX: Final = 3
 
 
 class EdgeOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits and times of a proxy.
+    """A proxy's limits and intervals.
 
     Attributes:
-        max_age_s: older values are not returned to the device.
-        waiting_max: maximum number of pending writes.
-        pause_s: pause between two batches, so that each has more writes.
-        retry_s: longest pause between two attempts while the link is down.
+        max_age_s: the maximum age of a value that is returned to the device.
+        waiting_max: the maximum number of pending writes.
+        pause_s: the delay between batches. A longer delay produces larger batches.
+        retry_s: the maximum delay between attempts while the link is down.
     """
 
     max_age_s: float = 60.0
@@ -46,10 +46,11 @@ class EdgeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a proxy.
 
     Attributes:
-        linked: the last attempt to reach the cluster succeeded.
-        waiting: number of writes that the cluster does not have yet, as far as the proxy knows.
+        linked: whether the last attempt to reach the cluster succeeded.
+        waiting: the number of writes whose delivery has not been confirmed.
         last: the number of the newest write.
-        damage: what is wrong with the queue file; it takes no new writes until it is replaced.
+        damage: describes any corruption in the queue file. A damaged queue accepts no writes until
+            it is replaced.
         problem: why the last attempt failed.
     """
 
@@ -62,13 +63,13 @@ class EdgeStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EdgeProxy:
-    """One proxy.  After a crash, a new one continues with the same queue.
+    """An edge proxy. After a crash, a new instance resumes from the same queue.
 
     Args:
-        pacer: the clock for the ages of values.
-        new_identity: makes a name that no other queue or process has.
+        pacer: the clock that measures the age of cached values.
+        new_identity: generates a unique name for a queue or process.
         log: called with messages for the operator.
-        reached: called at each of ``STEPS``.
+        reached: called at each step in ``STEPS``.
     """
 
     def __init__(
@@ -103,13 +104,13 @@ class EdgeProxy:
         )
         if self._damage:
             log(
-                f"the queue is damaged: {self._damage}; {len(content.writes)} of its writes are "
-                "whole and will be delivered, and until then there are no new ones"
+                f"the queue is damaged: {self._damage}. New writes are rejected until the "
+                f"intact writes ({len(content.writes)}) have been delivered"
             )
             self._replace_if_delivered()
         elif not content.identity:
             queue.begin(identity, 0)
-            log("there was no queue; a new one begins")
+            log("no queue was found, so a new one was created")
 
     def status(self) -> EdgeStatus:
         return EdgeStatus(
@@ -126,13 +127,14 @@ class EdgeProxy:
 
         Args:
             value: the value to put or append.
-            number: a number that the device chooses, greater than that of its previous write.  The same
-                write with the same number is acknowledged again, and has no second effect.  So a device
-                can repeat a write until it is acknowledged, and only then send the next one.
+            number: an optional number chosen by the device, which must be greater than that of its
+                previous write. Repeating a write with the same number is acknowledged but has no
+                further effect. A device can therefore retry each write until it is acknowledged
+                before sending the next.
 
         Raises:
-            Definite: ``stale-number``, ``queue-full``, ``queue-failed``, ``queue-damaged``: the write
-                is rejected.
+            Definite: the write was rejected with ``stale-number``, ``queue-full``, ``queue-failed``
+                or ``queue-damaged``.
         """
         self._reached("write-asked")
         last_number = self._core.last_number
@@ -142,13 +144,18 @@ class EdgeProxy:
                 return number
             raise Definite(
                 "stale-number",
-                f"number {number} is not above the last one, {last_number}, and this is not a retry "
-                f"of a recent write; give a new write a number above {last_number}",
+                f"write number {number} is not greater than the last number, {last_number}, "
+                "and the write is not a retry of a recent one. Use a number greater than "
+                f"{last_number} for a new write",
             )
         if self._damage:
             raise Definite("queue-damaged", self._damage)
         if self._core.pending_count >= self._options.waiting_max:
-            raise Definite("queue-full", f"{self._core.pending_count} writes wait for a link")
+            raise Definite(
+                "queue-full",
+                f"{self._core.pending_count} writes are already waiting for delivery to the "
+                "cluster",
+            )
         self._queue.add(self._core.identity, write, with_receipt=bool(number))
         self._reached("write-queued")
         self._core.add(write)
@@ -156,12 +163,12 @@ class EdgeProxy:
         return write.number
 
     async def read(self, key: str) -> Reading:
-        """The value and its age, from the cache or else from the cluster.
+        """Return the value and its age, from the cache if possible and otherwise from the cluster.
 
         Raises:
-            Definite: ``no-link``: the cache has no recent value, and the cluster cannot be reached.
+            Definite: ``no-link``, if the cache has no recent value and the cluster is unreachable.
         """
-        for _ in range(_TRIES_MAX):
+        for _ in range(_READ_ATTEMPTS_MAX):
             reading = self._core.read(key, self._pacer.monotonic_ns())
             if reading is not None:
                 return reading
@@ -172,12 +179,12 @@ class EdgeProxy:
         raise Definite("no-link", self._problem)
 
     async def wait_delivered(self, number: int) -> None:
-        """Wait until the cluster has all writes up to this number."""
+        """Wait until all writes up to this number have been delivered."""
         while self._core.is_pending(number):
             await self._attempt_done.wait()
 
     async def run(self) -> None:
-        """Deliver pending writes and refresh the cache, until cancelled."""
+        """Deliver pending writes and refresh the cache until canceled."""
         retry_s = initial_retry_s = min(0.1, self._options.retry_s)
         while True:
             batch = self._core.next_batch()
@@ -189,7 +196,7 @@ class EdgeProxy:
             started_ns = self._pacer.monotonic_ns()
             try:
                 answer = await self._exchange(batch)
-            except Exception as error:  # noqa: BLE001 - the next answer's number shows what took effect
+            except Exception as error:  # noqa: BLE001 - a retry is always safe
                 self._linked, self._problem = False, f"{type(error).__name__}: {error}"
                 pause_s, retry_s = retry_s, min(2 * retry_s, self._options.retry_s)
             else:
@@ -205,7 +212,10 @@ class EdgeProxy:
 
     def _on_answer(self, batch: Batch, answer: Answer, started_ns: int) -> None:
         if answer.is_copied:
-            self._log("another proxy writes from a copy of this queue; it gets a new identity")
+            self._log(
+                "another proxy is writing from a copy of this queue, so this queue was "
+                "given a new identity"
+            )
             writes = self._core.rename(self._new_identity())
             if not self._damage:
                 self._queue.begin(self._core.identity, self._core.inherited_number, writes)
@@ -217,11 +227,11 @@ class EdgeProxy:
             self._replace_if_delivered()
 
     def _replace_if_delivered(self) -> None:
-        """Replace the damaged queue by a new one, once all its readable writes are delivered."""
+        """Replace the damaged queue once all of its readable writes have been delivered."""
         if self._core.pending_count:
             return
         damaged_path = self._queue.set_aside()
         self._core.rename(self._new_identity())
         self._queue.begin(self._core.identity, self._core.last_number)
         self._damage = ""
-        self._log(f"a new queue has begun; the damaged one is {damaged_path}")
+        self._log(f"created a new queue and moved the damaged one to {damaged_path}")

@@ -1,14 +1,15 @@
-"""The durable queue of an edge proxy: a table of SQLite with a row for each write.
+"""An edge proxy's durable queue: a SQLite table with one row per write.
 
-A row has everything that its delivery needs, and a checksum, so it can be used without the other rows.
-The newest row is never removed, because it has the identity of the queue and its last number.
+Each row has a checksum and everything needed to deliver it, so it remains usable if other rows are
+lost. The newest row is never removed, because it records the queue's identity and last number.
 
-If the file is damaged, all valid rows are read, and the file is not changed.  They are delivered under
-their own identity.  Only then a new queue replaces it.
+If the file is damaged, the proxy reads all valid rows without modifying the file, and delivers them
+under their original identity. It replaces the file with a new queue only after that.
 
-A second table has a *receipt*, a digest, for each of the latest writes that the device numbered itself.
-It distinguishes a retry from a new write that reuses a number, even after the row has been removed.  A
-queue from before that table gets receipts for the rows that it still has.
+A second table stores a *receipt* (a digest) for each recent write that the device numbered itself.
+The receipt distinguishes a retry from a new write that reuses a number, even after the write's row
+has been removed. When an older queue file has no such table, receipts are derived from its
+remaining rows.
 """
 
 from __future__ import annotations
@@ -54,13 +55,13 @@ _SELECT: Final = (
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of a queue.
+    """The contents of a queue.
 
     Attributes:
-        identity: empty if the queue is new, or has no valid row.
-        last: the number of its newest write.
-        writes: the writes in order.
-        damage: what is wrong with the file; empty if it is not damaged.
+        identity: the queue's identity, or empty if the queue is new or has no valid rows.
+        last: the number of the newest write.
+        writes: the writes, in order.
+        damage: describes any corruption in the file, or is empty.
     """
 
     identity: str = ""
@@ -70,13 +71,13 @@ class Content(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Queue:
-    """The queue in a file, which is locked against other processes.
+    """A queue stored in a file, which is locked against other processes.
 
     Args:
-        path: the file; ``:memory:`` for none.
+        path: the file, or ``:memory:`` for an in-memory queue.
 
     Raises:
-        HostError: another process uses the file, or the host does not permit access.
+        HostError: the file is in use by another process, or cannot be accessed.
     """
 
     def __init__(self, path: str | Path) -> None:
@@ -96,7 +97,7 @@ class Queue:
                 "PRAGMA journal_mode = TRUNCATE",  # a damaged WAL loses writes silently
                 "PRAGMA synchronous = FULL",
                 _CREATE,
-                "BEGIN IMMEDIATE",  # locks the file for good
+                "BEGIN IMMEDIATE",  # holds the file lock until the queue is closed
                 "COMMIT",
             ):
                 self._database.execute(statement)
@@ -106,20 +107,21 @@ class Queue:
             if self._is_host_error(error):
                 is_busy = error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
                 raise HostError(
-                    f"{self._path}: {'another proxy uses it' if is_busy else error}; choose another "
-                    "--dir"
+                    f"cannot open the queue {self._path}: "
+                    f"{'another proxy is using it' if is_busy else error}. Choose another "
+                    "directory with --dir"
                 ) from error
             self._damage = str(error)
 
     def _is_host_error(self, error: sqlite3.DatabaseError) -> bool:
-        """Whether the host causes the error, and not the file's content."""
+        """Return whether the error comes from the host rather than from the file's contents."""
         code = error.sqlite_errorcode & 0xFF
-        if code == sqlite3.SQLITE_READONLY:  # a damaged header can cause it, too
+        if code == sqlite3.SQLITE_READONLY:  # a damaged header also causes this error
             return not all(os.access(path, os.W_OK) for path in (self._path, self._parent))
         return code in _HOST_ERRORS
 
     def read(self) -> Content:
-        """All valid rows; they are read from both ends if a part in the middle cannot be read."""
+        """Read all valid rows. If the middle of the table is unreadable, read from both ends."""
         rows: dict[int, Sequence[Any]] = {}
         damage = self._damage
         for order in ("", " DESC"):
@@ -131,7 +133,9 @@ class Queue:
                 damage = str(error)
         valid_rows = [rows[number] for number in sorted(rows) if _is_valid(rows[number])]
         if len(valid_rows) < len(rows):
-            damage = f"{len(rows) - len(valid_rows)} of {len(rows)} rows have a wrong checksum"
+            damage = (
+                f"{len(rows) - len(valid_rows)} of {len(rows)} rows have an invalid checksum"
+            )
         writes = tuple(
             Write(number, action, key_text(key) if isinstance(key, bytes) else key, value)
             for number, _, action, key, value, _ in valid_rows
@@ -141,7 +145,7 @@ class Queue:
             self._read_receipts(writes)
         except (sqlite3.DatabaseError, UnicodeError) as error:
             damage = damage or str(error)
-        # A write without a valid row may be lost, so its retry must not be acknowledged.
+        # A write without a valid row may be lost, so a retry of it must not be acknowledged.
         if damage:
             numbers = {write.number for write in writes}
             self._receipts = {n: digest for n, digest in self._receipts.items() if n in numbers}
@@ -153,7 +157,7 @@ class Queue:
         )
 
     def _read_receipts(self, writes: Sequence[Write]) -> None:
-        """Load the receipts; without a readable table, they are derived from ``writes``."""
+        """Load the receipts, or derive them from ``writes`` if there is no readable table."""
         self._receipts = {write.number: _digest(write) for write in writes[-RECEIPTS_MAX:]}
         query = "SELECT 1 FROM sqlite_master WHERE name = 'receipts'"
         self._has_receipts_table = bool(self._database.execute(query).fetchall())
@@ -162,14 +166,15 @@ class Queue:
             self._receipts = dict(self._database.execute(query))
 
     def has_receipt(self, write: Write) -> bool:
-        """Whether the device has already sent exactly this write, with this number."""
+        """Return whether the device has already sent this exact write with this number."""
         return self._receipts.get(write.number) == _digest(write)
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[None]:
-        """A transaction that also stores the receipts if the file has no table for them yet.
+        """Run a transaction, first creating and filling the receipts table if it is missing.
 
-        The table is not created when the file is opened, because a queue must open on a full disk.
+        The table is not created when the file is opened, because opening a queue must work on a
+        full disk.
         """
         with self._database:
             self._database.execute("BEGIN")
@@ -183,10 +188,10 @@ class Queue:
         self._database.executemany("INSERT OR REPLACE INTO receipts VALUES (?, ?)", receipts)
 
     def begin(self, identity: str, last_number: int, writes: Sequence[Write] = ()) -> None:
-        """Replace the content by these writes and a new identity; later numbers exceed ``last_number``.
+        """Reset the queue to a new identity and these writes, numbered after ``last_number``.
 
         Raises:
-            HostError: the host does not permit it.
+            HostError: the file cannot be written.
         """
         rows = [_row(identity, last_number, _BEGIN, "", b"")]
         rows += [_row(identity, w.number, w.action, w.key, w.value) for w in writes]
@@ -196,14 +201,15 @@ class Queue:
                 self._insert(rows)
         except sqlite3.Error as error:
             raise HostError(
-                f"{self._path}: {error}; make room, or choose another --dir"
+                f"cannot write to the queue {self._path}: {error}. Free some disk space, or "
+                "choose another directory with --dir"
             ) from error
 
     def add(self, identity: str, write: Write, *, with_receipt: bool = False) -> None:
-        """Write it to disk; ``with_receipt`` is for a write that the device numbered.
+        """Append a write durably. Set ``with_receipt`` if the device chose its number.
 
         Raises:
-            Definite: ``queue-full`` or ``queue-failed``; the write is not in the queue.
+            Definite: ``queue-full`` or ``queue-failed``. The write was not queued.
         """
         row = _row(identity, write.number, write.action, write.key, write.value)
         receipts = {write.number: _digest(write)} if with_receipt else {}
@@ -226,9 +232,10 @@ class Queue:
         self._database.executemany("INSERT INTO writes VALUES (?, ?, ?, ?, ?, ?)", rows)
 
     def forget(self, number: int) -> None:
-        """Remove the writes up to this number, except the newest one.
+        """Remove the writes up to this number, except for the newest write in the queue.
 
-        If the disk fails, they are removed later; delivering them again has no effect.
+        Disk errors are ignored. The writes are removed by a later call, and delivering them again
+        has no effect.
         """
         with contextlib.suppress(sqlite3.Error):
             self._database.execute(
@@ -237,7 +244,7 @@ class Queue:
             )
 
     def set_aside(self) -> str:
-        """Rename a damaged file, open a new one, and return the new path of the old one."""
+        """Rename the damaged file, open a new one, and return the damaged file's new path."""
         self._database.close()
         path = Path(self._path)
         number = 1

@@ -1,22 +1,27 @@
-"""``splitbrain edge``: a proxy beside a device, until a signal ends it.
+"""``splitbrain edge``: runs a proxy for a device until it receives a signal.
 
-The directory contains its queue, ``queue.db``.  However the process ends, the next one continues there.
+The queue is stored as ``queue.db`` in the proxy's directory. A restarted proxy resumes from it,
+regardless of how the previous process exited.
 
-The program on the device uses HTTP:
+The device's software uses HTTP:
 
-    PUT, POST, DELETE /keys/KEY     put the body as value, append it, remove the key: 202, {"number": 7}
-    GET /keys/KEY                   the value; the header ``Age`` has its maximum age in seconds
-    GET /status                     see ``proxy.EdgeStatus``
+    PUT /keys/KEY       set the value to the request body; returns 202 and {"number": 7}
+    POST /keys/KEY      append the request body to the value; returns the same
+    DELETE /keys/KEY    delete the key; returns the same
+    GET /keys/KEY       return the value; the ``Age`` header bounds its age in seconds
+    GET /status         return the status (see ``proxy.EdgeStatus``)
 
-KEY is any bytes, percent-encoded.  ``?number=7`` gives a write the device's own number.  The same write
-with the same number is acknowledged again, and has no second effect.
+KEY is any byte string, percent-encoded. A device can number a write itself with ``?number=7``.
+Repeating a write with the same number is acknowledged but has no further effect.
 
-    404  there is no such key                    504  there is no link, and the cache has nothing
-    507  the queue is full                            as young as it has to be
-    503  the queue is damaged                    409  the number is too low for a new write
+    404  the key does not exist
+    409  the number is too low for a new write
+    503  the queue is damaged
+    504  the link is down, and the cache has no sufficiently recent value
+    507  the queue is full
 
-Only programs on this machine may use it.  Web pages in a browser on this machine must not, so requests
-with an ``Origin``, and those to another host name, are refused.
+Only local programs may use the proxy. To keep out web pages in a local browser, it rejects requests
+that have an ``Origin`` header or a non-local host name.
 """
 
 from __future__ import annotations
@@ -67,12 +72,12 @@ from splitbrain.errors import Definite, HostError, RequestError
 
 
 class ClusterLink:
-    """An ``Exchange``.  It connects for the first batch, as a device may start without a link.
+    """An ``Exchange`` that connects on first use, because a device may start without a link.
 
     Args:
-        endpoints: HOST:PORT of members of the placement driver.
-        tls: files of a cluster that speaks TLS.
-        reached: called at each step of a transaction, see ``client.txn_state``.
+        endpoints: the HOST:PORT addresses of placement driver members.
+        tls: the certificate files, if the cluster uses TLS.
+        reached: called at each step of a transaction (see ``client.txn_state``).
     """
 
     def __init__(
@@ -109,7 +114,7 @@ class ClusterLink:
 
 
 class _Keys:
-    """The keys of a minitikv transaction, as text."""
+    """Adapts a minitikv transaction to use text keys."""
 
     def __init__(self, txn: Transaction) -> None:
         self._txn = txn
@@ -141,7 +146,7 @@ _STATUS: Final = {
 
 
 class _KeyConvertor(PathConvertor):
-    """Like ``path`` in a route, but it also matches line breaks."""
+    """Like Starlette's ``path`` convertor, but also matches line breaks."""
 
     regex = r"[\s\S]*"
 
@@ -159,7 +164,7 @@ def application(proxy: EdgeProxy) -> Starlette:
         reading = await proxy.read(key)
         age = {"Age": str(-(-reading.age_ns // 10**9))}
         if reading.value is None:
-            text = f"there is no key {quote(key_bytes(key))}\n"
+            text = f"key {quote(key_bytes(key))} does not exist\n"
             return PlainTextResponse(text, 404, headers=age)
         return Response(reading.value, headers=age, media_type="application/octet-stream")
 
@@ -169,8 +174,8 @@ def application(proxy: EdgeProxy) -> Starlette:
     methods = ["GET", *_ACTIONS]
     return Starlette(
         routes=[
-            Route("/keys/{key:edge_key}", _with_refusals(access_key), methods=methods),
-            Route("/status", _with_refusals(status)),
+            Route("/keys/{key:edge_key}", _with_error_responses(access_key), methods=methods),
+            Route("/status", _with_error_responses(status)),
         ],
         middleware=[
             Middleware(TrustedHostMiddleware, allowed_hosts=["localhost", "127.0.0.1"])
@@ -178,14 +183,16 @@ def application(proxy: EdgeProxy) -> Starlette:
     )
 
 
-def _with_refusals(
+def _with_error_responses(
     handler: Callable[[Request], Awaitable[Response]],
 ) -> Callable[[Request], Awaitable[Response]]:
-    """The handler, with refusals as responses of one line."""
+    """Wrap a handler so that errors become one-line plain-text responses."""
 
     async def wrapped(request: Request) -> Response:
         if "origin" in request.headers:
-            return PlainTextResponse("web pages may not ask here, only programs\n", 403)
+            return PlainTextResponse(
+                "requests from web pages (with an Origin header) are not allowed\n", 403
+            )
         try:
             return await handler(request)
         except RequestError as error:
@@ -201,41 +208,47 @@ def _json(content: object, status: int = 200) -> Response:
 
 
 def _key(request: Request) -> str:
-    """The key, from the raw path: in the decoded one, all bytes that are not UTF-8 look the same."""
+    """Extract the key from the raw path, because decoding loses bytes that are not UTF-8."""
     data = unquote_to_bytes(request.scope["raw_path"]).removeprefix(b"/keys/")
     if not 0 < len(data) <= KEY_BYTES_MAX:
-        raise RequestError(f"a key has 1 to {KEY_BYTES_MAX} bytes")
+        raise RequestError(
+            f"invalid key of {len(data)} bytes: expected 1 to {KEY_BYTES_MAX} bytes"
+        )
     key = key_text(data)
     if key.startswith(number_key("")):
-        raise RequestError(f"keys that begin with {number_key('')} belong to the proxies")
+        raise RequestError(f"keys that begin with {number_key('')} are reserved for the proxy")
     return key
 
 
 def _number(request: Request) -> int:
-    """The device's number of a write; 0 if it has none."""
+    """Return the write number that the device chose, or 0 if there is none."""
     names = [name for name, _ in request.query_params.multi_items()]
     if not names:
         return 0
     if names != ["number"]:
         raise RequestError(
-            f"a write takes only the parameter number, once, but got {', '.join(names)}; "
-            "write a question mark in a key as %3F"
+            f"invalid query parameters ({', '.join(names)}): a write accepts only a single "
+            "number parameter. Encode a question mark in a key as %3F"
         )
     text = request.query_params["number"]
     if not (text.isascii() and text.isdecimal() and len(text) <= 18 and int(text)):
         raise RequestError(
-            f"number={text}: a whole number from 1, of up to 18 digits, is needed"
+            f"invalid value {text!r} for number: expected a positive integer of at most 18 "
+            "digits"
         )
     return int(text)
 
 
 async def _body(request: Request) -> bytes:
-    """The whole body, unless it is too long."""
+    """Read the request body, and reject it if it is too large."""
     body = bytearray()
     async for part in request.stream():
         body += part
         if len(body) > VALUE_BYTES_MAX:
-            raise RequestError(f"a value has up to {VALUE_BYTES_MAX} bytes; split it")
+            raise RequestError(
+                f"the value exceeds the limit of {VALUE_BYTES_MAX} bytes. Split it into "
+                "smaller values"
+            )
     return bytes(body)
 
 
@@ -253,24 +266,28 @@ def serve_edge(
     log: Callable[[str], None],
     reached: Callable[[str], None] = lambda _: None,
 ) -> None:
-    """Serve the device's program at a port of 127.0.0.1 until SIGINT or SIGTERM.
+    """Serve the HTTP interface on 127.0.0.1 until SIGINT or SIGTERM.
 
     Args:
-        endpoints: HOST:PORT of members of the placement driver, which need not answer yet.
-        directory: of the queue; created if it is missing.
-        port: 0 for any free one.
-        tls: the files for a cluster that uses TLS.
-        announce: called with the address once the proxy serves.
+        endpoints: the HOST:PORT addresses of placement driver members, which do not have to be
+            reachable yet.
+        directory: the queue's directory, which is created if necessary.
+        port: the port to listen on (0: any free port).
+        tls: the certificate files, if the cluster uses TLS.
+        announce: called with the proxy's URL once it is listening.
         log: called with messages for the operator.
-        reached: called at each step of a write, in the proxy and in its transaction.
+        reached: called at each step of a write, both in the proxy and in its transaction.
 
     Raises:
-        RequestError: an endpoint is not an address, or a file of ``tls`` is invalid.
-        HostError: the port is taken, or the directory is in use or cannot be written.
+        RequestError: an endpoint or one of the TLS files is invalid.
+        HostError: the port is in use, or the directory is in use or not writable.
     """
     for endpoint in endpoints:
         if not is_address(endpoint):
-            raise RequestError(f"--pd {endpoint}: give HOST:PORT of members of PD")
+            raise RequestError(
+                f"invalid value {endpoint!r} for --pd: expected the HOST:PORT of a placement "
+                "driver member"
+            )
     if tls is not None:
         tls.credentials()
     with (
@@ -302,7 +319,7 @@ def serve_edge(
 
 
 async def _serve_until(stop: asyncio.Event, proxy: EdgeProxy, listener: socket.socket) -> None:
-    """Serve requests and deliver writes until ``stop``; an error of either ends both."""
+    """Serve requests and deliver writes until ``stop`` is set or either task fails."""
     config = uvicorn_config(application(proxy), grace_s=1)
     serving = asyncio.create_task(_Server(config).serve(sockets=[listener]))
     tasks = [serving, asyncio.create_task(proxy.run()), asyncio.create_task(stop.wait())]
@@ -327,7 +344,10 @@ def _open_queue(directory: Path) -> Iterator[Queue]:
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise HostError(f"{directory}: {error.strerror}; choose another --dir") from error
+        raise HostError(
+            f"cannot create the directory {directory}: {error.strerror}. Choose another "
+            "directory with --dir"
+        ) from error
     with contextlib.closing(Queue(directory / "queue.db")) as queue:
         yield queue
 
@@ -338,5 +358,6 @@ def _listen(port: int) -> socket.socket:
     except OSError as error:
         reason = os.strerror(error.errno or 0)
         raise HostError(
-            f"port {port}: {reason}; choose another one with --port, or 0 for any"
+            f"cannot listen on port {port}: {reason}. Choose another port with --port, or "
+            "use --port 0 for any free port"
         ) from error

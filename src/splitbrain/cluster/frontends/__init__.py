@@ -1,17 +1,17 @@
-"""MySQL's and MongoDB's protocols in front of minitikv, over one set of tables.
+"""MySQL and MongoDB front ends for minitikv, which share one set of tables.
 
-Each module imports only those below it::
+Each module imports only those listed below it::
 
-    serving         what ``splitbrain up`` starts, and where it may listen
-    mysql           MySQL's protocol: logins, commands and responses
-    mysql_packets   MySQL's packets; pure
-    mongo           MongoDB's protocol: connections, logins and dispatch
-    mongo_sessions  MongoDB's transactions and retryable writes
-    collections     MongoDB's commands about documents
-    mongo_fields    the allowlist of MongoDB's commands and their fields; pure
-    documents       queries on documents in memory, and documents as rows; pure
-    messages        MongoDB's messages and its login; pure
-    sql, mql        the supported subsets of SQL and of MongoDB's query language
-    tables          the stored format of rows and documents, and the transactions of a session
-    sockets         accepting connections, and TLS
+    serving         starts the front ends for ``splitbrain up`` and checks their addresses
+    mysql           the MySQL protocol: authentication, commands and responses
+    mysql_packets   MySQL packet encoding (no I/O)
+    mongo           the MongoDB protocol: connections, authentication and dispatch
+    mongo_sessions  MongoDB transactions and retryable writes
+    collections     MongoDB's document and collection commands
+    mongo_fields    the allowlist of MongoDB commands and their fields (no I/O)
+    documents       in-memory document queries, and conversion to and from rows (no I/O)
+    messages        MongoDB message encoding and authentication (no I/O)
+    sql, mql        the supported subsets of SQL and of the MongoDB query language
+    tables          the storage format of rows and documents, and session transactions
+    sockets         accepts connections, with optional TLS
 """

@@ -1,4 +1,4 @@
-"""MongoDB's commands about documents and collections, over the tables of one transaction."""
+"""MongoDB's document and collection commands, which run on the tables of one transaction."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any, Final, TypeAlias
 import bson
 
 from splitbrain.cluster.frontends.documents import (
-    chosen,
     document_of,
     equal_ids,
     key_of,
     keys_of,
     row_of,
+    run_query,
     with_id,
 )
 from splitbrain.cluster.frontends.mongo_fields import WRITES, Command
@@ -50,7 +50,7 @@ _NAMESPACE_EXISTS, _DUPLICATE, _DATABASE_DIFFERS_IN_CASE = 48, 11000, 13297
 async def _matching_documents(
     name: Name, tables: Tables, query: Document, *, lock: bool = False, limit: int = 0
 ) -> dict[bytes, Document]:
-    """Documents that a query finds, by key; with ``lock`` they are locked, and compared again."""
+    """Return the matching documents by key. With ``lock``, lock them and match them again."""
     matches = compile_query(query)
     table = await tables.table(name)
     if table is None:
@@ -89,7 +89,7 @@ def _collection_name(command: Command) -> Name:
 def _cursor(
     command: Command, tables: Tables, documents: Sequence[Document], collection: str = ""
 ) -> Reply:
-    """A cursor that has all documents in its first batch."""
+    """Build a cursor that returns all documents in its first batch."""
     sizes = [len(bson.encode(document)) for document in documents]
     size_max = DOCUMENT_BYTES_MAX if command.get("singleBatch") else _REPLY_BYTES_MAX
     if sum(sizes) > size_max:
@@ -117,7 +117,9 @@ async def _find(command: Command, tables: Tables, _in_transaction: bool) -> Repl
     documents_needed = 0 if sort or not limit else skip + limit
     documents = await _documents(command, tables, query, documents_needed)
     projection = command.get("projection")
-    documents = chosen(documents, {}, projection=projection, sort=sort, skip=skip, limit=limit)
+    documents = run_query(
+        documents, {}, projection=projection, sort=sort, skip=skip, limit=limit
+    )
     if command.get("singleBatch"):
         documents = documents[: int(command.get("batchSize", _FIRST_BATCH))]
     return _cursor(command, tables, documents)
@@ -138,8 +140,8 @@ async def _list_collections(command: Command, tables: Tables, _in_transaction: b
     query = command.get("filter", {})
     entries = [_catalog_entry(table) for table in await tables.tables_of(command["$db"])]
     if command.get("nameOnly"):
-        entries = chosen(entries, {}, projection={"name": 1, "type": 1})
-    return _cursor(command, tables, chosen(entries, query), "$cmd.listCollections")
+        entries = run_query(entries, {}, projection={"name": 1, "type": 1})
+    return _cursor(command, tables, run_query(entries, query), "$cmd.listCollections")
 
 
 def _catalog_entry(table: Table) -> Document:
@@ -156,8 +158,8 @@ def _catalog_entry(table: Table) -> Document:
 async def _list_databases(command: Command, tables: Tables, _in_transaction: bool) -> Reply:
     query = command.get("filter", {})
     if set(query) - {"name"}:
-        raise Unsupported("a filter of listDatabases on anything except 'name'")
-    entries = chosen(({"name": name} for name in await tables.databases()), query)
+        raise Unsupported("a listDatabases filter on any field other than 'name'")
+    entries = run_query(({"name": name} for name in await tables.databases()), query)
     if command.get("nameOnly"):
         return {"databases": entries}
     zero = bson.Int64(0)
@@ -183,8 +185,8 @@ async def _create_collection(name: Name, tables: Tables) -> Table:
     for database in () if name[0] in databases else databases:
         if database.encode().lower() == name[0].encode().lower():
             raise Unsupported(
-                f"a database {name[0]!r} next to {database!r}",
-                "names must differ in more than case",
+                f"creating the database {name[0]!r} when {database!r} exists",
+                "database names must differ by more than case",
                 _DATABASE_DIFFERS_IN_CASE,
             )
     return await tables.create(name, ("_id",))
@@ -195,7 +197,7 @@ _Change: TypeAlias = Callable[[Command, Tables, Document], Awaitable[Reply]]
 
 
 async def _write(command: Command, tables: Tables, in_transaction: bool) -> Reply:
-    """Apply the items of a write, each of which succeeds or fails by itself."""
+    """Apply the items of a write command, each of which succeeds or fails independently."""
     name = next(iter(command))
     counts = {"n": 0, "nModified": 0} if name == "update" else {"n": 0}
     upserted, errors = [], []
@@ -213,7 +215,7 @@ async def _write(command: Command, tables: Tables, in_transaction: bool) -> Repl
             counts = {field: count + result[field] for field, count in counts.items()}
             if "_id" in result:
                 upserted.append({"index": index, "_id": result["_id"]})
-        # As in MongoDB, an update that fails at one document keeps its earlier changes.
+        # As in MongoDB, an update that fails on one document keeps its earlier changes.
         await tables.flush()
         if errors and (in_transaction or command.get("ordered", True)):
             break
@@ -245,7 +247,7 @@ async def _insert(command: Command, tables: Tables, document: Document) -> Reply
 
 def _check_retryable(command: Command, *, is_multi: bool) -> None:
     if is_multi and "txnNumber" in command and "autocommit" not in command:
-        raise MongoError(INVALID_OPTIONS, "a retryable write cannot change several documents")
+        raise MongoError(INVALID_OPTIONS, "a retryable write cannot modify multiple documents")
 
 
 async def _update(command: Command, tables: Tables, item: Document) -> Reply:
@@ -255,7 +257,7 @@ async def _update(command: Command, tables: Tables, item: Document) -> Reply:
         await _create_collection(name, tables)
     update = Update(item["u"], query)
     if is_multi and update.is_replacement:
-        raise MongoError(FAILED_TO_PARSE, "a replacement cannot have multi: true")
+        raise MongoError(FAILED_TO_PARSE, "a replacement update cannot use multi: true")
     compile_query(query, allow_expr=not item.get("upsert"))
     documents = await _matching_documents(
         name, tables, query, lock=True, limit=int(not is_multi)
@@ -298,4 +300,4 @@ COMMANDS: Final[Mapping[str, Callable[[Command, Tables, bool], Awaitable[Reply]]
     "listCollections": _list_collections,
     "listDatabases": _list_databases,
 }
-"""By name; each takes a validated command, the tables, and whether it is part of a transaction."""
+"""Handlers by name. Each takes a validated command, the tables and an in-transaction flag."""

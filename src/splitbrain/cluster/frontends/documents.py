@@ -1,7 +1,7 @@
-"""MongoDB's queries on documents in memory, and documents as rows.
+"""Runs MongoDB queries on in-memory documents, and converts between documents and rows.
 
-An SQL table is also a collection.  Its documents have the table's columns, and its primary key as
-``_id``: the value, or for several columns a document of them.
+Every SQL table is also a collection. Its documents have the table's columns as fields and the
+primary key as ``_id``. A composite primary key becomes a subdocument.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from splitbrain.cluster.frontends.tables import Column, Row, Table
 # -- queries -----------------------------------------------------------------------------------
 
 
-def chosen(
+def run_query(
     documents: Iterable[Document],
     query: Document,
     *,
@@ -47,13 +47,13 @@ def chosen(
     skip: int = 0,
     limit: int = 0,
 ) -> list[Document]:
-    """The documents that a query finds.
+    """Return the documents that match a query, after sorting, paging and projection.
 
-    >>> chosen([{"_id": 1, "a": 5}, {"_id": 2, "a": 7}], {"a": {"$gt": 5}}, projection={"_id": 0})
+    >>> run_query([{"_id": 1, "a": 5}, {"_id": 2, "a": 7}], {"a": {"$gt": 5}}, projection={"_id": 0})
     [{'a': 7}]
 
     Raises:
-        MongoError: the query is invalid, or not supported.
+        MongoError: the query is invalid or not supported.
     """
     matches = [*filter(compile_query(query), documents)]
     if sort:
@@ -65,17 +65,17 @@ def chosen(
 
 
 def ordered(document: Document) -> Document:
-    """The document with ``_id`` as its first field."""
+    """Return the document with ``_id`` as its first field."""
     return {"_id": document["_id"], **document} if "_id" in document else document
 
 
 def with_id(document: Document) -> Document:
-    """The document with ``_id`` as its first field; a new ObjectId if it has none."""
+    """Return the document with ``_id`` first, generating an ObjectId if it has none."""
     return ordered(document) if "_id" in document else {"_id": bson.ObjectId(), **document}
 
 
 def equal_ids(query: Document) -> list[Any] | None:
-    """The values of ``_id`` that a valid query allows; None: any."""
+    """Return the ``_id`` values that a valid query allows, or None if it allows any."""
     for name, operator, operand in conjuncts(query):
         if name == "_id" and operator in ("$eq", "$in"):
             values = operand if operator == "$in" else [operand]
@@ -107,11 +107,11 @@ def document_of(table: Table, row: Row) -> Document:
 
 
 def row_of(table: Table, document: Document, previous: Document | None = None) -> Row:
-    """The document as a row; values that are unchanged since ``previous`` are not checked again.
+    """Convert a document to a row. Values unchanged since ``previous`` are not revalidated.
 
     Raises:
-        MongoError: the document cannot be stored, or the table has no such columns.
-        SqlError: a value does not fit.
+        MongoError: the document cannot be stored, or has a field that is not a column.
+        SqlError: a value does not fit its column.
     """
     if not table.columns:
         _check_storable(document)
@@ -126,7 +126,8 @@ def row_of(table: Table, document: Document, previous: Document | None = None) -
         if name not in names and name != "_id":
             raise MongoError(
                 INVALID_DOCUMENT,
-                f"the table has no field {name!r:.60}; it has {', '.join(('_id', *names))}",
+                f"the table has no column {name!r:.60}; expected one of "
+                f"{', '.join(('_id', *names))}",
             )
     fields = {**document, **key}
     old_fields = {} if previous is None else {**previous, **key}
@@ -139,7 +140,7 @@ def row_of(table: Table, document: Document, previous: Document | None = None) -
         )
         row[column.name] = value if is_valid else _stored_value(column, value)
         if previous is None and column.name in key and not is_plain_key(column, value or ""):
-            raise Unsupported(f"the key {value!r:.60} in a column that is padded with spaces")
+            raise Unsupported(f"the key {value!r:.60} in a column with a PAD SPACE collation")
     return row
 
 
@@ -150,28 +151,32 @@ def _check_storable(document: Document) -> None:
     if len(bson.encode(document)) > DOCUMENT_BYTES_MAX:
         raise Unsupported("a document of more than 16 MiB", code=_TOO_LARGE)
     if bson.Timestamp(0, 0) in document.values():
-        raise Unsupported("an empty timestamp, which MongoDB replaces by the current time,")
+        raise Unsupported(
+            "an empty timestamp (which MongoDB would replace with the current time)"
+        )
 
 
 def _stored_value(column: Column, value: Any) -> Any:
-    """The value as SQL stores it, provided that it still equals the value that was given."""
+    """Convert a value to its SQL representation, or raise an error if that would change it."""
     if value is None or type_of(value) in _TYPES.get(column.kind, ()):
         result = stored(column, bytes(value) if isinstance(value, bytes) else value)
         if sort_key(result) == sort_key(value):
             return result
     raise MongoError(
-        INVALID_DOCUMENT, f"{column.name!r} takes {column.sql_type}, not {value!r:.60}"
+        INVALID_DOCUMENT,
+        f"invalid value {value!r:.60} for column {column.name!r}: expected {column.sql_type}",
     )
 
 
 def keys_of(table: Table, ids: Sequence[Any]) -> list[bytes]:
-    """In ascending order, the keys at which documents with these values of ``_id`` can be."""
+    """Return the sorted keys under which documents with these ``_id`` values would be stored."""
     keys = set()
     for value in ids:
         is_compound = len(table.key) > 1 and isinstance(value, dict)
         parts = [value.get(name) for name in table.key] if is_compound else [value]
         integers = map(as_integer, parts)
-        with contextlib.suppress(ValueError):  # no document has such a key
+        # The value cannot be a key, so no document matches
+        with contextlib.suppress(ValueError):
             keys.add(
                 table.start(p if n is None else n for p, n in zip(parts, integers, strict=True))
             )
@@ -179,7 +184,7 @@ def keys_of(table: Table, ids: Sequence[Any]) -> list[bytes]:
 
 
 def key_of(table: Table, values: Sequence[Any]) -> bytes:
-    """The key of the row whose primary key has these values; MongoError if it cannot have them."""
+    """Return the row key for these primary key values. Raise MongoError if they are invalid."""
     try:
         return table.start(values)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""MongoDB's messages (OP_MSG, and the older OP_QUERY), and its login, SCRAM-SHA-256 (RFC 5802).
+"""MongoDB wire messages (OP_MSG and legacy OP_QUERY) and SCRAM-SHA-256 login (RFC 5802).
 
 https://www.mongodb.com/docs/manual/reference/mongodb-wire-protocol/
 """
@@ -20,7 +20,7 @@ from pymongo.saslprep import saslprep
 
 
 HEADER: Final = 16
-MESSAGE_MOST: Final = 48_000_000
+MESSAGE_BYTES_MAX: Final = 48_000_000
 _REPLY, _QUERY, _MSG = 1, 2004, 2013
 _CHECKSUM, _MORE_TO_COME = 1, 2
 _LENIENT: Final[bson.CodecOptions[dict[str, Any]]] = bson.CodecOptions(
@@ -30,14 +30,14 @@ _LENIENT: Final[bson.CodecOptions[dict[str, Any]]] = bson.CodecOptions(
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """A command of a client.
+    """A command from a client.
 
     Attributes:
-        number: the request's id, which the reply repeats.
-        code: the opcode, which decides the form of the reply.
-        command: with the documents of its other sections.
-        wants_reply: False: a write without acknowledgement.
-        is_exact: False: decoding has altered a value, so the command must be rejected.
+        number: the request ID, which the reply echoes.
+        code: the opcode, which determines the format of the reply.
+        command: the command document, merged with the message's document sequences.
+        wants_reply: False for an unacknowledged write.
+        is_exact: False if decoding altered a value, in which case the command must be rejected.
     """
 
     number: int
@@ -48,22 +48,22 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def size_of(header: bytes) -> int:
-    """The size of a message, without its header.
+    """Return the size of the message body that follows this header.
 
     Raises:
-        ValueError: it is too large, or this is no header.
+        ValueError: the header is invalid, or the message is too large.
     """
     size = int(struct.unpack_from("<i", header)[0])
-    if not HEADER < size <= MESSAGE_MOST:
-        raise ValueError(f"a message of {size} bytes")
+    if not HEADER < size <= MESSAGE_BYTES_MAX:
+        raise ValueError(f"invalid message size of {size} bytes")
     return size - HEADER
 
 
 def request(header: bytes, body: bytes) -> Request:
-    """Read a message.
+    """Parse a message.
 
     Raises:
-        ValueError: it is malformed, or of another kind.
+        ValueError: the message is malformed or has an unsupported opcode.
     """
     _, number, _, code = struct.unpack("<iiii", header)
     try:
@@ -84,14 +84,15 @@ def request(header: bytes, body: bytes) -> Request:
                 is_exact=is_exact,
             )
     except (bson.errors.BSONError, struct.error, IndexError, RecursionError) as error:
-        raise ValueError(f"a malformed message: {error}") from None
-    raise ValueError(f"a message with the unknown code {code}")
+        raise ValueError(f"malformed message: {error}") from None
+    raise ValueError(f"unsupported opcode {code}")
 
 
 def _decode(data: bytes) -> tuple[list[dict[str, Any]], bool]:
-    """Consecutive documents, and whether encoding them gives the same bytes again.
+    """Decode consecutive documents, and return whether they re-encode to the same bytes.
 
-    PyMongo drops duplicate fields, converts deprecated types, and limits dates to the years 1 to 9999.
+    PyMongo drops duplicate fields, converts deprecated types, and clamps dates to the years 1 to
+    9999.
     """
     documents = bson.decode_all(data, _LENIENT)
     # Each document is nested, because ``encode`` moves a top-level ``_id`` to the front.
@@ -107,7 +108,7 @@ def _sections(data: bytes) -> tuple[dict[str, Any], bool]:
         kind, size = data[offset], struct.unpack_from("<i", data, offset + 1)[0]
         section = data[offset + 1 : offset + 1 + size]
         if size < 5 or len(section) < size or kind > 1:
-            raise ValueError("a malformed section")
+            raise ValueError("malformed message section")
         if kind == 0:
             [command], is_exact = _decode(section)
         else:
@@ -119,7 +120,7 @@ def _sections(data: bytes) -> tuple[dict[str, Any], bool]:
 
 
 def reply(to: Request, document: dict[str, Any]) -> bytes:
-    """The message that answers a request."""
+    """Encode the reply to a request."""
     data = bson.encode(document)
     if to.code == _QUERY:
         code, body = _REPLY, struct.pack("<iqii", 8, 0, 0, 1) + data
@@ -135,7 +136,7 @@ _ITERATIONS: Final = 15_000
 
 
 class Password:
-    """One password, as a server stores it."""
+    """The salted SCRAM credentials for a password."""
 
     def __init__(self, password: str) -> None:
         self.salt = secrets.token_bytes(28)
@@ -146,10 +147,10 @@ class Password:
 
 
 class Login:
-    """The login of one connection.
+    """The SCRAM exchange on one connection.
 
     Attributes:
-        is_proven: the client knows the password.
+        is_proven: whether the client has authenticated.
     """
 
     def __init__(self, password: Password) -> None:
@@ -159,23 +160,23 @@ class Login:
         self.is_proven = False
 
     def start(self, first: bytes) -> bytes:
-        """Answer the client's first message, ``n,,n=USER,r=NONCE``.
+        """Return the response to the client-first message, ``n,,n=USER,r=NONCE``.
 
         Raises:
-            ValueError: it is malformed.
+            ValueError: the message is malformed.
         """
         _, _, bare = first.split(b",", 2)
         self._nonce = _fields(bare)[b"r"] + secrets.token_hex(16).encode()
         salt = base64.b64encode(self._password.salt)
-        answer = b"r=%b,s=%b,i=%d" % (self._nonce, salt, _ITERATIONS)
-        self._messages = bare + b"," + answer
-        return answer
+        response = b"r=%b,s=%b,i=%d" % (self._nonce, salt, _ITERATIONS)
+        self._messages = bare + b"," + response
+        return response
 
     def finish(self, final: bytes) -> bytes:
-        """Check the proof, ``c=biws,r=NONCE,p=PROOF``; the answer proves that the server knows it, too.
+        """Verify the client's proof (``c=biws,r=NONCE,p=PROOF``) and return the server signature.
 
         Raises:
-            ValueError: the proof is wrong, or the message is malformed.
+            ValueError: the proof is incorrect, or the message is malformed.
         """
         fields, (without_proof, _, _) = _fields(final), final.rpartition(b",p=")
         messages = self._messages + b"," + without_proof
@@ -184,7 +185,7 @@ class Login:
         key = bytes(a ^ b for a, b in zip(proof, signature, strict=True))
         is_right = hmac.compare_digest(hashlib.sha256(key).digest(), self._password.stored_key)
         if not self._nonce or fields.get(b"r") != self._nonce or not is_right:
-            raise ValueError("the password is wrong")
+            raise ValueError("incorrect password")
         self.is_proven = True
         return b"v=" + base64.b64encode(_sign(self._password.server_key, messages))
 
@@ -194,5 +195,5 @@ def _sign(key: bytes, message: bytes) -> bytes:
 
 
 def _fields(message: bytes) -> dict[bytes, bytes]:
-    """The parts of ``a=1,b=2`` by name; ValueError if one has no name."""
+    """Parse ``a=1,b=2`` into a dict. Raise ValueError if a part has no name."""
     return dict(part.split(b"=", 1) for part in message.split(b","))

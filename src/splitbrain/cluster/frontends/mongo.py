@@ -1,6 +1,7 @@
-"""MongoDB's protocol in front of minitikv: connections, logins, and the dispatch of commands.
+"""The MongoDB front end: connections, authentication and command dispatch.
 
-To a driver the server is the primary of a replica set of one, because only those have transactions.
+The server presents itself as the primary of a one-member replica set, because drivers do not
+support transactions on a standalone server.
 """
 
 from __future__ import annotations
@@ -51,11 +52,11 @@ _TIME_EXPIRED, _WRITE_CONFLICT, _TOO_LARGE = 50, 112, 10334
 
 
 class MongoServer:
-    """Serves MongoDB's drivers; a session may use several of their connections.
+    """Serves MongoDB drivers. One session can span several connections.
 
     Args:
-        password: of all users; empty: none.
-        tls: clients have to use it; None: no TLS.
+        password: the password for all users (empty: no authentication).
+        tls: the TLS context that all clients must use (None: no TLS).
     """
 
     def __init__(
@@ -67,10 +68,10 @@ class MongoServer:
         self._sessions = Sessions(client)
 
     async def serve(self, connection: socket.socket) -> None:
-        """Serve one connection until it ends."""
+        """Serve one connection until it closes."""
         host, port, *_ = connection.getsockname()
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        # An unknown outcome ends the connection, too, and then the driver retries.
+        # An unknown outcome also closes the connection, which makes the driver retry.
         with contextlib.suppress(OSError, EOFError, ValueError, Undetermined):
             login = None if self._password is None else Login(self._password)
             reader, writer = await streams(connection, self._tls)
@@ -90,21 +91,21 @@ class MongoServer:
         self, request: messages.Request, address: str, login: Login | None
     ) -> Reply:
         try:
-            return {**await self._answer(request, address, login), "ok": 1.0}
+            return {**await self._handle_request(request, address, login), "ok": 1.0}
         except MongoError as error:
-            refusal = error
-        except SqlError as error:  # of a table's columns
-            refusal = MongoError(INVALID_DOCUMENT, error.message)
+            failure = error
+        except SqlError as error:  # a value does not fit an SQL column
+            failure = MongoError(INVALID_DOCUMENT, error.message)
         except MALFORMED as error:
-            refusal = MongoError(
-                BAD_VALUE, f"a field is missing, or has a wrong type: {error!r}"
+            failure = MongoError(
+                BAD_VALUE, f"a field is missing or has the wrong type: {error!r}"
             )
         except Definite as error:
-            refusal = _refusal(error, in_transaction="autocommit" in request.command)
-        reply: Reply = {"ok": 0.0, "errmsg": refusal.message, "code": refusal.code}
-        return {**reply, "errorLabels": list(refusal.labels)} if refusal.labels else reply
+            failure = _mongo_error(error, in_transaction="autocommit" in request.command)
+        reply: Reply = {"ok": 0.0, "errmsg": failure.message, "code": failure.code}
+        return {**reply, "errorLabels": list(failure.labels)} if failure.labels else reply
 
-    async def _answer(
+    async def _handle_request(
         self, request: messages.Request, address: str, login: Login | None
     ) -> Reply:
         name = next(iter(request.command), "")
@@ -114,7 +115,9 @@ class MongoServer:
             return _log_in(request.command, login)
         if login is not None and not login.is_proven:
             raise MongoError(
-                _UNAUTHORIZED, f"{name!r:.40} needs a login: give user and password"
+                _UNAUTHORIZED,
+                f"command {name!r:.40} requires authentication; connect with a user name and "
+                "password",
             )
         if not request.is_exact:
             raise Unsupported(
@@ -168,7 +171,7 @@ class MongoServer:
         transactions = Transactions(self._client)
         dropped = await transactions.run(statement)
         for table in dropped:
-            # The drop is committed, so a failure here must not report that nothing was written.
+            # The drop has committed, so a failure to purge must not be reported as a failed drop.
             with contextlib.suppress(Definite, Undetermined):
                 await purge(transactions, table)
         if name == "drop" and dropped:
@@ -177,7 +180,7 @@ class MongoServer:
 
 
 async def _check_names(command: Command, tables: Tables) -> None:
-    """Reject a name that MongoDB forbids, unless SQL or an earlier version has stored data under it."""
+    """Reject a name that MongoDB forbids, unless SQL or an older version already created it."""
     database, collection = command["$db"], collection_of(command)
     if error := name_error(database, collection):
         if collection is None:
@@ -189,7 +192,7 @@ async def _check_names(command: Command, tables: Tables) -> None:
 
 
 def _statement(command: Command, name: str) -> Statement:
-    """The command as a statement, which fails before its commit if it exceeds ``maxTimeMS``."""
+    """Wrap a command as a statement that fails before committing if it exceeds ``maxTimeMS``."""
     limit_ms = command.get("maxTimeMS")
     deadline_s = time.monotonic() + limit_ms / 1000 if limit_ms else None
 
@@ -206,28 +209,28 @@ def _statement(command: Command, name: str) -> Statement:
 
 
 def _log_in(command: Command, login: Login) -> Reply:
-    """The reply to one message of the login; some drivers end it with an empty one."""
+    """Handle one message of the SASL exchange. Some drivers finish with an empty message."""
     payload = bytes(command["payload"])
     try:
         if "saslStart" in command:
             if command["mechanism"] != _MECHANISM:
-                raise ValueError(f"the mechanism is {_MECHANISM}")
-            answer = login.start(payload)
+                raise ValueError(f"the only supported mechanism is {_MECHANISM}")
+            response = login.start(payload)
         else:
-            answer = login.finish(payload) if payload else b""
+            response = login.finish(payload) if payload else b""
     except (ValueError, KeyError) as error:
         raise MongoError(_AUTHENTICATION_FAILED, f"Authentication failed: {error}") from None
-    return {"conversationId": 1, "done": login.is_proven, "payload": answer}
+    return {"conversationId": 1, "done": login.is_proven, "payload": response}
 
 
-def _refusal(error: Definite, *, in_transaction: bool) -> MongoError:
+def _mongo_error(error: Definite, *, in_transaction: bool) -> MongoError:
     if error.code == "too-large":
         subject = "a write larger than the cluster's max-entry-bytes"
         return Unsupported(subject, "nothing was written", _TOO_LARGE)
     is_conflict = error.code in CONFLICTS or error.code == "lock-timeout"
     return MongoError(
         _WRITE_CONFLICT if is_conflict else _HOST_UNREACHABLE,
-        f"{error.code}: nothing was written, repeat it",
+        f"{error.code}: nothing was written; retry the operation",
         TRANSIENT if in_transaction else "RetryableWriteError",
     )
 
@@ -243,7 +246,7 @@ def _hello(address: str) -> Reply:
         "primary": address,
         "me": address,
         "maxBsonObjectSize": DOCUMENT_BYTES_MAX,
-        "maxMessageSizeBytes": messages.MESSAGE_MOST,
+        "maxMessageSizeBytes": messages.MESSAGE_BYTES_MAX,
         "maxWriteBatchSize": WRITE_BATCH_MAX,
         "localTime": datetime.now(UTC),
         "logicalSessionTimeoutMinutes": IDLE_MINUTES_MAX,

@@ -1,4 +1,4 @@
-"""The allowlist of MongoDB's commands, their fields, and the values of those fields."""
+"""The allowlist of MongoDB commands, their fields and the permitted values."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Command: TypeAlias = Mapping[str, Any]
 
 WRITE_BATCH_MAX: Final = 10_000
 WRITES: Final = {"insert": "documents", "update": "updates", "delete": "deletes"}
-"""The commands that write documents, and the field with their items."""
+"""Maps each write command to the field that holds its items."""
 
 _DEPTH_MAX: Final = 190
 _DATABASE_BYTES_MAX: Final = 63
@@ -31,11 +31,12 @@ _UNAUTHORIZED, _COMMAND_NOT_FOUND, _NOT_IN_TRANSACTION, _UNKNOWN_FIELD = 13, 59,
 
 
 class _Rule(NamedTuple):
-    """The values that a field takes.
+    """The values that a field accepts.
 
     Attributes:
-        description: empty for an unsupported option, of which only the default value is accepted.
-        accepts: may also raise a more specific error.
+        description: describes the values in error messages. It is empty for an unsupported option,
+            which accepts only its default value.
+        accepts: tests a value, and may raise a more specific error.
     """
 
     description: str
@@ -53,14 +54,16 @@ def _check(subject: str, document: Any, fields: _Fields, required: Sequence[str]
         if rule is not None and rule.accepts(value):
             continue
         if rule is not None and rule.description:
-            raise bad_operand(f"in {subject}, {name}", value, rule.description)
+            raise bad_operand(f"{name} in {subject}", value, rule.description)
         names = (
             other for other in fields if fields[other].description and other not in _COMMON
         )
-        raise not_among(f"in {subject}, the field {name!r:.40}", names, _UNKNOWN_FIELD)
+        raise not_among(f"the field {name!r:.40} in {subject}", names, _UNKNOWN_FIELD)
     for name in required:
         if name not in document:
-            raise Unsupported(f"{subject} without {name!r}", "a field is missing", BAD_VALUE)
+            raise Unsupported(
+                f"{subject} without {name!r}", "add this required field", BAD_VALUE
+            )
     return True
 
 
@@ -127,7 +130,7 @@ _WRITE_CONCERN: Final = _document(
     "writeConcern",
     {
         "w": _Rule(
-            "0, 1 or 'majority'; every write is replicated to a majority",
+            "0, 1 or 'majority' (every write is replicated to a majority)",
             lambda value: _count(2).accepts(value) or _one_of("majority").accepts(value),
         ),
         "j": _BOOLEAN,
@@ -258,16 +261,18 @@ _TRANSACTION_LEVELS: Final = _read_concern("local", "majority", "snapshot")
 
 
 def validated(command: Command) -> Command:
-    """The command in plain values, after checking its fields; queries and updates are checked later.
+    """Check a command's fields and return it with plain values.
+
+    Queries and updates are checked later, when they are compiled.
 
     Raises:
-        MongoError: it is invalid or not supported.
+        MongoError: the command is invalid or not supported.
     """
     name = next(iter(command), "")
     if name not in _COMMANDS:
         raise MongoError(
             _COMMAND_NOT_FOUND,
-            f"no such command: {name!r:.60}; there are {', '.join(_COMMANDS)}",
+            f"no such command: {name!r:.60}; the supported commands are {', '.join(_COMMANDS)}",
         )
     if depth_of(command) > _DEPTH_MAX:
         raise Unsupported(f"a command with more than {_DEPTH_MAX} levels of nesting")
@@ -302,13 +307,13 @@ def _check_namespace(command: Command, name: str) -> None:
 
 
 def collection_of(command: Command) -> str | None:
-    """The collection of a validated command; None if it is about a whole database."""
+    """Return a validated command's collection, or None if it applies to a whole database."""
     name = next(iter(command))
     return command[name] if _COMMANDS[name][name] is _COLLECTION else None
 
 
 def name_error(database: str, collection: str | None) -> Unsupported | None:
-    """The rejection of a name that MongoDB forbids or reserves, if it is one."""
+    """Return an error if MongoDB forbids or reserves the name, and otherwise None."""
     if (
         not re.fullmatch(r'[^/\\. "$\0]+', database)
         or len(database.encode()) > _DATABASE_BYTES_MAX
@@ -316,14 +321,15 @@ def name_error(database: str, collection: str | None) -> Unsupported | None:
     ):
         return Unsupported(
             f"the database name {database!r:.80}",
-            f'use up to {_DATABASE_BYTES_MAX} bytes without spaces or /\\."$, and not config or local',
+            f"use a name of at most {_DATABASE_BYTES_MAX} bytes, other than config or local, "
+            'without spaces or any of /\\."$',
         )
     if collection is None:
         return None
     if not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
         return Unsupported(
             f"the collection name {collection!r:.80}",
-            "use a name without $ that does not begin with '.' or 'system.'",
+            "use a name that does not contain $ and does not begin with '.' or 'system.'",
         )
     if len(f"{database}.{collection}".encode()) > _NAMESPACE_BYTES_MAX:
         return Unsupported(f"a namespace of more than {_NAMESPACE_BYTES_MAX} bytes")
@@ -345,7 +351,9 @@ def _check_in_transaction(command: Command, name: str) -> None:
         raise MongoError(_NOT_IN_TRANSACTION, f"{name} is not supported in a transaction")
     if "writeConcern" in command and name not in _ENDS:
         raise Unsupported(
-            "a write concern inside a transaction", "give it to the commit", INVALID_OPTIONS
+            "a write concern inside a transaction",
+            "set it on the transaction instead",
+            INVALID_OPTIONS,
         )
     if "readConcern" in command and "startTransaction" not in command:
         raise Unsupported(

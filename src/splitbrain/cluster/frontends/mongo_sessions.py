@@ -1,9 +1,9 @@
-"""The sessions of MongoDB's drivers: transactions and retryable writes.
+"""MongoDB sessions: transactions and retryable writes.
 
-**Exactly once.**  A driver retries a write or a commit that got no response, with the same transaction
-number in its session.  That number is therefore written in the same transaction.  If it is stored, the
-first attempt has succeeded.  If not, writing it keeps the first attempt from succeeding later, because
-both write the same key.
+**Exactly once.** When a write or commit gets no response, a driver retries it with the same session
+and transaction number. The server therefore stores that number in the same transaction as the
+write. If a retry finds the number, the first attempt succeeded. If not, the retry writes the
+number, which prevents the first attempt from committing later because both write the same key.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ IDLE_MINUTES_MAX: Final = 30
 """How long an unused session is kept in memory."""
 
 _LIFETIME_S: Final = 60.0
-"""How long a transaction may last, because its driver may have died."""
+"""The time limit for a transaction, in case its driver has crashed."""
 _NUMBER_IN_USE, _TOO_OLD, _NO_SUCH_TRANSACTION, _COMMITTED = 117, 225, 251, 256
 
 
@@ -41,8 +41,8 @@ class _Session:
     """The latest transaction or retryable write of a session.
 
     Attributes:
-        state: ``write`` is a retryable write, and ``unknown`` a commit without a result.
-        lock: commands of one session run one at a time, even on different connections.
+        state: ``write`` means a retryable write, and ``unknown`` a commit with an unknown outcome.
+        lock: serializes the session's commands, even across connections.
     """
 
     def __init__(self, client: Client) -> None:
@@ -68,7 +68,7 @@ class _Session:
 
 
 class Sessions:
-    """All sessions of one server; the methods take validated commands."""
+    """All sessions on one server. The methods take validated commands."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -105,7 +105,7 @@ class Sessions:
         return reply
 
     async def run_once(self, command: Command, statement: Statement) -> Reply:
-        """Run a retryable write, or return the reply of the attempt that succeeded."""
+        """Run a retryable write, or return the stored reply if an earlier attempt succeeded."""
         session_id, name = command["lsid"]["id"], next(iter(command))
         write = encoded([command["$db"], name, command[name], command[WRITES[name]]])
         digest = hashlib.sha256(write).digest()[:8]
@@ -128,7 +128,7 @@ class Sessions:
             return await self.run_alone(command, run)
 
     async def run_in_transaction(self, command: Command, statement: Statement) -> Reply:
-        """Run a command of a transaction; any error aborts the transaction."""
+        """Run a command within a transaction. Any error aborts the transaction."""
         name = next(iter(command))
         async with self._checked_out(command) as (session, number):
             if "startTransaction" in command:
@@ -159,7 +159,7 @@ class Sessions:
             await session.abort()
 
     async def commit(self, command: Command) -> None:
-        """Commit a transaction, or find out whether an earlier attempt has committed it."""
+        """Commit a transaction, or determine whether an earlier attempt committed it."""
 
         async def record_commit(tables: Tables) -> None:
             if (await _last_write(tables, command)).get("number") == number:
@@ -184,7 +184,7 @@ class Sessions:
             session.number, session.state = number, "committed"
 
     async def _find_commit(self, command: Command) -> None:
-        """Return if the transaction was committed; otherwise make sure that it never will be."""
+        """Return if the transaction committed. Otherwise prevent it from committing and raise."""
         number = command["txnNumber"]
 
         async def decide(tables: Tables) -> bool:
@@ -198,7 +198,7 @@ class Sessions:
             raise _no_such_transaction(number)
 
     async def end(self, session_ids: Sequence[bytes]) -> None:
-        """Abort the transactions of these sessions, and remove their stored notes."""
+        """Abort these sessions' transactions and delete their last-write records."""
 
         async def forget(tables: Tables) -> None:
             for session_id in session_ids:
@@ -213,7 +213,7 @@ class Sessions:
 
 
 async def _last_write(tables: Tables, command: Command) -> Row:
-    """Lock and return the session's stored note, which must not be newer than the command."""
+    """Lock and return the session's last-write record, which must not be newer than the command."""
     note = await tables.last_write(command["lsid"]["id"])
     _check_not_older(command["txnNumber"], note.get("number", -1))
     return note
@@ -226,7 +226,8 @@ def _api_fields(command: Command) -> Command:
 def _check_not_older(number: int, latest: int) -> None:
     if number < latest:
         raise MongoError(
-            _TOO_OLD, f"txnNumber {number} is too old, because the session has used {latest}"
+            _TOO_OLD,
+            f"txnNumber {number} is too old, because the session has already used {latest}",
         )
 
 

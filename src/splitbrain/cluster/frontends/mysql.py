@@ -1,13 +1,13 @@
-"""MySQL's protocol in front of minitikv: logins, sessions and answers.
+"""The MySQL front end: authentication, sessions and responses.
 
-The package mysql-mimic speaks this protocol, too.  But it keeps a connection whose login it has
-refused, puts the values of prepared statements into the text without escaping them, and cannot send
-the error numbers of conflicts, nor how many rows a statement has changed.  So ``mysql_packets`` has
-the few packets that are needed, and sqlglot parses the SQL.
+The mysql-mimic package also implements this protocol, but is not suitable. It keeps a connection
+open after rejecting its login, substitutes the parameters of prepared statements without escaping
+them, and cannot send conflict error numbers or affected-row counts. Instead, ``mysql_packets``
+implements the few packets that are needed, and sqlglot parses the SQL.
 
-**The outcome of a transaction.**  After error 1213 (a conflict) and 1205 (no store answered in time) it
-was certainly rolled back.  If its outcome is unknown, the connection is closed without an answer, as
-MySQL's clients expect.
+**Transaction outcomes.** After error 1213 (a conflict) or 1205 (no store responded in time), the
+transaction was definitely rolled back. If the outcome is unknown, the server closes the connection
+without a response, as MySQL clients expect.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from splitbrain.cluster.frontends.sql.errors import (
     MALFORMED,
     SUPPORTED,
     SqlError,
-    of_refusal,
+    rollback_error,
     unsupported,
 )
 from splitbrain.cluster.frontends.sql.scope import Result
@@ -47,26 +47,26 @@ _PACKET_BYTES_MAX: Final = 2**24 - 1
 _STATEMENTS_MAX: Final = 10_000
 _RESET_CONNECTION: Final = 31
 
-# sqlglot warns about statements that are refused below.
+# sqlglot logs warnings for statements that this front end rejects anyway.
 logging.getLogger("sqlglot").setLevel(logging.ERROR)
 
 
 class _ConnectionLost(Exception):
-    """The connection ends without an answer."""
+    """Closes the connection without a response."""
 
 
 _CONNECTION_ERRORS: Final = (_ConnectionLost, OSError, EOFError, TimeoutError, SqlError)
-"""How a connection ends without COM_QUIT; SqlError only before the login."""
+"""The exceptions that end a connection without COM_QUIT. SqlError does so only before login."""
 
 
 class MySqlConnection:
     """One client's connection.
 
     Args:
-        client: of the cluster; shared by all connections.
-        password: of all users; empty: none.
-        tls: offered to clients.
-        needs_tls: refuse a login without it.
+        client: the cluster client, shared by all connections.
+        password: the password for all users (empty: no authentication).
+        tls: the TLS context to offer to clients.
+        needs_tls: reject logins that do not use TLS.
     """
 
     def __init__(
@@ -89,7 +89,7 @@ class MySqlConnection:
         self._writer: asyncio.StreamWriter
 
     async def serve(self, connection: socket.socket) -> None:
-        """Serve the client until it disconnects; then roll back an open transaction."""
+        """Serve the client until it disconnects, then roll back any open transaction."""
         with contextlib.suppress(*_CONNECTION_ERRORS):
             try:
                 async with asyncio.timeout(_LOGIN_TIMEOUT_S):
@@ -127,7 +127,7 @@ class MySqlConnection:
         return asyncio.timeout(self._session.variables[variable])
 
     async def _drain(self) -> None:
-        """Send the buffered packets; TimeoutError if the client reads none of them for too long."""
+        """Send the buffered packets. Raise TimeoutError if the client stops reading for too long."""
         while True:
             buffered = self._writer.transport.get_write_buffer_size()
             try:
@@ -139,7 +139,7 @@ class MySqlConnection:
                     raise
 
     def _send(self, data: bytes) -> None:
-        """Buffer a packet, in several parts if it is large."""
+        """Buffer a packet, splitting it if it is too large."""
         while True:
             chunk, data = data[:_PACKET_BYTES_MAX], data[_PACKET_BYTES_MAX:]
             self._writer.write(
@@ -160,7 +160,7 @@ class MySqlConnection:
     # -- login ------------------------------------------------------------------------------
 
     async def _greet(self, connection: socket.socket) -> tuple[bytes, packets.Login]:
-        """The nonce of the greeting, and the client's answer."""
+        """Send the greeting, and return its nonce and the client's handshake response."""
         letters = string.ascii_letters + string.digits
         nonce = "".join(secrets.choice(letters) for _ in range(20)).encode()
         greeting = packets.greeting(
@@ -173,21 +173,24 @@ class MySqlConnection:
         return nonce, packets.Login.read(await exactly(connection, min(size, _LOGIN_BYTES_MAX)))
 
     async def _log_in(self, login: packets.Login, nonce: bytes) -> bool:
-        """Answer the login; return whether it was accepted."""
+        """Handle the login, and return whether it was accepted."""
         encrypted = login.starts_tls
         if encrypted:
             login = packets.Login.read(await self._receive(_LOGIN_BYTES_MAX))
         try:
             if self._needs_tls and not encrypted:
-                raise SqlError(ER.ACCESS_DENIED_ERROR, "this server takes logins over TLS only")
+                raise SqlError(
+                    ER.ACCESS_DENIED_ERROR,
+                    "this server requires TLS; reconnect with TLS enabled",
+                )
             if self._password:
                 await self._check_password(login, nonce)
             self._flags = login.flags
             self._session = Session(self._client, login.user, self._connection_id)
             if login.database:
                 await self._session.use(login.database)
-        except SqlError as refusal:
-            self._send(packets.error(refusal))
+        except SqlError as failure:
+            self._send(packets.error(failure))
             await self._writer.drain()
             return False
         self._send(packets.ok(self._status))
@@ -210,12 +213,12 @@ class MySqlConnection:
     # -- commands ---------------------------------------------------------------------------
 
     async def _command(self, data: bytes) -> bool:
-        """Carry out one command; return whether another one may follow."""
+        """Execute one command, and return whether the connection stays open."""
         command, packet = data[0] if data else -1, packets.Reader(data[1:])
         if command == COMMAND.COM_QUIT:
             return False
         try:
-            await self._answer(command, packet)
+            await self._dispatch(command, packet)
         except (SqlError, Definite, *MALFORMED) as error:
             self._session.has_warnings = True
             self._send(packets.error(_sql_error(error)))
@@ -224,7 +227,7 @@ class MySqlConnection:
         await self._drain()
         return True
 
-    async def _answer(self, command: int, packet: packets.Reader) -> None:
+    async def _dispatch(self, command: int, packet: packets.Reader) -> None:
         if command == COMMAND.COM_QUERY:
             statement = parsed(_sql(packet))
             result = Result() if statement is None else await self._session.run(statement)
@@ -245,10 +248,10 @@ class MySqlConnection:
         elif command == COMMAND.COM_STMT_CLOSE:
             self._prepared.pop(packet.number(4), None)
         else:
-            await self._answer_ok(command, packet)
+            await self._handle_simple_command(command, packet)
 
-    async def _answer_ok(self, command: int, packet: packets.Reader) -> None:
-        """Commands that are answered by OK."""
+    async def _handle_simple_command(self, command: int, packet: packets.Reader) -> None:
+        """Handle the commands whose response is an OK packet."""
         if command == COMMAND.COM_INIT_DB:
             await self._session.use(packet.take(packet.remaining).decode("utf-8", "replace"))
         elif command == COMMAND.COM_STMT_RESET:
@@ -278,20 +281,23 @@ class MySqlConnection:
             for index, (_, type_) in enumerate(result.columns)
         ]
         end = packets.end(self._status)
-        answer = [packets.length(len(names)), *map(packets.column, names, types)]
-        answer += (end, *(packets.row(row, types, binary=binary) for row in result.rows), end)
-        for packet in answer:  # only once all were built, because an error must come alone
+        response = [packets.length(len(names)), *map(packets.column, names, types)]
+        response += (end, *(packets.row(row, types, binary=binary) for row in result.rows), end)
+        # Build all packets first, so that an error never follows a partial result
+        for packet in response:
             self._send(packet)
 
     async def _prepare(self, sql: str) -> None:
         statement = parsed(sql)
         if statement is None:
             raise unsupported(
-                "preparing a statement that has only comments", "send a statement"
+                "preparing a statement that contains only comments", "send a statement"
             )
         if len(self._prepared) >= _STATEMENTS_MAX:
             raise SqlError(
-                ER.MAX_PREPARED_STMT_COUNT_REACHED, "close prepared statements first"
+                ER.MAX_PREPARED_STMT_COUNT_REACHED,
+                f"Cannot create more than {_STATEMENTS_MAX} prepared statements; close some "
+                "first",
             )
         columns = await self._session.describe(statement)
         parameters = [("?", ANY)] * len(statement.parameters)
@@ -319,7 +325,7 @@ class MySqlConnection:
 
 
 def _sql(packet: packets.Reader) -> str:
-    """The text of a statement.  Bytes that are not UTF-8 are kept, because they may be values."""
+    """Decode a statement, preserving invalid UTF-8 because it may be part of a binary literal."""
     return packet.take(packet.remaining).decode("utf-8", "surrogateescape")
 
 
@@ -327,7 +333,7 @@ def _sql_error(error: BaseException) -> SqlError:
     if isinstance(error, SqlError):
         return error
     if isinstance(error, Definite):
-        return of_refusal(error)
+        return rollback_error(error)
     if isinstance(error, RecursionError):
-        return unsupported("a statement that is nested this deeply", "simplify it")
+        return unsupported("such a deeply nested statement", "simplify it")
     return SqlError(ER.UNKNOWN_ERROR, f"The statement could not be executed: {error!r:.200}")

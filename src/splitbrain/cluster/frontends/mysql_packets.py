@@ -1,4 +1,4 @@
-"""MySQL's packets as a server reads and writes them; numbers and flags are those of PyMySQL.
+"""Server-side encoding and decoding of MySQL packets, using PyMySQL's constants.
 
 https://dev.mysql.com/doc/dev/mysql-server/latest/PAGE_PROTOCOL.html
 """
@@ -48,7 +48,7 @@ _UTF8: Final = 45
 _BINARY: Final = 63
 _NUMBER_WIDTH: Final = 80
 _LENGTH_SIZES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
-"""The size of a length-encoded integer, by the byte before it."""
+"""The size of a length-encoded integer, by its prefix byte."""
 _STRUCT_FORMATS: Final = {
     FIELD_TYPE.TINY: "b",
     FIELD_TYPE.SHORT: "h",
@@ -75,7 +75,7 @@ _FIELD_TYPES: Final = {
 
 
 class Reader:
-    """Reads the fields of a packet; SqlError if it is too short."""
+    """Reads the fields of a packet, and raises SqlError if the packet is too short."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -87,7 +87,7 @@ class Reader:
 
     def take(self, count: int) -> bytes:
         if count > self.remaining:
-            raise SqlError(ER.HANDSHAKE_ERROR, "a packet is too short")
+            raise SqlError(ER.HANDSHAKE_ERROR, "the packet is too short")
         self._position += count
         return self._data[self._position - count : self._position]
 
@@ -105,7 +105,7 @@ class Reader:
         return self.take(self.length())
 
     def text(self) -> str:
-        """Text up to a zero byte, or to the end."""
+        """Read a null-terminated string, or the rest of the packet if there is no terminator."""
         end = self._data.find(b"\0", self._position)
         data = self.take((len(self._data) if end < 0 else end) - self._position)
         if end >= 0:
@@ -119,7 +119,7 @@ def length(value: int) -> bytes:
     for first, size in _LENGTH_SIZES.items():
         if value < 256**size:
             return bytes([first]) + value.to_bytes(size, "little")
-    raise AssertionError(f"{value} does not fit")
+    raise AssertionError(f"{value} is too large for a length-encoded integer")
 
 
 def sized(data: bytes) -> bytes:
@@ -130,11 +130,11 @@ def sized(data: bytes) -> bytes:
 
 
 class Login(msgspec.Struct, frozen=True, kw_only=True):
-    """The client's answer to the greeting.
+    """The client's handshake response.
 
     Attributes:
-        starts_tls: it only requests TLS, and sends the rest after the handshake.
-        proof: shows that the client knows the password, see ``proves``.
+        starts_tls: this is only a TLS request. The full response follows the TLS handshake.
+        proof: the scrambled password (see ``proves``).
     """
 
     flags: int
@@ -149,7 +149,7 @@ class Login(msgspec.Struct, frozen=True, kw_only=True):
         packet = Reader(data)
         flags = packet.number(4)
         if not flags & CLIENT.PROTOCOL_41:
-            raise SqlError(ER.HANDSHAKE_ERROR, "the client is older than MySQL 4.1")
+            raise SqlError(ER.HANDSHAKE_ERROR, "clients older than MySQL 4.1 are not supported")
         packet.take(28)
         if flags & CLIENT.SSL and not packet.remaining:
             return cls(flags=flags, starts_tls=True)
@@ -166,7 +166,7 @@ class Login(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def greeting(version: str, number: int, nonce: bytes, status: int, *, tls: bool) -> bytes:
-    """The first packet of a connection; the nonce has 20 bytes, none of them 0."""
+    """Build the initial handshake packet. The nonce must be 20 nonzero bytes."""
     flags = CAPABILITIES | (CLIENT.SSL if tls else 0)
     return b"".join(
         (
@@ -181,16 +181,16 @@ def greeting(version: str, number: int, nonce: bytes, status: int, *, tls: bool)
 
 
 def switch(nonce: bytes) -> bytes:
-    """Ask a client that uses another authentication plugin to switch to ours."""
+    """Build a request for the client to switch to this server's authentication plugin."""
     return b"\xfe" + PLUGIN.encode() + b"\0" + nonce + b"\0"
 
 
 FAST_LOGIN: Final = b"\x01\x03"
-"""The proof was right; no need to send the password."""
+"""Reports that fast authentication succeeded, so the client need not send the password."""
 
 
 def proves(password: str, nonce: bytes, proof: bytes) -> bool:
-    """Whether the client knows the password."""
+    """Return whether ``proof`` is the correct scramble of the password."""
     password_hash = hashlib.sha256(password.encode()).digest()
     mask = hashlib.sha256(hashlib.sha256(password_hash).digest() + nonce).digest()
     return hmac.compare_digest(
@@ -198,7 +198,7 @@ def proves(password: str, nonce: bytes, proof: bytes) -> bool:
     )
 
 
-# -- answers ---------------------------------------------------------------------------------
+# -- responses -------------------------------------------------------------------------------
 
 
 def ok(status: int, changed: int = 0) -> bytes:
@@ -206,17 +206,17 @@ def ok(status: int, changed: int = 0) -> bytes:
 
 
 def end(status: int) -> bytes:
-    """The packet after the columns, and after the rows."""
+    """Build the EOF packet that follows the column definitions and the rows."""
     return b"\xfe" + struct.pack("<HH", 0, status)
 
 
-def error(refusal: SqlError) -> bytes:
-    message = " ".join(refusal.message.split()).encode("utf-8", "replace")
-    return b"\xff" + struct.pack("<H", refusal.number) + f"#{refusal.state}".encode() + message
+def error(failure: SqlError) -> bytes:
+    message = " ".join(failure.message.split()).encode("utf-8", "replace")
+    return b"\xff" + struct.pack("<H", failure.number) + f"#{failure.state}".encode() + message
 
 
 def resolved(type_: Type, values: Iterable[Any]) -> Type:
-    """The type of a result column; that of a document's field depends on its values."""
+    """Return a result column's type. For a document field, infer it from the values."""
     if type_.kind != "any":
         return type_
     kinds = {type(value) for value in values if value is not None}
@@ -232,7 +232,7 @@ def field_type_of(type_: Type) -> int:
 
 
 def column(name: str, type_: Type, field_type: int | None = None) -> bytes:
-    """The definition of a column of a result; by default, ``field_type`` follows from the type."""
+    """Build a result column's definition. By default, ``field_type`` is derived from the type."""
     is_text = type_.kind in ("text", "any")
     names = (b"def", b"", b"", b"", name.encode("utf-8", "replace"), b"")
     details = struct.pack(
@@ -247,7 +247,7 @@ def column(name: str, type_: Type, field_type: int | None = None) -> bytes:
 
 
 def row(values: Sequence[Any], types: Sequence[Type], *, binary: bool) -> bytes:
-    """One row: as text, or for a prepared statement in binary form."""
+    """Encode a row in the text protocol, or in the binary protocol for prepared statements."""
     pairs = zip(values, types, strict=True)
     if not binary:
         return b"".join(
@@ -266,20 +266,20 @@ def row(values: Sequence[Any], types: Sequence[Type], *, binary: bool) -> bytes:
 
 
 def binary_row(fields: Sequence[bytes | None]) -> bytes:
-    """A row of encoded values; None is NULL."""
+    """Build a binary row from encoded values, with None for NULL."""
     nulls = sum(1 << (index + 2) for index, field in enumerate(fields) if field is None)
     bitmap = nulls.to_bytes((len(fields) + 9) // 8, "little")
     return b"\0" + bitmap + b"".join(filter(None, fields))
 
 
 def packed(value: Any, field_type: int, *, unsigned: bool = False) -> bytes:
-    """A number in binary form; empty if values of this type are sent as text."""
+    """Encode a number in binary form. Return empty bytes for types that are sent as text."""
     form = _struct_format(field_type, unsigned=unsigned)
     return struct.pack(f"<{form}", value) if form else b""
 
 
 def _struct_format(field_type: int, *, unsigned: bool) -> str:
-    """The format of a number; empty for other types."""
+    """Return the ``struct`` format of a numeric type, or an empty string for other types."""
     form = _STRUCT_FORMATS.get(field_type, "")
     return form.upper() if unsigned and form not in "fd" else form
 
@@ -288,12 +288,12 @@ def _struct_format(field_type: int, *, unsigned: bool) -> str:
 
 
 class Prepared(msgspec.Struct, kw_only=True):
-    """A prepared statement of one session.
+    """A prepared statement in one session.
 
     Attributes:
-        database: the one that was selected when the statement was prepared.
-        types: those of its parameters, as the client last sent them.
-        long_data: values that came in pieces, by position.
+        database: the default database when the statement was prepared.
+        types: the parameter types that the client last sent.
+        long_data: parameter values that were sent in chunks, by position.
     """
 
     statement: Statement
@@ -302,14 +302,14 @@ class Prepared(msgspec.Struct, kw_only=True):
     long_data: dict[int, bytearray] = {}
 
     def add_long_data(self, index: int, data: bytes) -> None:
-        """Keep a piece of a value.  The command has no response, so ``values`` reports errors."""
+        """Append a chunk to a value. This command has no response, so ``values`` reports errors."""
         value = self.long_data.setdefault(
             min(index, len(self.statement.parameters)), bytearray()
         )
         value += data[: PACKET_BYTES_MAX + 1 - len(value)]
 
     def values(self, packet: Reader, text_type: Type) -> list[Expression]:
-        """The parameters of one execution."""
+        """Read the parameter values for one execution."""
         count = len(self.statement.parameters)
         long_data, self.long_data = self.long_data, {}
         if count in long_data or any(
@@ -327,7 +327,7 @@ class Prepared(msgspec.Struct, kw_only=True):
         if len(self.types) != count:
             raise SqlError(
                 ER.WRONG_ARGUMENTS,
-                "The statement was executed without the types of its parameters",
+                "The statement was executed without parameter types",
             )
         values = []
         for index, kind in enumerate(self.types):
@@ -341,7 +341,7 @@ class Prepared(msgspec.Struct, kw_only=True):
 
 
 def parameter(packet: Reader, kind: int, text_type: Type) -> Expression:
-    """Read a parameter that is not NULL; ``kind`` is its field type with the flag for UNSIGNED."""
+    """Read a non-NULL parameter. ``kind`` is its field type combined with the UNSIGNED flag."""
     field_type, unsigned = kind & 0xFF, bool(kind >> 15)
     if form := _struct_format(field_type, unsigned=unsigned):
         number = packet.struct(form)
@@ -366,7 +366,7 @@ def _string(data: bytes, field_type: int, text_type: Type) -> Expression:
         return constant(Type("bytes", coercibility=LITERAL), data)
     if field_type not in _TEXT_TYPES:
         raise unsupported(f"a parameter of type {field_type}", "send a number, text or bytes")
-    # Some drivers send bytes as text; the type of the column decides which they are.
+    # Some drivers send bytes as text. The column's type determines how they are interpreted.
     return constant(text_type, data.decode("utf-8", "surrogateescape"))
 
 
@@ -381,5 +381,5 @@ def _date(packet: Reader, *, has_time: bool) -> str:
 
 
 def prepared(number: int, column_count: int, parameter_count: int) -> bytes:
-    """The first packet of the response to COM_STMT_PREPARE."""
+    """Build the first packet of the response to COM_STMT_PREPARE."""
     return b"\0" + struct.pack("<IHHBH", number, column_count, parameter_count, 0, 0)

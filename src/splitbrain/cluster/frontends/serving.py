@@ -1,4 +1,4 @@
-"""The servers of ``splitbrain up --mysql PORT --mongo PORT``, and where they may listen."""
+"""Starts the front ends for ``splitbrain up --mysql PORT --mongo PORT``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from splitbrain.cluster.connection import Client, connect
-from splitbrain.cluster.frontends.sockets import Converse, listening
+from splitbrain.cluster.frontends.sockets import ConnectionHandler, listening
 from splitbrain.errors import NotInstalled, RequestError
 
 if TYPE_CHECKING:
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 
 
 PASSWORD: Final = "SPLITBRAIN_PASSWORD"  # noqa: S105 - the name of a variable
-"""The environment variable with the password of all users."""
+"""The environment variable that holds the password for all users."""
 
 
 class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Where clients of other databases are served.
+    """Addresses and security settings for the MySQL and MongoDB front ends.
 
     Attributes:
-        mysql: the port for MySQL's clients; 0: none.
-        mongo: the port for MongoDB's clients; 0: none.
-        host: the address to listen at.
-        cert, key: files for TLS; empty: no TLS.
-        password: of all users; empty: none.
+        mysql: the port for MySQL clients (0: disabled).
+        mongo: the port for MongoDB clients (0: disabled).
+        host: the address to listen on.
+        cert, key: the TLS certificate and key files (empty: no TLS).
+        password: the password for all users (empty: no authentication).
     """
 
     mysql: int = 0
@@ -48,34 +48,35 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
         return [port for port in (self.mysql, self.mongo) if port]
 
     def address(self, port: int) -> str:
-        """HOST:PORT for users; empty without a port."""
+        """Return HOST:PORT for display, or an empty string if the port is 0."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{port}" if port else ""
 
     def check(self, mode: str) -> None:
-        """Refuse options that a cluster in this mode cannot serve, before it is started.
+        """Validate the options for a cluster in this mode, before the cluster is started.
 
         Raises:
-            RequestError: the cluster has raw keys, or options contradict each other; also see ``tls``.
-            NotInstalled: a package is missing.
+            RequestError: the cluster is in raw mode, or the options conflict. See also ``tls``.
+            NotInstalled: a required package is missing.
         """
         if not self.ports:
             if self != ServerOptions(password=self.password):
                 raise RequestError(
-                    "--listen, --tls-cert and --tls-key say how --mysql and --mongo are served; give "
-                    "the port of one of these"
+                    "--listen, --tls-cert and --tls-key apply only to the MySQL and MongoDB "
+                    "front ends. Add --mysql PORT or --mongo PORT"
                 )
             return
         if self.mysql == self.mongo:
-            raise RequestError(f"--mysql and --mongo cannot share port {self.mysql}")
+            raise RequestError(f"--mysql and --mongo cannot both use port {self.mysql}")
         if mode != "txn":
             raise RequestError(
-                f"--mysql and --mongo need transactions; leave out --mode {mode}"
+                f"--mysql and --mongo require a transactional cluster. Remove --mode {mode}"
             )
         for package in ("bson", "pymysql", "sqlglot"):
             if importlib.util.find_spec(package) is None:
                 raise NotInstalled(
-                    f"the Python package {package} is missing: pip install 'splitbrain[sql]'"
+                    f"the Python package {package} is not installed. Install it with: pip "
+                    "install 'splitbrain[sql]'"
                 )
         self.tls()
 
@@ -90,15 +91,17 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
             return False
 
     def tls(self) -> ssl.SSLContext | None:
-        """TLS for clients; None without a certificate.
+        """Return the TLS context for clients, or None if there is no certificate.
 
         Raises:
-            RequestError: a file is missing, or others could connect without a password or TLS.
+            RequestError: a file cannot be loaded, or other machines could connect without a
+                password or TLS.
         """
         if not self.is_local and not (self.password and self.cert):
             raise RequestError(
-                f"--listen {self.host}: other machines could connect; give --tls-cert and --tls-key, "
-                f"and a password by the environment variable {PASSWORD}"
+                f"--listen {self.host} allows other machines to connect, which requires TLS "
+                "and a password. Pass --tls-cert and --tls-key, and set the environment "
+                f"variable {PASSWORD}"
             )
         if not self.cert:
             return None
@@ -107,7 +110,8 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
             context.load_cert_chain(self.cert, self.key or None)
         except (OSError, ssl.SSLError) as error:
             raise RequestError(
-                f"--tls-cert {self.cert}: {error.strerror or error}; give files in PEM"
+                f"cannot load --tls-cert {self.cert} and its key: {error.strerror or error}. "
+                "Both must be PEM files"
             ) from None
         return context
 
@@ -117,18 +121,19 @@ async def serving(
     options: ServerOptions,
     pd: Sequence[str],
     labels: Labels = (),
-    tell: Callable[[Rules], Awaitable[None]] | None = None,
+    send_rules: Callable[[Rules], Awaitable[None]] | None = None,
 ) -> AsyncIterator[None]:
-    """Serve clients of the cluster with these members of the placement driver, until the block ends.
+    """Run the front ends for the duration of the block.
 
     Args:
-        pd: addresses of the placement driver.
-        labels: of the stores.
-        tell: tells the placement driver which rows belong on stores with which label.
+        pd: the addresses of the cluster's placement driver.
+        labels: the labels of the cluster's stores.
+        tell: sends placement rules, which assign row ranges to store labels, to the placement
+            driver.
 
     Raises:
         RequestError: see ``ServerOptions.tls``.
-        HostError: a port is taken.
+        HostError: a port is in use.
     """
     if not options.ports:
         yield
@@ -138,7 +143,7 @@ async def serving(
         client = await stack.enter_async_context(connect(pd))
         if options.mysql:
             await stack.enter_async_context(
-                listening(options.host, options.mysql, mysql_converse(client, options, tls))
+                listening(options.host, options.mysql, mysql_handler(client, options, tls))
             )
         if options.mongo:
             from splitbrain.cluster.frontends.mongo import MongoServer
@@ -147,23 +152,23 @@ async def serving(
             await stack.enter_async_context(
                 listening(options.host, options.mongo, server.serve)
             )
-        if labels and tell is not None:
+        if labels and send_rules is not None:
             from splitbrain.cluster.frontends.tables import keep_placed
 
-            placement_task = asyncio.create_task(keep_placed(client, labels, tell))
+            placement_task = asyncio.create_task(keep_placed(client, labels, send_rules))
             stack.callback(placement_task.cancel)
         yield
 
 
-def mysql_converse(
+def mysql_handler(
     client: Client, options: ServerOptions, tls: ssl.SSLContext | None
-) -> Converse:
-    """A function that serves one of MySQL's clients."""
+) -> ConnectionHandler:
+    """Return a handler that serves one MySQL connection."""
     from splitbrain.cluster.frontends.mysql import MySqlConnection
 
-    async def converse(connection: socket.socket) -> None:
+    async def handler(connection: socket.socket) -> None:
         await MySqlConnection(
             client, password=options.password, tls=tls, needs_tls=not options.is_local
         ).serve(connection)
 
-    return converse
+    return handler

@@ -1,7 +1,8 @@
-"""Sockets of a server whose clients may request TLS after the first packets.
+"""Server sockets for protocols in which a client can upgrade to TLS after the first packets.
 
-asyncio reads everything that has arrived.  A client that requests TLS sends its first TLS message at
-once, which would then be lost.  So exactly the first packets are read directly from the socket.
+asyncio streams buffer everything that has arrived. A client that requests TLS sends its first TLS
+message immediately, and that message would be lost in the buffer. The first packets are therefore
+read directly from the socket, without reading ahead.
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from typing import Final, TypeAlias
 
 from splitbrain.errors import HostError
 
-Converse: TypeAlias = Callable[[socket.socket], Awaitable[None]]
+ConnectionHandler: TypeAlias = Callable[[socket.socket], Awaitable[None]]
 """Serves one client until it disconnects, and closes the socket."""
 
 _RETRY_S: Final = 0.1
 
 
 async def exactly(connection: socket.socket, count: int) -> bytes:
-    """Read exactly ``count`` bytes from a socket; EOFError if it ends before."""
+    """Read exactly ``count`` bytes from a socket. Raise EOFError if it closes first."""
     data = b""
     while len(data) < count:
         chunk = await asyncio.get_running_loop().sock_recv(connection, count - len(data))
@@ -36,7 +37,7 @@ async def exactly(connection: socket.socket, count: int) -> bytes:
 async def streams(
     connection: socket.socket, tls: ssl.SSLContext | None = None
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Streams for the rest of the connection, with ``tls`` after a handshake."""
+    """Wrap a socket in streams, performing a TLS handshake first if ``tls`` is given."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
@@ -45,11 +46,11 @@ async def streams(
 
 
 @contextlib.asynccontextmanager
-async def listening(host: str, port: int, converse: Converse) -> AsyncIterator[int]:
-    """Serve clients at a port (0: any free one), which is returned; at the end close all connections.
+async def listening(host: str, port: int, handler: ConnectionHandler) -> AsyncIterator[int]:
+    """Serve clients on a port (0: any free port) and yield it. Close all connections on exit.
 
     Raises:
-        HostError: the port is taken, or the address is not this machine's.
+        HostError: the port is in use, or the address does not belong to this machine.
     """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -57,9 +58,9 @@ async def listening(host: str, port: int, converse: Converse) -> AsyncIterator[i
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror
         raise HostError(
-            f"cannot listen at {host}:{port}: {reason}; choose another port or address"
+            f"cannot listen on {host}:{port}: {reason}. Choose another port or address"
         ) from None
-    conversations: set[asyncio.Task[None]] = set()
+    connection_tasks: set[asyncio.Task[None]] = set()
 
     async def accept() -> None:
         loop = asyncio.get_running_loop()
@@ -70,9 +71,9 @@ async def listening(host: str, port: int, converse: Converse) -> AsyncIterator[i
                 await asyncio.sleep(_RETRY_S)
                 continue
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            task = asyncio.ensure_future(converse(connection))
-            conversations.add(task)
-            task.add_done_callback(conversations.discard)
+            task = asyncio.ensure_future(handler(connection))
+            connection_tasks.add(task)
+            task.add_done_callback(connection_tasks.discard)
 
     with server:
         server.setblocking(False)
@@ -80,7 +81,7 @@ async def listening(host: str, port: int, converse: Converse) -> AsyncIterator[i
         try:
             yield server.getsockname()[1]
         finally:
-            tasks = (acceptor, *conversations)
+            tasks = (acceptor, *connection_tasks)
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

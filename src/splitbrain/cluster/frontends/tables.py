@@ -1,25 +1,25 @@
-r"""Rows and documents in minitikv, and their keys: one format for tables and collections.
+r"""The storage format that SQL tables and MongoDB collections share in minitikv.
 
-A row is a document of BSON with all its fields, those of the primary key too.  Format 1:
+A row is a BSON document with all its fields, including those of the primary key. Format 1:
 
     key                                                   value
-    "sb1" "d" text(database)                              its name
-    "sb1" "o" text(database)                              optional: a ``DatabaseState``
-    "sb1" "t" text(database) text(table)                  JSON of ``Table``
-    "sb1" "r" id text(database) text(table) part ...      BSON of the row; a part for each key column
-    "sb1" "s" bytes(session)                              BSON: a session's last write, see ``mongo``
+    "sb1" "d" text(database)                              the database name
+    "sb1" "o" text(database)                              a ``DatabaseState`` (optional)
+    "sb1" "t" text(database) text(table)                  the ``Table`` as JSON
+    "sb1" "r" id text(database) text(table) part ...      the row as BSON (one part per key column)
+    "sb1" "s" bytes(session)                              a session's last-write record as BSON
 
-``id`` has 8 bytes and is the start timestamp of the transaction that created the table: rows of a table
-that was dropped are never seen in the next one of that name.  ``text`` and the parts keep the order of
-their values, so that a range of keys is a range of rows:
+``id`` is the 8-byte start timestamp of the transaction that created the table, so the rows of a
+dropped table never appear in a new table with the same name. ``text`` and the key parts use
+order-preserving encodings, so a range of rows is a range of keys:
 
-    integer      10, 8 bytes, big-endian, plus 2**63
-    text         20, UTF-8 with 00 as 00 ff, 00 01
-    bytes        30, likewise
-    ObjectId     40, 12 bytes
-    datetime     50, milliseconds since 1970 as an integer
+    integer      10, then the value plus 2**63 as 8 big-endian bytes
+    text         20, then UTF-8 with 00 escaped as 00 ff, then 00 01
+    bytes        30, then the bytes, escaped and terminated like text
+    ObjectId     40, then 12 bytes
+    datetime     50, then milliseconds since 1970, encoded like an integer
 
-Another format gets another prefix, so that no version reads the rows of another one.
+A new format must use a new prefix, so that no version reads rows in another format.
 
 >>> low, high = part_of(-1), part_of(3)
 >>> low < high < part_of("") < part_of("a") < part_of("a\0b") < part_of("ab") < part_of(b"")
@@ -49,10 +49,10 @@ from splitbrain.errors import Definite, Undetermined
 
 Row: TypeAlias = Mapping[str, Any]
 Name: TypeAlias = tuple[str, str]
-"""The name of a table: its database, and its own name."""
+"""A qualified table name: (database, table)."""
 Kind: TypeAlias = Literal["integer", "double", "text", "bytes"]
 DatabaseState: TypeAlias = Literal["", "pads", "dropped"]
-"""``pads``: see ``Column``.  ``dropped`` marks the database that otherwise exists from the start."""
+"""For ``pads``, see ``Column``. ``dropped`` records that the built-in database was dropped."""
 
 _PREFIX: Final = b"sb1"
 _SIGN: Final = 2**63
@@ -64,12 +64,12 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A column of a table.
 
     Attributes:
-        length: the number in CHAR(n), VARCHAR(n), BINARY(n) or VARBINARY(n).
-        between: the least and the greatest integer.
-        default: a number, text or bytes; None if there is none, or it is NULL.
-        default_sql: how DESCRIBE shows the default, if that differs from its value.
-        is_float: values have single precision.  Older tables store FLOAT and REAL as DOUBLE.
-        pads: comparisons ignore trailing spaces, as with the collation utf8mb4_bin.
+        length: the n in CHAR(n), VARCHAR(n), BINARY(n) or VARBINARY(n).
+        between: the minimum and maximum values of an integer column.
+        default: the default number, text or bytes, or None if it is absent or NULL.
+        default_sql: how DESCRIBE displays the default, if that differs from its value.
+        is_float: whether values have single precision. Older tables store FLOAT and REAL as DOUBLE.
+        pads: whether comparisons ignore trailing spaces, as in the collation utf8mb4_bin.
     """
 
     name: str
@@ -85,12 +85,12 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A table, or a collection.
+    """A table or collection.
 
     Attributes:
-        id: see the format above.
+        id: the start timestamp of the transaction that created the table.
         key: the columns of the primary key.
-        columns: empty: it is a collection, whose documents have any fields.
+        columns: the columns, or empty for a collection, whose documents can have any fields.
     """
 
     name: Name
@@ -99,32 +99,32 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     columns: tuple[Column, ...] = ()
 
     def key_of(self, row: Row) -> bytes:
-        """The key of this row.
+        """Return the row's storage key.
 
         Raises:
-            ValueError: a field of the primary key is missing, or has a value that cannot be in it.
+            ValueError: a primary key field is missing or has an unsupported value.
         """
         return self.start(row.get(name) for name in self.key)
 
     def start(self, values: Iterable[object] = ()) -> bytes:
-        """The common prefix of the keys of rows whose primary key begins with these values."""
+        """Return the key prefix of the rows whose primary key begins with these values."""
         return _key(b"r", *self.name, id=self.id) + b"".join(map(part_of, values))
 
 
 class Span(msgspec.Struct, frozen=True):
-    """The keys of [start, end)."""
+    """The key range [start, end)."""
 
     start: bytes
     end: bytes
 
     @classmethod
     def below(cls, start: bytes) -> Span:
-        """All longer keys with this prefix."""
+        """Return the range of all keys that extend this prefix."""
         return cls(start, start + _AFTER)
 
 
 def _decode_table(data: bytes) -> Table:
-    """A stored table.  In its JSON, default values that are bytes are base64."""
+    """Decode a stored table. Its JSON encodes binary default values as base64."""
     table = msgspec.json.decode(data, type=Table)
     columns = tuple(
         msgspec.structs.replace(column, default=base64.b64decode(column.default))
@@ -135,16 +135,16 @@ def _decode_table(data: bytes) -> Table:
     return msgspec.structs.replace(table, columns=columns)
 
 
-def _key(kind: bytes, *names: str, id: int | None = None) -> bytes:  # noqa: A002 - the format's word
+def _key(kind: bytes, *names: str, id: int | None = None) -> bytes:  # noqa: A002 - the name used in the format
     number = b"" if id is None else id.to_bytes(8, "big")
     return _PREFIX + kind + number + b"".join(map(part_of, names))
 
 
 def part_of(value: object) -> bytes:
-    """One value in a key; a float without a fraction is an integer, as in MongoDB.
+    """Encode one value for a key. As in MongoDB, an integral float equals the integer.
 
     Raises:
-        ValueError: values of this type cannot be in a key.
+        ValueError: this type is not allowed in a key.
     """
     if isinstance(value, float) and value.is_integer():
         value = int(value)
@@ -160,8 +160,8 @@ def part_of(value: object) -> bytes:
         timestamp_ms = round((value.replace(tzinfo=UTC)).timestamp() * 1000)
         return b"\x50" + (timestamp_ms + _SIGN).to_bytes(8, "big")
     raise ValueError(
-        f"{value!r} cannot be in a primary key; it takes integers of 64 bits, text, bytes, ObjectId "
-        "and datetime"
+        f"{value!r} cannot be part of a primary key; expected a 64-bit integer, text, bytes, "
+        "an ObjectId or a datetime"
     )
 
 
@@ -170,13 +170,13 @@ def _escape(data: bytes) -> bytes:
 
 
 class Tables:
-    """All tables as one transaction sees them.
+    """One transaction's view of all tables.
+
+    ``put`` and ``delete`` buffer their writes until ``flush`` passes them to the transaction, so a
+    statement that fails partway changes nothing.
 
     Args:
-        locks: it is pessimistic; else a conflict shows at its commit.
-
-    ``put`` and ``delete`` buffer their writes, and ``flush`` passes them to the transaction, so that a
-    statement that fails half-way has changed nothing.
+        locks: whether the transaction is pessimistic. If not, conflicts are detected at commit.
     """
 
     def __init__(self, txn: Transaction, *, locks: bool = True) -> None:
@@ -188,7 +188,7 @@ class Tables:
     # -- tables -----------------------------------------------------------------------------
 
     async def table(self, name: Name) -> Table | None:
-        """The table of this name, or None."""
+        """Return the table with this name, or None."""
         if name not in self._tables:
             data = await self.txn.get(_key(b"t", *name))
             self._tables[name] = None if data is None else _decode_table(data)
@@ -206,12 +206,12 @@ class Tables:
         return table
 
     async def drop(self, table: Table) -> None:
-        """Remove a table; ``purge`` removes its rows."""
+        """Remove a table's definition. Use ``purge`` to remove its rows."""
         await self._lock_and_write(_key(b"t", *table.name), None)
         self._tables[table.name] = None
 
     async def purge(self, table: Table, limit: int) -> bool:
-        """Remove up to ``limit`` rows of a dropped table; return whether there may be more."""
+        """Remove up to ``limit`` rows of a dropped table, and return whether more may remain."""
         span = Span.below(table.start())
         pairs = await self.txn.scan(span.start, span.end, limit=limit)
         for key, _ in pairs:
@@ -219,14 +219,14 @@ class Tables:
         return len(pairs) == limit
 
     async def all(self) -> list[Table]:
-        """The tables of all databases."""
+        """Return the tables in all databases."""
         return await self._tables_below(_key(b"t"))
 
     async def tables_of(self, database: str) -> list[Table]:
         return await self._tables_below(_key(b"t", database))
 
     async def names(self, database: str) -> list[str]:
-        """The names of its tables, without that of the database."""
+        """Return the unqualified names of a database's tables."""
         return [table.name[1] for table in await self.tables_of(database)]
 
     async def _tables_below(self, prefix: bytes) -> list[Table]:
@@ -237,7 +237,7 @@ class Tables:
     # -- databases --------------------------------------------------------------------------
 
     async def databases(self) -> list[str]:
-        """All databases that were created, or have a table."""
+        """Return all databases that were created explicitly or contain a table."""
         span = Span.below(_key(b"d"))
         created = await self.txn.scan(span.start, span.end)
         names = {data.decode() for _, data in created}
@@ -248,7 +248,7 @@ class Tables:
         return data is not None or bool(await self.names(name))
 
     async def set_database(self, name: str, *, exists: bool) -> None:
-        """Create a database, or remove it; ``drop`` removes its tables."""
+        """Create or remove a database. Its tables must be removed separately with ``drop``."""
         await self._lock_and_write(_key(b"d", name), name.encode() if exists else None)
         await self.set_database_state(name, "")
 
@@ -261,19 +261,19 @@ class Tables:
     # -- sessions ---------------------------------------------------------------------------
 
     async def last_write(self, session: bytes) -> Row:
-        """The note that a session has stored with its last write; empty if there is none."""
+        """Lock and return a session's last-write record, which is empty if there is none."""
         key = _PREFIX + b"s" + part_of(session)
         return (await self.lock([key])).get(key, {})
 
     def note_write(self, session: bytes, note: Row | None) -> None:
-        """Store a note together with the write; None removes it."""
+        """Store a session's last-write record in this transaction, or delete it if it is None."""
         key = _PREFIX + b"s" + part_of(session)
         self._writes[key] = None if note is None else bson.encode(note)
 
     # -- rows -------------------------------------------------------------------------------
 
     async def scan(self, span: Span, limit: int) -> tuple[list[tuple[bytes, Row]], Span | None]:
-        """Up to ``limit`` rows by key, and the remaining span; None if it has no more rows."""
+        """Return up to ``limit`` rows with their keys, and the remaining span (None at the end)."""
         if span.start >= span.end:
             return [], None
         pairs = await self.txn.scan(span.start, span.end, limit=limit)
@@ -281,12 +281,12 @@ class Tables:
         return rows, Span(rows[-1][0] + b"\0", span.end) if len(rows) == limit else None
 
     async def get(self, keys: Sequence[bytes]) -> dict[bytes, Row]:
-        """The rows that exist, by key."""
+        """Return the rows that exist, by key."""
         pairs = await self.txn.batch_get(keys)
         return {key: bson.decode(pairs[key]) for key in keys if key in pairs}
 
     async def lock(self, keys: Sequence[bytes]) -> dict[bytes, Row]:
-        """The same, and lock all of these keys until the end of the transaction."""
+        """Lock the keys until the transaction ends, and return the rows that exist, by key."""
         pairs = await self._lock(keys)
         return {key: bson.decode(data) for key in keys if (data := pairs.get(key)) is not None}
 
@@ -333,7 +333,7 @@ _PURGE_BATCH: Final = 1000
 SNAPSHOT: Final = TxnOptions(
     pessimistic=True, lock_newest=False, commit_path="one-phase", limit_s=_LIMIT_S
 )
-"""Reads see the snapshot of the first statement; writes conflict with changes since then."""
+"""Reads use the first statement's snapshot, and writes conflict with any later changes."""
 SERIALIZABLE: Final = TxnOptions(
     pessimistic=True,
     lock_newest=False,
@@ -347,14 +347,14 @@ READ_COMMITTED: Final = TxnOptions(
 
 
 class Transactions:
-    """The transactions of one session; one statement at a time.
+    """Manages one session's transactions, running one statement at a time.
 
-    A transaction begins with its first statement.  If that one meets a conflict, it is retried with a
-    newer snapshot, because the client has not seen any result yet.  A later conflict ends the
-    transaction, and the client has to retry it.
+    A transaction begins with its first statement. If that statement encounters a conflict, it is
+    retried with a newer snapshot, which is safe because the client has not seen any results yet. A
+    conflict in a later statement aborts the transaction, and the client must retry it.
 
     Attributes:
-        is_open: statements belong to one transaction, until ``commit`` or ``roll_back``.
+        is_open: whether statements join one transaction until ``commit`` or ``roll_back``.
     """
 
     def __init__(self, client: Client) -> None:
@@ -364,28 +364,28 @@ class Transactions:
         self.is_open = False
 
     def begin(self, options: TxnOptions) -> None:
-        """Open a transaction, after the end of the last one."""
+        """Open a transaction. The previous one must have ended."""
         assert self._tables is None
         self._options, self.is_open = options, True
 
     async def run(self, statement: Statement[T], options: TxnOptions = SNAPSHOT) -> T:
-        """Run a statement in the open transaction, or in one of its own with these options.
+        """Run a statement in the open transaction, or else autocommit it with these options.
 
         Raises:
-            Definite: nothing was done, and an open transaction has been rolled back.
-            Undetermined: the statement had its own transaction, whose outcome is unknown.
+            Definite: the statement had no effect, and any open transaction was rolled back.
+            Undetermined: the outcome of an autocommitted statement is unknown.
         """
         if self._tables is not None:
             return await self._run_next(self._tables, statement)
         deadline_s = time.monotonic() + _RETRY_S
-        # A single statement needs no locks, unless it meets a conflict.
+        # An autocommitted statement runs optimistically, and takes locks only after a conflict.
         options = self._options if self.is_open else replace(options, pessimistic=False)
         while True:
             tables = Tables(await self._client.txn.begin(options), locks=options.pessimistic)
             try:
                 return await self._run_first(tables, statement)
-            except Definite as refusal:
-                if refusal.code not in RETRYABLE or time.monotonic() > deadline_s:
+            except Definite as failure:
+                if failure.code not in RETRYABLE or time.monotonic() > deadline_s:
                     self.is_open = False
                     raise
             options = replace(options, pessimistic=True)
@@ -396,11 +396,11 @@ class Transactions:
             result = await statement(tables)
             await tables.flush()
         except Definite:
-            # Those that wait for its locks get them before the next attempt.
+            # Let waiting transactions acquire the released locks before the next attempt.
             await txn.rollback(wait=True)
             raise
         except Exception:
-            # A refusal also depends on this snapshot, which later statements have to see, too.
+            # The error may depend on this snapshot, so later statements must use the same one.
             if self.is_open:
                 tables.discard()
                 self._tables = tables
@@ -432,7 +432,7 @@ class Transactions:
         """Commit the open transaction, if there is one.
 
         Raises:
-            Definite: it was rolled back.
+            Definite: the transaction was rolled back.
             Undetermined: the outcome is unknown.
         """
         txn = self._take_transaction()
@@ -451,7 +451,7 @@ class Transactions:
 
 
 async def purge(transactions: Transactions, table: Table) -> None:
-    """Remove the rows of a table that was dropped.  Rows that remain are never seen again."""
+    """Remove a dropped table's rows. Any rows left behind by a failure remain invisible."""
 
     async def statement(tables: Tables) -> bool:
         return await tables.purge(table, _PURGE_BATCH)
@@ -464,20 +464,20 @@ async def purge(transactions: Transactions, table: Table) -> None:
 
 
 Labels: TypeAlias = Collection[tuple[str, str]]
-"""Names and values of labels."""
+"""Store labels as (name, value) pairs."""
 Rules: TypeAlias = list[tuple[str, str, str, str]]
-"""For each range its start and end in hexadecimal, and the name and value of the label."""
+"""Placement rules as (start key in hex, end key in hex, label name, label value)."""
 
 _COLUMN: Final = "region"
 _POLL_S: Final = 2.0
-"""A new leader of the placement driver has the rules after this time at most."""
+"""The polling interval, which bounds how long a new PD leader is without the rules."""
 
 
 def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
-    """Where the rows of these tables belong.
+    """Return the placement rules for these tables.
 
-    If the primary key of a table begins with a column ``region``, the rows of each region are one range
-    of keys.  The placement driver gets the rule that this range belongs on stores with that label.
+    If a table's primary key begins with a column named ``region``, the rows for each value of that
+    column form one key range. A rule places this range on the stores whose label has that value.
     """
     return [
         (encode_key(span.start).hex(), encode_key(span.end).hex(), label, value)
@@ -489,9 +489,9 @@ def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
 
 
 async def keep_placed(
-    client: Client, labels: Labels, tell: Callable[[Rules], Awaitable[None]]
+    client: Client, labels: Labels, send_rules: Callable[[Rules], Awaitable[None]]
 ) -> None:
-    """Send the rules to the placement driver periodically, until cancelled."""
+    """Send the rules to the placement driver periodically, until canceled."""
 
     async def read(tables: Tables) -> Rules:
         return rules_of(await tables.all(), labels)
@@ -501,6 +501,6 @@ async def keep_placed(
         with contextlib.suppress(Definite, Undetermined):
             rules = await Transactions(client).run(read)
             if rules or last_rules:
-                await tell(rules)
+                await send_rules(rules)
                 last_rules = rules
         await asyncio.sleep(_POLL_S)

@@ -1,29 +1,30 @@
-"""minitikv's gRPC services and client, which speak TiKV's protocol.
+"""minitikv's gRPC services and client, which implement TiKV's protocol.
 
-    *.proto                TiKV's packages, message names and field numbers, for the subset in use;
-                           ``*_pb2`` modules are generated from them when the package is built
+    *.proto            TiKV's packages, message names and field numbers, for the subset in use;
+                       the ``*_pb2`` modules are generated from them at build time
 
-Conversion between our structs and protobuf messages:
+Conversion between minitikv's structs and protobuf messages:
 
-    protobuf_fields        codecs, mostly derived from the types of both sides
-    tikv_methods, pd_methods    each method, with the fields and errors that need their own conversion
+    protobuf_fields    codecs, mostly derived from the types on both sides
+    tikv_methods       the methods of tikvpb.Tikv, and their custom field and error conversions
+    pd_methods         the same for pdpb.PD
 
-A node's port:
+The server side:
 
-    server                 accepts connections of other nodes and of gRPC clients at one address
-    transport              messages between nodes: MessagePack over plain TCP; implements env.Transport
-    tikv_service           tikvpb.Tikv, and the requests that TiKV's protocol does not have
-    pd_service             pdpb.PD, and the replies of a placement driver that never changes
+    server             accepts connections from other nodes and from gRPC clients on one port
+    transport          implements env.Transport for messages between nodes (MessagePack over TCP)
+    tikv_service       tikvpb.Tikv, and the requests that are not part of TiKV's protocol
+    pd_service         pdpb.PD, and a static placement driver
 
-The client:
+The client side:
 
-    grpc_caller            implements env.Caller, with the streams BatchCommands and Tso
+    grpc_caller        implements env.Caller, using the BatchCommands and Tso streams
 
 No other package uses protobuf classes.
 """
 
 import os
 
-# gRPC's own chatter about connections that come and go would drown a node's log.  Read by grpc when
-# it is first imported, which is below.
+# gRPC's informational messages about connections would flood a node's log. This must be set before
+# grpc is first imported.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")

@@ -1,21 +1,21 @@
-"""The client's gRPC calls, which distinguish whether a failed request may have been sent.
+"""The client's gRPC calls, with errors that show whether a failed request may have been sent.
 
-gRPC returns ``UNAVAILABLE`` if there is no connection, but also if one breaks after the request was
-sent.  Only in the first case the request certainly had no effect.  So the caller waits for a ready
-channel *before* it passes the request to gRPC:
+gRPC returns ``UNAVAILABLE`` both when there is no connection and when a connection breaks after the
+request was sent. Only the first case guarantees that the request had no effect. The caller
+therefore waits for the channel to become ready *before* it passes the request to gRPC:
 
     the channel does not become ready in time                    ConnectionError: nothing was sent
-    it was ready, the request was passed to gRPC, and then
+    the request was passed to gRPC on a ready channel, and then
         the deadline passed                                      TimeoutError
-        the connection ended, or the server aborted the call     EOFError
-        the server does not know the method                      ConnectionError
-        the placement driver returned its error as a status      a reply with that error
+        the connection closed, or the server aborted the call    EOFError
+        the server did not implement the method                  ConnectionError
+        the placement driver returned an error as a status       a reply with that error
 
-After a kill a channel may still look ready.  Then the first call is an EOFError although nothing
-was sent, which is the safe choice.
+After a server is killed, its channel can still appear ready. The first call then raises EOFError
+even though nothing was sent, which errs on the safe side.
 
-Timestamps use the ``Tso`` stream, and most store requests ``BatchCommands``.  If a stream ends, all
-its open requests fail with EOFError.
+Timestamps use the ``Tso`` stream, and most store requests use ``BatchCommands``. If a stream
+closes, all its pending requests fail with EOFError.
 
     caller = GrpcCaller({"n1": "127.0.0.1:4001"}, ("n1", "n2", "n3"))
     reply = await caller.call("n1", RawGet(key=b"k"), timeout_s=1.0)
@@ -53,20 +53,20 @@ BATCH_PATH = "/tikvpb.Tikv/BatchCommands"
 TSO_PATH = "/pdpb.PD/Tso"
 _EOF: Any = vars(grpc.aio)["EOF"]
 FRAME_ELEMENTS = 128
-"""The maximum of requests in one frame, as in TiKV's own client."""
+"""The maximum number of requests in one frame, as in TiKV's own client."""
 
 
 class Stream(ABC):
-    """One stream to one node; subclasses pack requests into frames, and unpack responses.
+    """A stream to one node. Subclasses pack requests into frames and unpack the responses.
 
-    Requests are queued and written by one task, so that concurrent ones share a frame.  Responses are
-    matched by their id (BatchCommands) or by their order (Tso).  When a stream ends, all open requests
-    fail with EOFError, as they may have arrived; the next call opens a new stream.  A response that
-    arrives after its request has timed out is dropped.
+    Requests are queued and written by one task, so concurrent requests share a frame. Responses are
+    matched by ID (BatchCommands) or by order (Tso). When a stream closes, all pending requests fail
+    with EOFError because they may have arrived, and the next call opens a new stream. A response
+    that arrives after its request has timed out is dropped.
 
     Args:
-        node: for error messages.
-        call: gRPC's call, just made.
+        node: the node's name, for error messages.
+        call: the newly created gRPC call.
     """
 
     def __init__(self, node: str, call: Any) -> None:
@@ -77,7 +77,7 @@ class Stream(ABC):
         self._tasks = [asyncio.create_task(self._write()), asyncio.create_task(self._read())]
 
     async def close(self) -> None:
-        """End the stream; all open requests fail with EOFError."""
+        """Close the stream. All pending requests fail with EOFError."""
         self._end(None)
         for task in self._tasks:
             task.cancel()
@@ -94,10 +94,10 @@ class Stream(ABC):
 
     def _time_out(self, future: asyncio.Future[Any]) -> None:
         if not future.done():
-            future.set_exception(TimeoutError(f"{self._node}: no answer in time"))
+            future.set_exception(TimeoutError(f"{self._node}: the request timed out"))
 
     async def _write(self) -> None:
-        # When the stream has ended, ``_read`` reports the error.
+        # If the stream has closed, ``_read`` reports the error.
         with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
             while True:
                 while (frame := self._next_frame()) is None:
@@ -131,25 +131,25 @@ class Stream(ABC):
             error = EOFError(f"{self._node}: {status.code().name}: {status.details()}")
             error.__cause__ = cause
             return error
-        return EOFError(f"{self._node}: the stream has ended")
+        return EOFError(f"{self._node}: the stream was closed")
 
     # -- for subclasses --------------------------------------------------------------------------
 
     @abstractmethod
     def _next_frame(self) -> Any:
-        """The next frame to write; None if no request waits."""
+        """Return the next frame to write, or None if no requests are queued."""
 
     @abstractmethod
     def _on_frame(self, frame: Any) -> None:
-        """Match the responses of a frame with the open requests."""
+        """Match the responses in a frame to the pending requests."""
 
     @abstractmethod
     def _take_pending(self) -> list[asyncio.Future[Any]]:
-        """Remove and return all open requests."""
+        """Remove and return all pending requests."""
 
 
 class BatchStream(Stream):
-    """``BatchCommands`` to one store."""
+    """A ``BatchCommands`` stream to one store."""
 
     def __init__(self, node: str, channel: Any) -> None:
         self._queue: deque[tuple[int, str, Any]] = deque()
@@ -163,11 +163,11 @@ class BatchStream(Stream):
         super().__init__(node, call())
 
     async def call(self, command: str, request: Any, *, timeout_s: float) -> Any:
-        """Send a command's request, and return its response.
+        """Send a command's request and return its response.
 
         Raises:
-            TimeoutError: there was no response in time.
-            EOFError: the stream has ended, or the store has no such command.
+            TimeoutError: no response arrived in time.
+            EOFError: the stream was closed, or the store does not support the command.
         """
         self._last_request_id += 1
         request_id = self._last_request_id
@@ -180,7 +180,8 @@ class BatchStream(Stream):
             self._pending.pop(request_id, None)
         if response.WhichOneof("cmd") != command:
             raise EOFError(
-                f"{self._node}: the answer to {command} is {response.WhichOneof('cmd')}"
+                f"{self._node}: expected a response to {command}, but received "
+                f"{response.WhichOneof('cmd')}"
             )
         return getattr(response, command)
 
@@ -190,7 +191,7 @@ class BatchStream(Stream):
         frame = tikvpb.BatchCommandsRequest()
         while self._queue and len(frame.request_ids) < FRAME_ELEMENTS:
             request_id, command, request = self._queue.popleft()
-            if request_id in self._pending:  # else it has timed out before it was written
+            if request_id in self._pending:  # skip requests that timed out in the queue
                 frame.request_ids.append(request_id)
                 frame.requests.add(**{command: request})
         return frame if frame.request_ids else None
@@ -207,7 +208,7 @@ class BatchStream(Stream):
 
 
 class TsoStream(Stream):
-    """``Tso`` to one member of the placement driver."""
+    """A ``Tso`` stream to one placement driver member."""
 
     def __init__(self, node: str, channel: Any) -> None:
         self._queue: deque[Any] = deque()
@@ -220,11 +221,11 @@ class TsoStream(Stream):
         super().__init__(node, call())
 
     async def call(self, request: Any, *, timeout_s: float) -> Any:
-        """Send a request, and return its response.
+        """Send a request and return its response.
 
         Raises:
-            TimeoutError: there was no response in time.
-            EOFError: the stream has ended.
+            TimeoutError: no response arrived in time.
+            EOFError: the stream was closed.
         """
         future = asyncio.get_running_loop().create_future()
         self._pending.append(future)
@@ -249,7 +250,7 @@ class TsoStream(Stream):
 
 
 _EXTENDED_REQUESTS = {pd.GetClusterInfo, *get_args(PdStoreRequest)}
-"""Requests with more fields than TiKV's protocol has; they use ``minitikv.Requests``."""
+"""Requests with fields that TiKV's protocol cannot carry. They use ``minitikv.Requests``."""
 _PD_METHODS = {
     method.request.kind: method
     for method in (*pd_methods.METHODS, TSO)
@@ -259,7 +260,7 @@ _METHODS = {**tikv_methods.METHODS, **_PD_METHODS}
 
 
 def _method_for(request: Any) -> Method | None:
-    """TiKV's method for a request; None if it uses ``minitikv.Requests``."""
+    """Return the TiKV method for a request, or None if it uses ``minitikv.Requests``."""
     context = getattr(request, "context", None)
     if context is not None and context.replica_read is ReplicaRead.EVENTUAL:
         return None
@@ -267,13 +268,14 @@ def _method_for(request: Any) -> Method | None:
 
 
 class GrpcCaller:
-    """Implements :class:`splitbrain.env.Caller`, with one channel per node, opened at its first call.
+    """Implements :class:`splitbrain.env.Caller` with one lazily opened channel per node.
 
     Args:
-        addresses: node -> host:port to dial.
-        nodes: all stores in the configuration's order, to convert store ids to names.
-        foreign: for a cluster that is not a minitikv: its id, which PD requires, and its stores' names.
-        tls: certificates, if the cluster uses TLS.
+        addresses: maps each node to its host:port.
+        nodes: all stores in configuration order, for converting store IDs to names.
+        foreign: the cluster ID, which PD requires, and the store names of a cluster that may not be
+            minitikv.
+        tls: the certificate files, if the cluster uses TLS.
     """
 
     def __init__(
@@ -293,14 +295,14 @@ class GrpcCaller:
         self._streams: dict[tuple[str, type[Stream]], Any] = {}
 
     async def call(self, node: str, request: Any, *, timeout_s: float) -> Any:
-        """Send ``request`` and wait for the reply; see :class:`splitbrain.env.Caller`."""
+        """Send ``request`` and wait for the reply. See :class:`splitbrain.env.Caller`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        problem = f"{node}: no connection to {self._address(node)}"
+        problem = f"{node}: cannot connect to {self._address(node)}"
         await wait_connected(self._channel(node), problem, timeout_s)
         remaining_s = deadline - loop.time()
         if remaining_s <= 0:
-            raise ConnectionError(f"{node}: no connection within {timeout_s} s")
+            raise ConnectionError(f"{node}: could not connect within {timeout_s} s")
         method = _method_for(request)
         try:
             if method is None:
@@ -313,16 +315,17 @@ class GrpcCaller:
                 return reply
             raise _exception_for(node, error) from error
         except (UnsupportedMessage, msgspec.DecodeError) as error:
-            raise EOFError(f"{node}: an answer that cannot be read: {error}") from error
+            raise EOFError(f"{node}: cannot decode the response: {error}") from error
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 raise
-            # gRPC raises this, too, when ``close`` ended the connection and nobody cancelled the task.
+            # gRPC also raises this when ``close`` closed the connection, even though the task was
+            # not canceled.
             raise EOFError(f"{node}: the client was closed") from None
 
     def learn(self, addresses: Mapping[str, str]) -> None:
-        """Add nodes that have joined; known ones keep their address."""
+        """Add the addresses of new nodes. Known nodes keep their existing address."""
         self._addresses = {**addresses, **self._addresses}
 
     async def close(self) -> None:
@@ -349,7 +352,7 @@ class GrpcCaller:
         try:
             return await response
         except EOFError as error:
-            if isinstance(error.__cause__, grpc.RpcError):  # that error has ended the stream
+            if isinstance(error.__cause__, grpc.RpcError):  # this error closed the stream
                 raise error.__cause__ from None
             raise
 
@@ -368,7 +371,7 @@ class GrpcCaller:
 
     def _address(self, node: str) -> str:
         if node not in self._addresses:
-            raise ConnectionError(f"no address of node {node!r} is known")
+            raise ConnectionError(f"the address of node {node!r} is unknown")
         return self._addresses[node]
 
     def _channel(self, node: str) -> Any:
@@ -402,10 +405,10 @@ def _error_reply(error: Any, method: Method | None) -> Any:
 
 
 def _exception_for(node: str, error: Any) -> Exception:
-    """The exception for a call that failed after the request may have been sent."""
+    """Return the exception for a call that failed after the request may have been sent."""
     code, details = error.code(), error.details()
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return TimeoutError(f"{node}: no answer in time")
+        return TimeoutError(f"{node}: the request timed out")
     if code is grpc.StatusCode.UNIMPLEMENTED:
-        return ConnectionError(f"{node}: refused: {details}")
+        return ConnectionError(f"{node}: unimplemented method: {details}")
     return EOFError(f"{node}: {code.name}: {details}")

@@ -1,22 +1,22 @@
-"""Every method of ``pdpb.PD`` that carries one of our requests, in both directions.
+"""Converts the requests and replies of each supported ``pdpb.PD`` method to and from protobuf.
 
-It works like ``tikv_methods``.  TiKV's protocol has no ``ScatterRegion``, ``SetStoreState`` and
-``WatchTopology``.  The requests of stores are here for those that speak only TiKV's protocol; they
-notice a new leader of PD by the end of their stream.  minitikv's own stores run in the same processes
-as PD, and use the links between these.
+This module works like ``tikv_methods``. ``ScatterRegion``, ``SetStoreState`` and ``WatchTopology``
+are not part of TiKV's protocol. The store-to-PD methods exist for stores that implement only TiKV's
+protocol, which detect a new PD leader when their stream closes. minitikv's stores run in the same
+processes as PD and use the links between nodes instead.
 
-The server sets the cluster id in the header of a reply (:func:`with_cluster_id`).
+The server sets the cluster ID in each reply's header (:func:`with_cluster_id`).
 
-Errors are sent as gRPC's status or as ``pdpb.Error``:
+Errors are sent either as a gRPC status or as ``pdpb.Error``:
 
-    PdNotLeader, PdBusy, PdUndetermined   status UNAVAILABLE: try again, perhaps another member
+    PdNotLeader, PdBusy, PdUndetermined   status UNAVAILABLE: retry, possibly on another member
     ClusterMismatch                       status FAILED_PRECONDITION, as in PD
-    PdRegionNotFound of a look-up         a reply without region and without error, as in PD
+    PdRegionNotFound in a lookup          a reply with no region and no error, as in PD
     all others                            ``header.error``
 
-As a status contains only a code and text, the call's trailing metadata has the exact error
-(:data:`DETAIL`), for our own clients.  ``header.error`` is absent on success: clients reject a reply
-that contains it, whatever its type.
+A status holds only a code and a message, so the call's trailing metadata carries the exact error
+for minitikv's clients (:data:`DETAIL`). ``header.error`` must be absent on success, because clients
+reject any reply that contains it, regardless of its type.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ from splitbrain.cluster.rpc.protobuf_fields import (
 
 
 DETAIL = "minitikv-error-bin"
-"""Key of the trailing metadata with the exact error."""
+"""The trailing metadata key for the exact error."""
 
 _UNAVAILABLE = (pd_types.PdNotLeader, pd_types.PdBusy, pd_types.PdUndetermined)
 _encoder = msgspec.msgpack.Encoder()
@@ -60,7 +60,7 @@ _NUMBER = re.compile(r"\d+")
 
 
 def status_of(error: pd_types.PdError | None) -> tuple[str, str] | None:
-    """The gRPC status and its text; None for errors that are sent in the header."""
+    """Return the gRPC status and message, or None for errors that are sent in the header."""
     if isinstance(error, _UNAVAILABLE):
         return "UNAVAILABLE", f"{type(error).__name__}: {_describe(error)}"
     if isinstance(error, pd_types.ClusterMismatch):
@@ -76,16 +76,16 @@ def _describe(error: pd_types.PdError) -> str:
         case pd_types.PdBusy():
             return error.reason
         case _:
-            return "it is unknown whether the request was carried out"
+            return "the outcome of the request is unknown"
 
 
 def encode_detail(error: pd_types.PdError) -> bytes:
-    """The exact error, for trailing metadata."""
+    """Encode the exact error for the trailing metadata."""
     return _encoder.encode(error)
 
 
 def decode_detail(data: bytes) -> pd_types.PdError | None:
-    """The error of ``encode_detail``'s bytes; None if they are something else."""
+    """Decode the result of ``encode_detail``, or return None if the data is invalid."""
     try:
         error: pd_types.PdError = _decoder.decode(data)
     except msgspec.DecodeError:
@@ -100,26 +100,29 @@ def _to_wire(error: pd_types.PdError) -> pdpb.Error:
     match error:
         case pd_types.PdNotBootstrapped():
             return pdpb.Error(
-                type=pdpb.NOT_BOOTSTRAPPED, message="the cluster has no region yet"
+                type=pdpb.NOT_BOOTSTRAPPED, message="the cluster is not bootstrapped"
             )
         case pd_types.PdAlreadyBootstrapped():
-            return pdpb.Error(type=pdpb.ALREADY_BOOTSTRAPPED, message="there is a region")
+            return pdpb.Error(
+                type=pdpb.ALREADY_BOOTSTRAPPED, message="the cluster is already bootstrapped"
+            )
         case pd_types.PdRegionNotFound():
-            text = f"there is no region {error.region_id}"
+            text = f"region {error.region_id} not found"
             return pdpb.Error(type=pdpb.REGION_NOT_FOUND, message=text)
         case pd_types.PdRangeNotCovered():
             return pdpb.Error(
-                type=pdpb.REGIONS_NOT_CONTAIN_ALL_KEY_RANGE, message="the regions leave holes"
+                type=pdpb.REGIONS_NOT_CONTAIN_ALL_KEY_RANGE,
+                message="the regions do not cover the entire key range",
             )
         case pd_types.PdStoreNotFound():
-            text = f"there is no store {error.store_id}"
+            text = f"store {error.store_id} not found"
             return pdpb.Error(type=pdpb.UNKNOWN, message=text)
         case pd_types.PdStoreTombstone():
             text = f"store {error.store_id} was removed"
             return pdpb.Error(type=pdpb.STORE_TOMBSTONE, message=text)
         case pd_types.PdInvalid():
             return pdpb.Error(type=pdpb.INVALID_VALUE, message=error.message)
-        case _:  # usually reported by a status
+        case _:  # normally reported as a gRPC status
             return pdpb.Error(type=pdpb.UNKNOWN, message=type(error).__name__)
 
 
@@ -155,13 +158,13 @@ def _read(wire: Any, _: Names) -> Mapping[str, Any]:
     return {"error": _from_wire(wire.header.error)}
 
 
-def _write_look_up(reply: Any, names: Names) -> Mapping[str, Any]:
+def _write_lookup(reply: Any, names: Names) -> Mapping[str, Any]:
     if isinstance(reply.error, pd_types.PdRegionNotFound):
         return {"header": pdpb.ResponseHeader()}
     return _write(reply, names)
 
 
-def _read_look_up(wire: Any, names: Names) -> Mapping[str, Any]:
+def _read_lookup(wire: Any, names: Names) -> Mapping[str, Any]:
     fields = _read(wire, names)
     if not fields and not wire.HasField("region"):
         return {"error": pd_types.PdRegionNotFound()}
@@ -169,22 +172,22 @@ def _read_look_up(wire: Any, names: Names) -> Mapping[str, Any]:
 
 
 ERROR_FIELD = Field(_write, _read, ("error",))
-"""``error`` of a reply."""
-LOOK_UP_ERROR_FIELD = Field(_write_look_up, _read_look_up, ("error",))
-"""``error`` of a reply to GetRegion and similar look-ups."""
+"""Converts a reply's ``error`` field."""
+LOOKUP_ERROR_FIELD = Field(_write_lookup, _read_lookup, ("error",))
+"""Converts the ``error`` field of a reply to GetRegion and similar lookups."""
 
 
 VERSION = "8.5.0"
-"""The TiKV release that has this protocol; clients compare it with the one that they need."""
+"""The TiKV release whose protocol is implemented. Clients check it for compatibility."""
 NO_KEYSPACE = 0xFFFFFFFF
-"""TiKV's id for "no keyspace"."""
+"""TiKV's ID for "no keyspace"."""
 
 _PEER = codec_for(Peer, metapb.Peer)
 _REGION = codec_for(Region, metapb.Region)
 
 
 def with_cluster_id(wire: Any, cluster_id: int) -> Any:
-    """Set the cluster id in the header of ``wire``, a reply."""
+    """Set the cluster ID in the header of the reply ``wire``."""
     wire.header.cluster_id = cluster_id
     return wire
 
@@ -198,7 +201,7 @@ def _member(name: str, member_id: int, names: Names) -> pdpb.Member:
 
 
 def _address(member: pdpb.Member) -> str:
-    """A member's address for clients: its first URL without the scheme."""
+    """Return a member's client address: its first URL without the scheme."""
     url = next(iter(member.client_urls), "")
     return str(url).rpartition("://")[2]
 
@@ -238,12 +241,12 @@ _STORE = Codec(
     Field(_write_store, _read_store, ("node", "address", "version")),
     repeated_pairs("labels", metapb.StoreLabel, "key", "value"),
 )
-"""A store; if the struct has no address, it is taken from the configuration."""
+"""Converts a store. If the struct has no address, the configured address is used."""
 _STORE_FIELD = nested("store", _STORE, required=True)
 
 
 def _read_new_store(wire: Any, names: Names) -> Mapping[str, Any]:
-    """Such a store gets none of our nodes' names, whatever its id."""
+    """Read an external store, which must not be given a local node's name whatever its ID."""
     store = _STORE_FIELD.read(wire, names)["store"]
     return {"store": msgspec.structs.replace(store, node="")}
 
@@ -266,9 +269,9 @@ def _read_stats(wire: Any, names: Names) -> Mapping[str, Any]:
 
 
 def _write_leader(pd_region: Any, names: Names) -> Mapping[str, Any]:
-    """The region's leader or, if PD does not know it yet, any peer: that store will name the leader.
+    """Write the region's leader or, if it is unknown, any peer, which will then redirect.
 
-    TiKV's client in Rust keeps a region without a leader for ever, and never asks again.
+    TiKV's Rust client caches a region without a leader forever and never looks it up again.
     """
     leader = pd_region.leader or next(iter(pd_region.region.peers), None)
     return {} if leader is None else {"leader": _PEER.to_wire(leader, names)}
@@ -297,7 +300,7 @@ def _read_region(wire: Any, names: Names) -> Mapping[str, Any]:
 
 
 def _write_scan(reply: Any, names: Names) -> Mapping[str, Any]:
-    """Contains the regions twice, as PD's reply does: old clients read only the first two fields."""
+    """Write the regions twice, as PD does, because old clients read only the first two fields."""
     regions = [_PD_REGION.to_wire(region, names) for region in reply.regions]
     return {
         "region_metas": [region.region for region in regions],
@@ -319,7 +322,7 @@ _DOWN_PEER = Codec(
     ),
 )
 
-# -- steps of operators --------------------------------------------------------------------------
+# -- operator steps ------------------------------------------------------------------------------
 
 _CHANGE = codec_for(pd_types.PeerChange, pdpb.ChangePeer)
 
@@ -359,7 +362,7 @@ def _read_step(wire: Any, names: Names) -> Mapping[str, Any]:
 
 
 def with_target_peer(wire: Any, leader: metapb.Peer) -> Any:
-    """Address ``wire``, the reply to a region's heartbeat, to the peer that sent it."""
+    """Address the region heartbeat reply ``wire`` to the peer that sent the heartbeat."""
     wire.target_peer.CopyFrom(leader)
     return wire
 
@@ -374,7 +377,7 @@ _TIMESTAMP = custom(
 _COUNT = custom(
     "count", lambda request: {"count": request.count}, lambda wire: {"count": wire.count or 1}
 )
-"""TiKV's stores omit the count if they need one id."""
+"""TiKV's stores omit the count when they need only one ID."""
 _SERVICE_SAFE_POINT = custom(
     "service_id ttl_s",
     lambda struct: {"service_id": struct.service_id.encode(), "TTL": struct.ttl_s},
@@ -406,7 +409,7 @@ _SERVICE = pdpb.DESCRIPTOR.services_by_name["PD"]
 
 
 def _header(wire: Any) -> Field:
-    """The id of the cluster for which a request is meant."""
+    """Return the converter for the target cluster ID in a request's header."""
     header = class_of(wire.DESCRIPTOR.fields_by_name["header"].message_type)
     return Field(
         lambda request, _: {"header": header(cluster_id=request.cluster_id)},
@@ -431,12 +434,12 @@ def _method(
     )
 
 
-def _look_up(name: str, kind: type[Any]) -> Method:
-    return _method(name, kind, reply_fields=[_REGION_FIELD], error_field=LOOK_UP_ERROR_FIELD)
+def _lookup_method(name: str, kind: type[Any]) -> Method:
+    return _method(name, kind, reply_fields=[_REGION_FIELD], error_field=LOOKUP_ERROR_FIELD)
 
 
 TSO = _method("Tso", pd.Tso, [omitted("number")], [_TIMESTAMP, omitted("number")])
-"""A bidirectional stream, with replies in the order of the requests."""
+"""A bidirectional stream, with replies in request order."""
 
 REGION_HEARTBEAT = _method(
     "RegionHeartbeat",
@@ -444,10 +447,10 @@ REGION_HEARTBEAT = _method(
     [repeated("down", _DOWN_PEER, "down_peers")],
     [Field(_write_step, _read_step, ("step",))],
 )
-"""A bidirectional stream, with one reply per heartbeat in their order, each with or without a step."""
+"""A bidirectional stream with one reply per heartbeat, in order. A reply may carry a step."""
 
 IS_BOOTSTRAPPED = _method("IsBootstrapped", pd.GetClusterInfo)
-"""Used by TiKV's stores; our own clients send GetClusterInfo to ``minitikv.Requests``."""
+"""Used by TiKV's stores. minitikv's clients send GetClusterInfo to ``minitikv.Requests``."""
 
 METHODS: Sequence[Method] = (
     _method(
@@ -463,9 +466,9 @@ METHODS: Sequence[Method] = (
         reply_fields=[constant("serviceModes", [pdpb.PD_SVC_MODE]), omitted("bootstrapped")],
     ),
     _method("AllocID", pd.AllocId, [_COUNT]),
-    _look_up("GetRegion", pd.GetRegion),
-    _look_up("GetPrevRegion", pd.GetPrevRegion),
-    _look_up("GetRegionByID", pd.GetRegionById),
+    _lookup_method("GetRegion", pd.GetRegion),
+    _lookup_method("GetPrevRegion", pd.GetPrevRegion),
+    _lookup_method("GetRegionByID", pd.GetRegionById),
     _method(
         "ScanRegions",
         pd.ScanRegions,
@@ -494,4 +497,4 @@ METHODS: Sequence[Method] = (
     _method("AskBatchSplit", pd.AskSplit),
     _method("ReportBatchSplit", pd.ReportSplit),
 )
-"""All unary methods but the one above."""
+"""All unary methods except IS_BOOTSTRAPPED."""

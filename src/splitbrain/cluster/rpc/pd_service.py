@@ -1,7 +1,7 @@
-"""``pdpb.PD``: each request becomes a struct for the node's placement driver.
+"""The ``pdpb.PD`` service, which converts requests for the node's placement driver.
 
-Timestamps and region heartbeats use streams, with one reply per request, in their order.  An error
-that is sent as a status (see ``pd_methods``) ends the stream.
+Timestamps and region heartbeats use streams with one reply per request, in order. An error that is
+sent as a status (see ``pd_methods``) closes the stream.
 """
 
 from __future__ import annotations
@@ -40,12 +40,12 @@ from splitbrain.cluster.rpc.tikv_service import CallNode, Warn, stream, unary
 
 
 class PdService:
-    """The gRPC handlers of one node.
+    """One node's gRPC handlers for ``pdpb.PD``.
 
     Args:
-        call_node: passes a request to the placement driver; returns None if that does not serve it.
-        cluster_id: contained in every reply; requests for another cluster are refused.
-        warn: (kind, text) for the node's log; see ``rate_limited_log``.
+        call_node: passes a request to the placement driver, and returns None if it is unsupported.
+        cluster_id: included in every reply. Requests for another cluster are rejected.
+        warn: logs a (kind, text) warning. See ``rate_limited_log``.
     """
 
     def __init__(self, call_node: CallNode, names: Names, cluster_id: int, warn: Warn) -> None:
@@ -55,7 +55,7 @@ class PdService:
         self._warn = warn
 
     def methods(self) -> Mapping[str, Any]:
-        """Method name -> gRPC handler."""
+        """Return the gRPC handlers by method name."""
         methods = {
             method.path.rpartition("/")[2]: unary(
                 self._unary(method), method.request.message_class
@@ -90,19 +90,22 @@ class PdService:
     async def _answer(self, method: Method, wire: Any, context: Any) -> Any:
         try:
             request = method.request.from_wire(wire, self._names)
-        except UnsupportedMessage as refused:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(refused))
+        except UnsupportedMessage as unsupported:
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(unsupported))
             raise
         wanted_id, own_id = request.cluster_id, self._cluster_id
         if wanted_id not in (0, own_id):
             name = type(request).__name__
-            text = f"pd: refused a {name} for cluster {wanted_id}; this is {own_id}"
+            text = (
+                f"pd: rejected a {name} request for cluster {wanted_id}; this is cluster "
+                f"{own_id}"
+            )
             self._warn("wrong-cluster", text)
             await _abort(context, ClusterMismatch(wanted_id, own_id))
         reply = await self._call_node(request)
         if reply is None:
             name = method.path.rpartition("/")[2]
-            text = f"this placement driver has no {name}"
+            text = f"this placement driver does not implement {name}"
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, text)
         if status_of(reply.error):
             await _abort(context, reply.error)
@@ -115,21 +118,22 @@ async def _abort(context: Any, error: PdError) -> NoReturn:
     code, text = status
     detail = ((DETAIL, encode_detail(error)),)
     await context.abort(grpc.StatusCode[code], text, trailing_metadata=detail)
-    raise AssertionError("gRPC's abort has come back")
+    raise AssertionError("unreachable: gRPC's abort always raises")
 
 
-# -- a placement driver that never changes -----------------------------------------------------
+# -- a static placement driver -----------------------------------------------------------------
 
 
 class StaticPd:
-    """Replies to some of ``messages.pd``'s requests.
+    """A static placement driver that handles a subset of the requests in ``messages.pd``.
 
-    There is one region on all stores, with the leader that this store knows.  Each store claims to be
-    the leader of PD, so a client can use any of them; if that one dies, it finds the others by
-    ``GetMembers``.  Timestamps and ids are not allocated.
+    It reports a single region with a replica on every store, and the leader as seen by the local
+    store. Every store claims to be the PD leader, so a client can use any of them. If that store
+    fails, the client finds the others through ``GetMembers``. It does not allocate timestamps or
+    IDs.
 
     Args:
-        node: the store that replies.
+        node: the local store.
         leader: returns the name of the region's leader, or an empty string if it is unknown.
     """
 
@@ -139,7 +143,7 @@ class StaticPd:
         self._leader = leader
 
     def answer(self, request: Any) -> Any:
-        """The reply; None if such requests are not served."""
+        """Return the reply, or None if the request is not supported."""
         match request:
             case pd.GetMembers():
                 ids = {node: self._names.id_of(node) for node in self._names.nodes}
@@ -170,7 +174,7 @@ class StaticPd:
                 return None
 
     def _region(self) -> PdRegion:
-        """The only region, which covers all keys; each store's peer has the store's id."""
+        """Return the only region, which covers all keys. Each peer's ID equals its store's ID."""
         store_ids = range(1, len(self._names.nodes) + 1)
         peers = tuple(Peer(store_id, store_id) for store_id in store_ids)
         leader_id = self._names.id_of(self._leader())

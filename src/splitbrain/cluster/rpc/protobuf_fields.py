@@ -1,4 +1,4 @@
-"""Codecs between our structs and protobuf messages.
+"""Codecs between minitikv's structs and protobuf messages.
 
     >>> from splitbrain.cluster.messages.txn import Mutation, MutationKind
     >>> from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
@@ -9,8 +9,8 @@
     >>> codec.from_wire(wire, NO_NAMES)
     Mutation(kind=<MutationKind.DELETE: 1>, key=b'k', value=b'', assertion=<Assertion.NONE: 0>)
 
-Most of a codec is derived from the struct's types and the message's descriptor; :data:`TIKV_NAMES`
-lists fields that have another name in TiKV.  A :class:`Field` converts fields that differ otherwise.
+Most of a codec is derived from the struct's types and the message's descriptor. :data:`TIKV_NAMES`
+lists the fields that TiKV names differently. Any other difference needs a :class:`Field`.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from splitbrain.cluster.rpc import metapb_pb2 as metapb
 
 
 class Names:
-    """The names of stores by their ids, which count from 1.
+    """Maps between node names and store IDs, which start at 1.
 
-    The i-th name of the configuration is store i:
+    The i-th node in the configuration is store i:
 
     >>> names = Names(("n1", "n2"))
     >>> names.id_of("n2"), names.name_of(1), names.name_of(9)
     (2, 'n1', '')
 
-    The first region's peer on a store has the store's id.
+    In the initial region, each peer's ID equals its store's ID.
 
     Args:
-        nodes: names in the configuration's order.
-        addresses: advertised host:port of each node, for replies that contain addresses.
+        nodes: the node names in configuration order.
+        addresses: each node's advertised host:port, for replies that contain addresses.
     """
 
     def __init__(
@@ -52,26 +52,26 @@ class Names:
         self._ids = {node: store_id for store_id, node in enumerate(nodes, start=1)}
 
     def id_of(self, node: str) -> int:
-        """A node's store id; 0 for a name that is not in the configuration."""
+        """Return a node's store ID, or 0 if the node is not in the configuration."""
         return self._ids.get(node, 0)
 
     def name_of(self, store_id: int) -> str:
-        """A store's name; empty for an id that is not in the configuration."""
+        """Return a store's name, or an empty string if the ID is not in the configuration."""
         return self.nodes[store_id - 1] if 1 <= store_id <= len(self.nodes) else ""
 
     def address_of(self, node: str) -> str:
-        """A store's advertised host:port, or empty."""
+        """Return a store's advertised host:port, or an empty string."""
         return self._addresses.get(node, "")
 
     def peer(self, node: str) -> metapb.Peer | None:
-        """The first region's peer on a store; None for a name that is not in the configuration."""
+        """Return the initial region's peer on a node, or None if the node is unknown."""
         store_id = self.id_of(node)
         return metapb.Peer(id=store_id, store_id=store_id) if store_id else None
 
     def region(
         self, conf_version: int = m.CONF_VERSION, version: int = m.REGION_VERSION
     ) -> metapb.Region:
-        """The region before the first split, over all keys and all stores."""
+        """Return the initial region, which covers all keys and has a peer on every store."""
         store_ids = range(1, len(self.nodes) + 1)
         return metapb.Region(
             id=m.REGION_ID,
@@ -81,7 +81,7 @@ class Names:
 
 
 class NumberedNames(Names):
-    """Names for a cluster that assigns store ids itself, also to stores that join later.
+    """Store names for a cluster that assigns its own store IDs, including to new stores.
 
     >>> names = NumberedNames()
     >>> names.id_of("store-4"), names.id_of("pd1"), names.name_of(1), names.name_of(0)
@@ -131,22 +131,22 @@ TIKV_NAMES: Mapping[str, tuple[str, ...]] = {
     "wanted": ("request_store_id", "request_peer_id"),
     "whole": ("contain_all_key_range",),
 }
-"""Our field's name -> its names in TiKV's messages, if they do not use ours."""
+"""Maps a minitikv field name to its alternative names in TiKV's messages."""
 
 Fields = Mapping[str, Any]
 
 
 class UnsupportedMessage(Exception):
-    """A message that minitikv cannot convert, usually because it lacks the requested feature."""
+    """A message cannot be converted, usually because it uses an unsupported feature."""
 
 
 class Field(NamedTuple):
-    """Converts fields that differ between struct and message.
+    """Converts fields that differ between a struct and its message.
 
     Attributes:
-        write: (struct, names) -> fields of the protobuf message.
-        read: (protobuf message, names) -> fields of the struct; may raise UnsupportedMessage.
-        struct_fields: names of the struct's fields that it converts.
+        write: maps (struct, names) to fields of the protobuf message.
+        read: maps (protobuf message, names) to fields of the struct. May raise UnsupportedMessage.
+        struct_fields: the names of the struct fields that it converts.
     """
 
     write: Callable[[Any, Names], Fields]
@@ -163,10 +163,10 @@ class Codec:
 
     Args:
         fields: converters for the fields that differ.
-        error_field: converter for errors; a message with an error contains nothing else.
+        error_field: the converter for errors. A message with an error contains nothing else.
 
     Raises:
-        TypeError: the message lacks one of the struct's fields.
+        TypeError: the message is missing one of the struct's fields.
     """
 
     def __init__(
@@ -180,7 +180,7 @@ class Codec:
         self.message_class = message_class
         self._error_field = error_field
         self._plain_fields: list[tuple[str, str]] = []
-        """(struct's field, message's field) for values that are equal on both sides."""
+        """(struct field, message field) pairs whose values need no conversion."""
         covered = {name for field in fields for name in field.struct_fields}
         covered |= set() if error_field is None else set(error_field.struct_fields)
         derived_fields = [
@@ -193,7 +193,7 @@ class Codec:
         self._readers = [field.read for field in all_fields if field.read is not _nothing]
 
     def _derive_field(self, field: Any) -> Field | None:
-        """The converter that follows from the field's type; None if both sides have the same value."""
+        """Derive a converter from the field's type. Return None if no conversion is needed."""
         name, hint = field.name, field.type
         wire_fields = self.message_class.DESCRIPTOR.fields_by_name
         wire_name = next(
@@ -201,7 +201,7 @@ class Codec:
         )
         if not wire_name:
             message_name = self.message_class.DESCRIPTOR.full_name
-            raise TypeError(f"{self.kind.__name__}.{name} has no place in {message_name}")
+            raise TypeError(f"{message_name} has no field for {self.kind.__name__}.{name}")
         is_tuple = get_origin(hint) is tuple
         inner = next((arg for arg in get_args(hint) if arg is not type(None)), hint)
         if wire_fields[wire_name].message_type is not None:
@@ -221,7 +221,7 @@ class Codec:
         return None
 
     def to_wire(self, struct: Any, names: Names) -> Any:
-        """The protobuf message for ``struct``."""
+        """Convert a struct to a protobuf message."""
         if self._error_field is not None and (error := self._error_field.write(struct, names)):
             return self.message_class(**error)
         fields = {wire_name: getattr(struct, name) for name, wire_name in self._plain_fields}
@@ -230,10 +230,10 @@ class Codec:
         return self.message_class(**fields)
 
     def from_wire(self, wire: Any, names: Names) -> Any:
-        """The struct for the protobuf message ``wire``.
+        """Convert a protobuf message to a struct.
 
         Raises:
-            UnsupportedMessage: minitikv lacks a feature that it uses.
+            UnsupportedMessage: the message uses a feature that minitikv does not support.
         """
         if self._error_field is not None and (error := self._error_field.read(wire, names)):
             return self.kind(**error)
@@ -245,12 +245,12 @@ class Codec:
 
 @functools.cache
 def codec_for(kind: Any, message_class: Any) -> Codec:
-    """The codec of a struct and a message that differ only in the names of fields."""
+    """Return the codec for a struct and a message that differ only in field names."""
     return Codec(kind, message_class)
 
 
 def class_of(message_type: Any) -> Any:
-    """The class of a protobuf message, by its descriptor."""
+    """Return the protobuf message class for a descriptor."""
     return message_type._concrete_class
 
 
@@ -258,8 +258,8 @@ class Method(NamedTuple):
     """One method of a gRPC service.
 
     Attributes:
-        path: its full path.
-        batch_name: its name in a BatchCommands stream; empty if it is never sent there.
+        path: the method's full path.
+        batch_name: its name in a BatchCommands stream, or empty if it is never batched.
     """
 
     path: str
@@ -272,7 +272,7 @@ class Method(NamedTuple):
 
 
 def _enum_field(name: str, kind: type[enum.IntEnum], wire_name: str) -> Field:
-    """An enumeration that has the same numbers in protobuf."""
+    """Convert an enum that has the same numbers in protobuf."""
     return Field(
         lambda struct, _: {wire_name: int(getattr(struct, name))},
         lambda wire, _: {name: enum_member(kind, getattr(wire, wire_name))},
@@ -289,19 +289,21 @@ def _repeated_enum_field(name: str, kind: type[enum.IntEnum], wire_name: str) ->
 
 
 def enum_member(kind: type[enum.IntEnum], number: int) -> enum.IntEnum:
-    """The enumeration's member with this number.
+    """Return the enum member with this number.
 
     Raises:
-        UnsupportedMessage: there is none.
+        UnsupportedMessage: there is no such member.
     """
     try:
         return kind(number)
     except ValueError:
-        raise UnsupportedMessage(f"minitikv has no {kind.__name__} number {number}") from None
+        raise UnsupportedMessage(
+            f"minitikv does not support {kind.__name__} number {number}"
+        ) from None
 
 
 def nested(name: str, inner: Codec, wire_name: str = "", *, required: bool = False) -> Field:
-    """A nested struct.  If the message has none, the struct's default is used, unless ``required``."""
+    """Convert a nested struct. If it is absent and not ``required``, use the default."""
     wire_name = wire_name or name
 
     def write(struct: Any, names: Names) -> Fields:
@@ -311,7 +313,9 @@ def nested(name: str, inner: Codec, wire_name: str = "", *, required: bool = Fal
     def read(wire: Any, names: Names) -> Fields:
         if not wire.HasField(wire_name):
             if required:
-                raise UnsupportedMessage(f"a {type(wire).__name__} must have {wire_name}")
+                raise UnsupportedMessage(
+                    f"{type(wire).__name__} is missing the required field {wire_name}"
+                )
             return {}
         return {name: inner.from_wire(getattr(wire, wire_name), names)}
 
@@ -319,7 +323,7 @@ def nested(name: str, inner: Codec, wire_name: str = "", *, required: bool = Fal
 
 
 def repeated(name: str, inner: Codec, wire_name: str = "") -> Field:
-    """A tuple of structs, which is a repeated message."""
+    """Convert between a tuple of structs and a repeated message."""
     wire_name = wire_name or name
     return Field(
         lambda struct, names: {
@@ -335,7 +339,7 @@ def repeated(name: str, inner: Codec, wire_name: str = "") -> Field:
 def repeated_pairs(
     name: str, message_class: Any, first: str, second: str, wire_name: str = ""
 ) -> Field:
-    """A tuple of pairs, which is a repeated message with two fields."""
+    """Convert between a tuple of pairs and a repeated message with two fields."""
     wire_name = wire_name or name
     return Field(
         lambda struct, _: {
@@ -356,9 +360,10 @@ def repeated_pairs(
 def custom(
     field_names: str, write: Callable[[Any], Fields], read: Callable[[Any], Fields]
 ) -> Field:
-    """Fields with a conversion of their own, which needs no node names.
+    """Convert fields with custom functions that do not need node names.
 
-    ``field_names``: the struct's fields, separated by blanks.
+    Args:
+        field_names: the struct's field names, separated by spaces.
     """
     return Field(
         lambda struct, _: write(struct), lambda wire, _: read(wire), tuple(field_names.split())
@@ -366,12 +371,12 @@ def custom(
 
 
 def constant(wire_name: str, value: Any) -> Field:
-    """A field that is always written, and never read."""
+    """Declare a message field that is always written with this value and never read."""
     return Field(lambda _, __: {wire_name: value}, _nothing)
 
 
-def refuse(wire_name: str, reason: str) -> Field:
-    """A field that is never written; messages that set it are refused."""
+def unsupported_field(wire_name: str, reason: str) -> Field:
+    """Declare an unsupported message field. Messages that set it are rejected."""
 
     def read(wire: Any, _: Names) -> Fields:
         value = getattr(wire, wire_name)
@@ -383,5 +388,5 @@ def refuse(wire_name: str, reason: str) -> Field:
 
 
 def omitted(*field_names: str) -> Field:
-    """Fields that only minitikv's own nodes use, and that TiKV's protocol does not have."""
+    """Declare struct fields that only minitikv's nodes use and that TiKV's protocol omits."""
     return Field(_nothing, _nothing, field_names)

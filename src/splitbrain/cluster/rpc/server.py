@@ -1,14 +1,14 @@
-"""The port and the gRPC services of a node.
+"""A node's listening port and gRPC services.
 
-    tikvpb.Tikv             transactional and raw operations; see ``tikv_service``
-    pdpb.PD                 the placement driver; see ``pd_service``
-    grpc.health.v1.Health   used by clients after a failed call
-    minitikv.Requests       requests that TiKV's protocol does not have; see ``tikv_service``
+    tikvpb.Tikv             transactional and raw operations (see ``tikv_service``)
+    pdpb.PD                 the placement driver (see ``pd_service``)
+    grpc.health.v1.Health   health checks, which clients send after a failed call
+    minitikv.Requests       requests that are not part of TiKV's protocol (see ``tikv_service``)
 
-Other nodes connect to the same port, but do not use gRPC; see ``Port`` and ``transport``.
+Other nodes connect to the same port, but do not use gRPC (see ``Port`` and ``transport``).
 
 Each request is passed to the node as ``receive(sender, request)``, and the node's reply to that
-sender ends the call.  gRPC itself refuses all other methods as UNIMPLEMENTED.
+sender completes the call. gRPC itself rejects all other methods as UNIMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -37,16 +37,17 @@ from splitbrain.env.grpc_channels import SERVER
 
 
 class Port:
-    """Listens at one address.
+    """Accepts both node-to-node and gRPC connections on one address.
 
-    The first byte of a connection distinguishes them.  Messages of nodes are read here, in the node's
-    own event loop.  All other connections are forwarded to gRPC's server, which listens at a Unix
-    socket.  So a node has one address, and a proxy or a packet rule for it affects all its connections.
+    The first byte of a connection identifies its kind. Messages from other nodes are read directly,
+    in the node's event loop. All other connections are forwarded to the gRPC server, which listens
+    on a Unix socket. A node therefore has a single address, and a proxy or firewall rule for that
+    address affects all its connections.
 
     Args:
-        listen: host:port.
-        make_peer: makes the protocol for a connection that another node has opened.
-        grpc_socket: the abstract Unix socket where gRPC's server listens.
+        listen: the host:port to listen on.
+        make_peer: creates the protocol object for a connection from another node.
+        grpc_socket: the abstract Unix socket on which the gRPC server listens.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class Port:
     ) -> None:
         host, _, port = listen.rpartition(":")
         if not host or not port.isdigit():
-            raise ValueError(f"listen address {listen!r} is not host:port")
+            raise ValueError(f"invalid listen address {listen!r}: expected host:port")
         self._address = (host.strip("[]"), int(port))
         self._make_peer = make_peer
         self._grpc_socket = f"\0{grpc_socket}"
@@ -63,7 +64,7 @@ class Port:
         self._relay_tasks: set[asyncio.Task[None]] = set()
 
     async def start(self) -> None:
-        """Listen; raises OSError, such as EADDRINUSE or EACCES, if the port cannot be opened."""
+        """Start listening. Raises OSError, such as EADDRINUSE or EACCES, on failure."""
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: _NewConnection(self), *self._address)
 
@@ -148,13 +149,14 @@ class Server:
     """One node's gRPC server.
 
     Args:
-        listen: host:port.
-        names: the stores, their ids and addresses.
+        listen: the host:port to listen on.
+        names: the names, IDs and addresses of the stores.
         transport: passes requests to the node.
-        pd: replies to requests for the placement driver; None: the node itself does.
-        cluster_id: requests for another cluster are refused.
-        serves: types of clients' requests that the node accepts; empty if it has no store.
-        warn: (kind, text) for the node's log, for bad input that is refused before it reaches the node.
+        pd: handles placement driver requests (None: the node handles them).
+        cluster_id: the cluster's ID. Requests for another cluster are rejected.
+        serves: the client request types that the node accepts. Empty if it has no store.
+        warn: logs a (kind, text) warning about invalid input that is rejected before it reaches the
+            node.
     """
 
     def __init__(
@@ -174,7 +176,7 @@ class Server:
         tikv = TikvService(transport.call_node, names, cluster_id, serves, warn)
         call_pd = transport.call_node if pd is None else _static_pd_call(pd)
         pd_service = PdService(call_pd, names, cluster_id, warn)
-        # Clients send GetClusterInfo to find out whether a cluster is a minitikv.
+        # Clients send GetClusterInfo to detect whether a cluster is minitikv.
         pd_requests = get_args(m.PdRequest) if pd is None else (GetClusterInfo,)
         store_requests: tuple[type[Any], ...] = (*serves, ListRecords) if serves else ()
 
@@ -195,12 +197,12 @@ class Server:
         self._server.add_insecure_port(f"unix-abstract:{grpc_socket}")
 
     async def start(self) -> None:
-        """Listen and serve; raises OSError if the port cannot be opened."""
+        """Start serving. Raises OSError if the port cannot be opened."""
         await self._server.start()
         await self._port.start()
 
     async def close(self) -> None:
-        """End all calls and connections at once."""
+        """Abort all calls and connections immediately."""
         self._port.close()
         await self._server.stop(None)
 

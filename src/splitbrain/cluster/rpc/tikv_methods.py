@@ -1,11 +1,12 @@
-"""Every method of ``tikvpb.Tikv`` that carries one of our requests, in both directions.
+"""Converts the requests and replies of each supported ``tikvpb.Tikv`` method.
 
-The messages of a method are in the .proto files, the type of the reply to each request is in
-``messages``, and ``protobuf_fields`` derives the conversion of most fields.  This module has the rest.
+The .proto files define each method's messages, ``messages`` defines the reply type of each request,
+and ``protobuf_fields`` derives the conversion of most fields. This module handles the remaining
+fields.
 
-Requests for features that minitikv lacks (a time to live, another column family, API version 2) raise
-:class:`~splitbrain.cluster.rpc.protobuf_fields.UnsupportedMessage` with the reason, which the server
-returns to the client.
+A request for a feature that minitikv does not support (TTLs, other column families, API version 2)
+raises :class:`~splitbrain.cluster.rpc.protobuf_fields.UnsupportedMessage`. The server returns its
+message to the client.
 
     >>> method = METHODS[m.RawPut]
     >>> method.path, method.batch_name
@@ -18,12 +19,12 @@ returns to the client.
     >>> wire.region_error.not_leader.leader.store_id
     2
 
-TiKV reports some errors as text, in a reply's field ``error`` instead of a region error.
-MismatchMode is such a text here, and an ``abort`` for transactions.  An unknown error becomes
-``OtherError``, after which the outcome of a write is unknown.
+TiKV reports some errors as text in a reply's ``error`` field instead of as a region error.
+MismatchMode is sent this way for raw requests, and as an ``abort`` for transactional ones. An
+unrecognized error becomes ``OtherError``, after which the outcome of a write is unknown.
 
-``retryable`` of a key error is also set for write conflicts and missing locks, for clients that
-check only that field.  Without another field it becomes an ``Abort`` here.
+Write conflicts and missing locks also set a key error's ``retryable`` field, for clients that check
+only that field. A key error that has only this field is decoded as ``Abort``.
 """
 
 from __future__ import annotations
@@ -60,9 +61,9 @@ from splitbrain.cluster.rpc.protobuf_fields import (
     constant,
     custom,
     enum_member,
-    refuse,
     repeated,
     repeated_pairs,
+    unsupported_field,
 )
 
 _MODE_PREFIX = "a request of another kind was sent to a cluster in mode "
@@ -96,7 +97,7 @@ _REGION_ERRORS = _codecs(
         "undetermined_result": m.UndeterminedResult,
     },
 )
-"""Region errors whose fields all exist in protobuf, by their field in ``errorpb.Error``."""
+"""Region errors that convert directly to protobuf, by their field in ``errorpb.Error``."""
 _REGION_ERROR_FIELDS = {codec.kind: field for field, codec in _REGION_ERRORS.items()}
 
 _KEY_ERRORS = _codecs(
@@ -112,13 +113,13 @@ _KEY_ERRORS = _codecs(
         "assertion_failed": k.AssertionFailed,
     },
 )
-"""Key errors that are a message of their own, by their field in ``kvrpcpb.KeyError``."""
+"""Key errors that have a dedicated message, by their field in ``kvrpcpb.KeyError``."""
 _KEY_ERROR_FIELDS = {codec.kind: field for field, codec in _KEY_ERRORS.items()}
 _RETRYABLE = (k.WriteConflict, k.TxnLockNotFound)
 
 
 def _text_of_mode(mode: str) -> str:
-    """The text of MismatchMode."""
+    """Return the error text that represents MismatchMode."""
     return _MODE_PREFIX + mode
 
 
@@ -158,7 +159,7 @@ def region_error_to_wire(error: m.RegionError, names: Names) -> errorpb.Error:
 
 
 def _epoch_to_wire(error: m.EpochNotMatch, names: Names) -> errorpb.EpochNotMatch:
-    """If the error lists no regions, it gets the one that a cluster has before its first split."""
+    """Convert EpochNotMatch, listing the cluster's initial region if the error lists none."""
     regions = [_REGION_CODEC.to_wire(region, names) for region in error.regions]
     if not regions and (error.conf_version or error.version):
         regions = [names.region(error.conf_version, error.version)]
@@ -193,7 +194,7 @@ def region_error_from_wire(wire: errorpb.Error, names: Names) -> m.RegionError:
 
 
 def _epoch_from_wire(wire: errorpb.EpochNotMatch, names: Names) -> m.EpochNotMatch:
-    """The first region of the list is the requested one; an empty list contains no epoch."""
+    """Convert EpochNotMatch, taking the epoch from the first listed region, if any."""
     regions = tuple(_REGION_CODEC.from_wire(region, names) for region in wire.current_regions)
     if not regions:
         return m.EpochNotMatch(conf_version=0, version=0)
@@ -234,7 +235,7 @@ KEY_ERROR = Field(
     },
     ("error",),
 )
-"""``error`` of one key-value pair."""
+"""Converts the ``error`` field of one key-value pair."""
 
 # -- errors of a reply ---------------------------------------------------------------------------
 
@@ -264,7 +265,7 @@ def _read_raw_without_text(wire: Any, names: Names) -> Mapping[str, Any]:
 
 
 def _write_key_errors(reply: Any, names: Names) -> Mapping[str, Any]:
-    """For a reply with ``error``, or with ``errors``."""
+    """Write the errors of a reply that has either an ``error`` or an ``errors`` field."""
     has_errors = hasattr(reply, "errors")
     if isinstance(reply.region_error, m.MismatchMode):
         key_error = kvrpcpb.KeyError(abort=_text_of_mode(reply.region_error.mode))
@@ -297,7 +298,7 @@ _ERRORS = Field(_write_key_errors, _read_key_errors, ("region_error", "errors"))
 
 
 def error_field_for(reply: type[Any], wire: Any) -> Field | None:
-    """The converter of a store reply's errors; None if it has no field for them."""
+    """Return the converter for a store reply's errors, or None if it has no error field."""
     struct_fields, wire_fields = reply.__struct_fields__, wire.DESCRIPTOR.fields_by_name
     if "region_error" in struct_fields:
         return _ERRORS if "errors" in wire_fields else _ERROR
@@ -315,12 +316,12 @@ def _write_context(request: Any, _: Names) -> Mapping[str, Any]:
 
 @lru_cache(maxsize=256)
 def _context(context: m.Context) -> Any:
-    """A context's message.  It is never changed, so that all requests to one peer can share it."""
+    """Build a context message. It is never mutated, so all requests to a peer can share it."""
     peer = None
     if context.store_id or context.peer_id:
         peer = metapb.Peer(id=context.peer_id, store_id=context.store_id)
     if context.replica_read is ReplicaRead.EVENTUAL:
-        raise UnsupportedMessage("TiKV's protocol has no eventual read")
+        raise UnsupportedMessage("TiKV's protocol does not support eventual reads")
     return kvrpcpb.Context(
         region_id=context.region_id,
         region_epoch=metapb.RegionEpoch(conf_ver=context.conf_version, version=context.version),
@@ -340,7 +341,7 @@ def _read_context(request: Any, _: Names) -> Mapping[str, Any]:
     wire = request.context
     if wire.api_version not in (kvrpcpb.V1, kvrpcpb.V1TTL):
         raise UnsupportedMessage(
-            "minitikv speaks API version 1 only: open the client without a keyspace"
+            "minitikv supports only API version 1; open the client without a keyspace"
         )
     context = m.Context(
         region_id=wire.region_id,
@@ -365,16 +366,19 @@ def _replica_read(wire: Any) -> ReplicaRead:
     return ReplicaRead.FOLLOWER if wire.replica_read else ReplicaRead.LEADER
 
 
-# -- features that minitikv lacks ----------------------------------------------------------------
+# -- unsupported features ------------------------------------------------------------------------
 
-NO_TTL = "minitikv keeps no time to live: leave ttl unset"
-_NO_FORCE = "minitikv locks no key past a conflict: leave force and wake_up_mode unset"
+NO_TTL = "minitikv does not support a time to live; leave ttl unset"
+_NO_FORCE = (
+    "minitikv does not support locking a key despite a conflict; leave force and "
+    "wake_up_mode unset"
+)
 
 
 def _read_column_family(wire: Any, _: Names) -> Mapping[str, Any]:
     if wire.cf not in ("", "default"):
         raise UnsupportedMessage(
-            f"minitikv has no raw column family {wire.cf!r}: leave cf unset"
+            f"minitikv does not support the raw column family {wire.cf!r}; leave cf unset"
         )
     return {}
 
@@ -383,15 +387,17 @@ _COMMON_FIELDS: Mapping[str, Field] = {
     "context": Field(_write_context, _read_context, ("context",)),
     "cf": Field(lambda _, __: {}, _read_column_family),
     "for_cas": constant("for_cas", True),  # TiKV then takes the key's latch, as minitikv does
-    "ttl": refuse("ttl", NO_TTL),
-    "ttls": refuse("ttls", NO_TTL),
-    "sample_step": refuse("sample_step", "minitikv samples no scans: leave sample_step unset"),
-    "force": refuse("force", _NO_FORCE),
-    "wake_up_mode": refuse("wake_up_mode", _NO_FORCE),
+    "ttl": unsupported_field("ttl", NO_TTL),
+    "ttls": unsupported_field("ttls", NO_TTL),
+    "sample_step": unsupported_field(
+        "sample_step", "minitikv does not support sampled scans; leave sample_step unset"
+    ),
+    "force": unsupported_field("force", _NO_FORCE),
+    "wake_up_mode": unsupported_field("wake_up_mode", _NO_FORCE),
 }
-"""Fields that are set or refused in each request that has them."""
+"""Fields that are set or rejected in every request that has them."""
 
-# -- fields with their own conversion ------------------------------------------------------------
+# -- custom field conversions --------------------------------------------------------------------
 
 _VALUE = custom(
     "value",
@@ -448,7 +454,7 @@ def _read_keys(wire: Any) -> Mapping[str, Any]:
     for mutation in wire.mutations:
         if mutation.op != kvrpcpb.PessimisticLock:
             raise UnsupportedMessage(
-                f"a pessimistic lock request locks exclusively; op {mutation.op} does not"
+                f"minitikv supports only exclusive pessimistic locks, not op {mutation.op}"
             )
     keys = tuple(
         (mutation.key, mutation.assertion == kvrpcpb.NotExist) for mutation in wire.mutations
@@ -471,7 +477,7 @@ def _read_values(wire: Any) -> Mapping[str, Any]:
         return {"found": present}
     if present and len(present) != len(wire.values):
         raise UnsupportedMessage(
-            f"{len(wire.values)} values, of which {len(present)} may be absent"
+            f"the reply has {len(wire.values)} values but {len(present)} not_founds flags"
         )
     presence = present or (True,) * len(wire.values)
     values = tuple(
@@ -482,7 +488,7 @@ def _read_values(wire: Any) -> Mapping[str, Any]:
 
 
 def _read_split_keys(wire: Any) -> Mapping[str, Any]:
-    """Old clients send a single key, in another field."""
+    """Read the split keys. Old clients send a single key in a different field."""
     keys = tuple(wire.split_keys) or ((wire.split_key,) if wire.split_key else ())
     return {"keys": keys, "raw": wire.is_raw_kv}
 
@@ -579,11 +585,11 @@ METHODS: Mapping[type[Any], Method] = {
         _method("GetStoreSafeTS", StoreSafeTs, [_KEY_RANGE]),
     )
 }
-"""Type of our request -> its method."""
+"""Maps each request type to its method."""
 
 
-def refusal(message_class: Any, reason: str) -> Any:
-    """A response that refuses a request, in the class's field for error texts or as a region error."""
+def rejection_response(message_class: Any, reason: str) -> Any:
+    """Build a response that rejects a request, using an error text field or a region error."""
     fields = message_class.DESCRIPTOR.fields_by_name
     if "errors" in fields:
         return message_class(errors=[kvrpcpb.KeyError(abort=reason)])

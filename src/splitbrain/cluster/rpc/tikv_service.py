@@ -1,11 +1,12 @@
-"""``tikvpb.Tikv``: each request becomes a struct for the node, and the node's reply ends the call.
+"""The ``tikvpb.Tikv`` service, which converts each request for the node and returns its reply.
 
-Requests are checked in TiKV's order.  Those for another cluster are refused as INVALID_ARGUMENT.  Those
-for features that minitikv lacks get a reply with the reason.  All other checks are the node's.
+Requests are checked in the same order as in TiKV. A request for another cluster is rejected as
+INVALID_ARGUMENT. A request for an unsupported feature gets a reply that states the reason. The node
+performs all other checks.
 
-Requests that TiKV's protocol does not have use one more method, ``/minitikv.Requests/Ask``, whose
-request and reply are the bytes of ``messages.encode``.  These are eventual reads, and some of
-minitikv's requests to its placement driver.
+Eventual reads and some of minitikv's placement driver requests are not part of TiKV's protocol.
+They use an additional method, ``/minitikv.Requests/Ask``, whose request and reply are encoded with
+``messages.encode``.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from splitbrain.cluster import messages as m
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
-from splitbrain.cluster.rpc.tikv_methods import METHODS, NO_TTL, refusal
+from splitbrain.cluster.rpc.tikv_methods import METHODS, NO_TTL, rejection_response
 
 # -- gRPC handlers -----------------------------------------------------------------------------
 
@@ -39,7 +40,7 @@ def unary(handle: Any, request: Any) -> Any:
 
 
 def stream(handle: Any, request: Any) -> Any:
-    """A stream both ways."""
+    """Create the handler for a bidirectional stream."""
     return grpc.stream_stream_rpc_method_handler(
         handle, request_deserializer=request.FromString, response_serializer=_serialize
     )
@@ -56,9 +57,10 @@ FRAME_ELEMENTS = 128
 FRAME_BYTES = 1 << 20
 """The limits of one frame of responses."""
 IN_FLIGHT = 8192
-"""The maximum of open requests on one stream.  One more cancels the oldest, which may never finish.
+"""The maximum number of pending requests on one stream.
 
-If as many responses wait for the client to read them, no more requests are read.
+A further request cancels the oldest one, which may never have finished. If this many responses are
+waiting for the client to read them, the server stops reading requests.
 """
 
 _Response = tikvpb.BatchCommandsResponse.Response
@@ -66,19 +68,20 @@ Answer = Callable[[Method, Any], Awaitable[Any]]
 
 
 class BatchService:
-    """``BatchCommands`` of one store.
+    """One store's ``BatchCommands`` service.
 
         client's frames   requests [Get, RawPut], ids [7, 8]
-        store's frames    responses [RawPut], ids [8]          as soon as there is a response
-                          responses [Get, ...], ids [7, ...]   then all that are ready by now
+        store's frames    responses [RawPut], ids [8]          sent as soon as one response is ready
+                          responses [Get, ...], ids [7, ...]   then all that are ready by that time
 
-    Some requests never get a response, because their outcome is not known here, or because too many
-    requests followed.  The client then runs into its own timeout.
+    A request never gets a response if the store does not learn its outcome, or if it is evicted by
+    too many later requests. The client's own timeout then applies.
 
     Args:
-        answer: (method, request) -> its response; may raise UnsupportedMessage.
-        cluster_error: (request) -> why it is not for this cluster, or an empty string.
-        methods: command's name -> its method, for all that are served.
+        answer: maps (method, request) to a response. May raise UnsupportedMessage.
+        cluster_error: returns an error message if a request is for another cluster, and otherwise
+            an empty string.
+        methods: the supported methods, by command name.
     """
 
     def __init__(
@@ -92,7 +95,7 @@ class BatchService:
         return stream(self.serve, tikvpb.BatchCommandsRequest)
 
     async def serve(self, frames: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-        """Serve one stream, until the client ends it or sends an invalid frame."""
+        """Serve one stream until the client closes it or sends an invalid frame."""
         calls = _Calls()
         reader = asyncio.create_task(self._read(frames, calls))
         try:
@@ -112,7 +115,7 @@ class BatchService:
         try:
             async for frame in frames:
                 if len(frame.requests) != len(frame.request_ids):
-                    calls.error = "as many request_ids as requests are needed"
+                    calls.error = "the number of request_ids must equal the number of requests"
                     return
                 for request_id, element in zip(frame.request_ids, frame.requests, strict=True):
                     name = element.WhichOneof("cmd") or ""
@@ -126,7 +129,7 @@ class BatchService:
             calls.end_requests()
 
     async def _respond(self, name: str, wire: Any) -> tuple[str, Any]:
-        """A command's name and its response; both are empty for an element without a command."""
+        """Return a command's name and response, both empty for an element with no command."""
         if not name:
             return "", None
         if name == "Empty":
@@ -135,22 +138,22 @@ class BatchService:
         method = self._methods.get(name)
         if method is None:
             kind = type(getattr(_Response(), name))
-            reply = refusal(kind, f"this store does not serve {name}")
+            reply = rejection_response(kind, f"this store does not support {name}")
         else:
             try:
                 reply = await self._answer(method, wire)
-            except UnsupportedMessage as refused:
-                reply = refusal(method.reply.message_class, str(refused))
+            except UnsupportedMessage as unsupported:
+                reply = rejection_response(method.reply.message_class, str(unsupported))
         return name, reply
 
 
 class _Calls:
-    """The open requests of one stream, and the responses that are ready."""
+    """One stream's pending requests and completed responses."""
 
     def __init__(self) -> None:
         self.replies: deque[tuple[int, tuple[str, Any]]] = deque()
         self.error = ""
-        """Once it is set, the stream ends with this error."""
+        """If set, the stream is aborted with this error."""
         self._expects_requests = True
         self._tasks: dict[asyncio.Task[Any], int] = {}
         self._wake = asyncio.Event()
@@ -178,18 +181,18 @@ class _Calls:
         self._wake.set()
 
     def end_requests(self) -> None:
-        """The client will send no more requests."""
+        """Record that the client will send no more requests."""
         self._expects_requests = False
         self._wake.set()
 
     async def wait_for_replies(self) -> None:
-        """Wait for a response, for an error, or until all requests are done and no more will come."""
+        """Wait for a response, an error, or the completion of the stream's last request."""
         while not (self.replies or self.error) and (self._expects_requests or self._tasks):
             self._wake.clear()
             await self._wake.wait()
 
     def next_frame(self) -> Any:
-        """As many of the responses as fit into one frame."""
+        """Build a frame from as many completed responses as fit."""
         frame = tikvpb.BatchCommandsResponse()
         size = 0
         while self.replies and len(frame.request_ids) < FRAME_ELEMENTS and size < FRAME_BYTES:
@@ -219,12 +222,12 @@ Warn = Callable[[str, str], None]
 
 
 class TikvService:
-    """The gRPC handlers of one store.
+    """One store's gRPC handlers for ``tikvpb.Tikv``.
 
     Args:
-        cluster_id: requests for another cluster are refused.
-        serves: types of the requests that the node accepts; all other methods are UNIMPLEMENTED.
-        warn: (kind, text) for the node's log; see ``rate_limited_log``.
+        cluster_id: the cluster's ID. Requests for another cluster are rejected.
+        serves: the request types that the node accepts. All other methods are UNIMPLEMENTED.
+        warn: logs a (kind, text) warning. See ``rate_limited_log``.
     """
 
     def __init__(
@@ -242,7 +245,7 @@ class TikvService:
         self._methods = [method for kind, method in METHODS.items() if kind in serves]
 
     def methods(self) -> Mapping[str, Any]:
-        """Method name -> gRPC handler."""
+        """Return the gRPC handlers by method name."""
         methods = {
             method.path.rpartition("/")[2]: unary(
                 self._unary(method), method.request.message_class
@@ -256,21 +259,23 @@ class TikvService:
         return methods
 
     def cluster_error(self, wire: Any) -> str:
-        """Why a request is not for this cluster, which is also logged; empty if it is for this one."""
+        """Log and return an error message if a request is for another cluster, or return ""."""
         if "context" not in wire.DESCRIPTOR.fields_by_name:
             return ""
         cluster_id = wire.context.cluster_id
         if cluster_id in (0, self._cluster_id):
             return ""
-        error = f"the request is for cluster {cluster_id}; this is {self._cluster_id}"
-        self._warn("wrong-cluster", f"refused a {wire.DESCRIPTOR.name}: {error}")
+        error = (
+            f"the request is for cluster {cluster_id}, but this is cluster {self._cluster_id}"
+        )
+        self._warn("wrong-cluster", f"rejected a {wire.DESCRIPTOR.name}: {error}")
         return error
 
     async def answer(self, method: Method, wire: Any) -> Any:
-        """The response to one request.
+        """Return the response to one request.
 
         Raises:
-            UnsupportedMessage: minitikv lacks a feature that it uses.
+            UnsupportedMessage: the request uses a feature that minitikv does not support.
         """
         request = method.request.from_wire(wire, self._names)
         return method.reply.to_wire(await self._call_node(request), self._names)
@@ -284,10 +289,10 @@ class TikvService:
                 await context.abort(grpc.StatusCode.INVALID_ARGUMENT, error)
             try:
                 return await self.answer(method, wire)
-            except UnsupportedMessage as refused:
+            except UnsupportedMessage as unsupported:
                 if has_error_field:
-                    return refusal(method.reply.message_class, str(refused))
-                await context.abort(grpc.StatusCode.UNIMPLEMENTED, str(refused))
+                    return rejection_response(method.reply.message_class, str(unsupported))
+                await context.abort(grpc.StatusCode.UNIMPLEMENTED, str(unsupported))
                 raise
 
         return handle
@@ -297,18 +302,18 @@ async def _no_ttl(_: Any, __: Any) -> Any:
     return kvrpcpb.RawGetKeyTTLResponse(error=NO_TTL)
 
 
-# -- requests that TiKV's protocol does not have -----------------------------------------------
+# -- requests outside TiKV's protocol ----------------------------------------------------------
 
 
 OWN_PATH = "/minitikv.Requests/Ask"
 
 
 class OwnService:
-    """The service of one node.
+    """One node's ``minitikv.Requests`` service.
 
     Args:
-        call_node: passes a request to the node, and returns its reply.
-        serves: types of the requests that the node accepts.
+        call_node: passes a request to the node and returns its reply.
+        serves: the request types that the node accepts.
     """
 
     def __init__(self, call_node: CallNode, serves: Collection[type[Any]]) -> None:
@@ -323,10 +328,12 @@ class OwnService:
         try:
             request = m.decode(data)
         except msgspec.DecodeError as error:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, f"no message: {error}")
+            await context.abort(
+                grpc.StatusCode.INVALID_ARGUMENT, f"cannot decode the request: {error}"
+            )
             raise
         kind = type(request)
         if kind not in self._serves:
-            text = f"this node takes no {kind.__name__}"
+            text = f"this node does not accept {kind.__name__} requests"
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, text)
         return m.encode(await self._call_node(request))

@@ -1,30 +1,31 @@
-"""Messages between nodes: a TCP connection for each direction, best effort, with a bounded queue.
+"""Best-effort messaging between nodes, with one TCP connection and bounded queue per direction.
 
-    n1 ── greeting, frames ──> n2     opened by n1; n2 only confirms now and then that it receives
+    n1 ── greeting, frames ──> n2     opened by n1; n2 sends only periodic acknowledgments
     n1 <── greeting, frames ── n2     opened by n2
 
-Each node connects to each other one, and a connection carries messages in one direction only.  So a
-fault of one connection (by a proxy on the link from n1 to n2) cuts one direction, and not the other.
+Each node connects to every other node, and a connection carries messages in one direction only. A
+fault on one connection, such as one injected by a proxy on the link from n1 to n2, therefore
+affects only that direction.
 
-The node that opened the connection sends records: four bytes of length, and a MessagePack value.  The
-first one is a :class:`Greeting`.  Each later one is a list of :class:`Frame`, with all messages that
-the node has sent in one iteration of its event loop; an empty record is a heartbeat.  The other node
-replies with single bytes: the first accepts the greeting, and each later one confirms that data has
-arrived since the one before.
+The node that opened the connection sends records, each a four-byte length followed by a MessagePack
+value. The first record is a :class:`Greeting`. Each later record is a list of :class:`Frame` with
+the messages from one iteration of the sender's event loop. An empty record is a heartbeat. The
+receiver replies with single bytes: the first accepts the greeting, and each later byte acknowledges
+that more data has arrived.
 
-When a link fails, the connection ends: at once after a reset, or after a second and a half without any
-reply.  Then all queued messages are dropped, and so are new ones, until the peer has accepted a new
-connection.  Raft repeats those that still matter.  While a connection is up but slow, at most
-``MAX_FRAMES`` or ``MAX_BYTES`` are queued.  When the queue is full, the *newest* message is dropped,
-because in Raft's pipeline each message builds on those before it.
+When a link fails, the connection is closed, either immediately after a reset or after about 1.5 s
+without a reply. Queued messages are dropped, and so are new ones until the peer accepts a new
+connection. Raft resends any that still matter. While a connection is up but slow, the queue holds
+at most ``MAX_FRAMES`` messages or ``MAX_BYTES`` bytes. A full queue drops the *newest* message,
+because each message in Raft's pipeline depends on those before it.
 
-A configuration may list many stores that do not exist yet.  A peer is therefore dialled *on demand* if
-its address is a host name, because each attempt queries DNS, or if it has not accepted any connection
-in the first ten seconds.  Such a link dials only while it has messages.  They are queued during the
-attempt, and dropped if it fails.
+A configuration can list many stores that do not exist yet. A peer is therefore dialed *on demand*
+if its address is a host name (because each attempt queries DNS), or if it has not accepted a
+connection in the first ten seconds. An on-demand link dials only when it has messages to send. They
+are queued during the attempt and dropped if it fails.
 
-``Echo``, ``EchoReply`` and ``Probe`` are handled here, and not by the node.  They measure the link,
-and so use the same connections as all messages.
+The transport handles ``Echo``, ``EchoReply`` and ``Probe`` itself instead of passing them to the
+node. They measure the link, so they use the same connections as other messages.
 """
 
 from __future__ import annotations
@@ -52,15 +53,15 @@ _RECORD_BYTES = 1 << 20
 _MAX_PROBES = 1024
 
 _DIAL_S = 0.5
-"""After a longer wait, the kernel would try again only after a second, then two, four ..."""
+"""The connect timeout. A new attempt is faster than the kernel's backoff of 1, 2, 4 ... s."""
 _PAUSE_S = 0.05
 _EAGER_DIALS = 200
-"""A peer that has accepted none of the first so many attempts is dialled on demand from then on."""
+"""A peer that accepts none of this many initial attempts is dialed on demand from then on."""
 _LOOKUP_S = 1.0
-"""How long the result of a DNS lookup is reused, including a failed one."""
+"""How long the result of a DNS lookup is cached, even if it failed."""
 _HEARTBEAT_S = 0.4
 _MAX_MISSED_HEARTBEATS = 4
-"""A connection is aborted after so many heartbeats without a reply."""
+"""A connection is aborted after this many unanswered heartbeats."""
 _ALIVE = b"\x06"
 
 Receive = Callable[[str, Any], None]
@@ -68,7 +69,7 @@ Receive = Callable[[str, Any], None]
 
 
 class Greeting(msgspec.Struct, frozen=True, array_like=True):
-    """Sender and recipient of a connection's messages, and the number of the sender's process."""
+    """Identifies a connection's sender, its recipient and the sender's process incarnation."""
 
     sender: str
     to: str
@@ -79,8 +80,8 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One message on a link.
 
     Attributes:
-        number: counts the messages to this peer since the sender's process started.
-        sent_ns: time of sending, on the monotonic clock of the sender's machine.
+        number: the sequence number of messages to this peer since the sender's process started.
+        sent_ns: when the message was sent, by the monotonic clock of the sender's machine.
     """
 
     number: int
@@ -101,7 +102,8 @@ class PeerTransport:
     """Implements :class:`splitbrain.env.Transport` and :class:`splitbrain.env.control.Links`.
 
     Args:
-        addresses: other node -> the address where this one reaches it, perhaps a proxy's.
+        addresses: maps each peer to the address at which this node reaches it, which may be a
+            proxy.
         receive: passes each message to the node.
     """
 
@@ -121,7 +123,7 @@ class PeerTransport:
         self._probes: dict[int, int] = {}
 
     def start(self) -> None:
-        """Connect to the peers; must be called inside a running event loop."""
+        """Connect to the peers. Must be called inside a running event loop."""
         for link in self._links.values():
             link.start()
 
@@ -134,14 +136,14 @@ class PeerTransport:
     # -- env.Transport -----------------------------------------------------------------------
 
     def send(self, to: str, message: Any) -> None:
-        """Send a message to a peer (best effort), or the reply to the sender of a request."""
+        """Send a best-effort message to a peer, or a reply to a client's request."""
         link = self._links.get(to)
         if link is not None:
             link.send(message)
         elif (future := self._requests.get(to)) is not None and not future.done():
             future.set_result(message)
 
-    # -- the server's side -------------------------------------------------------------------
+    # -- server side -------------------------------------------------------------------------
 
     async def call_node(self, request: Any) -> Any:
         """Pass a client's request to the node, and wait for the node's reply."""
@@ -156,14 +158,14 @@ class PeerTransport:
             del self._requests[sender]
 
     def incoming_protocol(self) -> asyncio.Protocol:
-        """The protocol for a connection that a peer has opened."""
+        """Create the protocol object for a connection from a peer."""
         return _Incoming(self)
 
     def accepts(self, greeting: Greeting) -> bool:
         return greeting.to == self.node and greeting.sender in self._links
 
     def on_record(self, greeting: Greeting, data: bytes) -> None:
-        """Handle a record from a peer; raises msgspec.DecodeError if it is invalid."""
+        """Handle a record from a peer. Raises msgspec.DecodeError if it is invalid."""
         now_ns = time.monotonic_ns()
         peer = greeting.sender
         received = self._received[peer]
@@ -188,15 +190,15 @@ class PeerTransport:
     # -- env.control.Links -------------------------------------------------------------------
 
     def probe_send(self, to: str, nonce: int, wait_s: float) -> bool:
-        """Send a probe; if the link is down, send it when the link is up again within ``wait_s``."""
+        """Send a probe. If the link is down, send it once the link recovers, within ``wait_s``."""
         return self._link(to).send_when_up(m.Probe(nonce=nonce), wait_s)
 
     def probe_seen(self, nonce: int) -> int | None:
-        """When a probe arrived here, on the machine's monotonic clock; None if it has not."""
+        """Return when a probe arrived, by this machine's monotonic clock, or None."""
         return self._probes.get(nonce)
 
     async def echo(self, to: str, timeout_s: float) -> float | None:
-        """The round trip time to a peer in milliseconds; None if there was no reply in time."""
+        """Return the round-trip time to a peer in milliseconds, or None on timeout."""
         link = self._link(to)
         self._nonce += 1
         nonce, start_ns = self._nonce, time.monotonic_ns()
@@ -225,12 +227,12 @@ class PeerTransport:
 
     def _link(self, to: str) -> _Link:
         if to not in self._links:
-            raise ValueError(f"unknown peer {to!r}; known: {', '.join(self._links)}")
+            raise ValueError(f"unknown peer {to!r}: expected one of {', '.join(self._links)}")
         return self._links[to]
 
 
 class _Received:
-    """Counters of the messages from one peer."""
+    """Counters for the messages from one peer."""
 
     __slots__ = ("frames", "incarnation", "last_number", "lateness_ns", "reordered")
 
@@ -239,14 +241,14 @@ class _Received:
         self.last_number = self.incarnation = 0
 
     def on_incarnation(self, incarnation: int) -> None:
-        """After a restart, a peer numbers its messages from 1 again."""
+        """Reset the sequence number if the peer has restarted."""
         if incarnation > self.incarnation:
             self.incarnation, self.last_number = incarnation, 0
 
     def count(self, frame: Frame, now_ns: int) -> None:
         self.frames += 1
         self.lateness_ns += max(0, now_ns - frame.sent_ns)
-        # Data of an old connection may arrive after a new one was opened.
+        # Data from an old connection can arrive after a new one was opened.
         if frame.number < self.last_number:
             self.reordered += 1
         else:
@@ -254,13 +256,13 @@ class _Received:
 
 
 def _crash_on_error(task: asyncio.Task[None]) -> None:
-    """End the process if a link's task has failed, as the link would be down for ever."""
+    """Crash the process if a link's task fails, because the link would stay down forever."""
     if not task.cancelled() and (error := task.exception()) is not None:
         crash(error)
 
 
 class _Host:
-    """A peer's host, given by an IP address or by a name."""
+    """A peer's host, specified as an IP address or a name."""
 
     def __init__(self, host: str) -> None:
         self._host = host
@@ -274,9 +276,10 @@ class _Host:
             self.is_name = False
 
     async def resolve(self) -> list[str]:
-        """The host's IP addresses; empty if its name does not resolve.
+        """Return the host's IP addresses, or an empty list if its name does not resolve.
 
-        There is no timeout.  A lookup cannot be cancelled, so retries would pile up behind a slow one.
+        There is no timeout. A lookup cannot be canceled, so retries would pile up behind a slow
+        one.
         """
         if not self.is_name:
             return [self._host]
@@ -292,7 +295,7 @@ class _Host:
 
 
 class _Link(asyncio.Protocol):
-    """The outgoing connection to one peer, and the queue of its messages."""
+    """The outgoing connection to one peer, and its message queue."""
 
     def __init__(self, address: str, greeting: Greeting) -> None:
         self.sent = self.dropped = 0
@@ -307,7 +310,7 @@ class _Link(asyncio.Protocol):
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
         self._waiting_probes: list[tuple[int, m.Message]] = []
-        """(deadline, message) of probes that wait until the link is up."""
+        """The probes that are waiting for the link to come up, as (deadline, message)."""
         self._task: asyncio.Task[None] | None = None
         self._transport: Any = None
         self._disconnected = asyncio.Event()
@@ -356,7 +359,7 @@ class _Link(asyncio.Protocol):
             self._transport.write(self._next_record())
 
     def _next_record(self) -> bytes:
-        """The next record: a MessagePack array of queued frames, which are encoded already."""
+        """Build the next record: a MessagePack array of queued, already encoded frames."""
         batch = [self._queue.popleft()]
         size = len(batch[0])
         while self._queue and size < _RECORD_BYTES and len(batch) < 0xFFFF:
@@ -386,7 +389,7 @@ class _Link(asyncio.Protocol):
         return bool(self._queue) or any(entry[0] >= now_ns for entry in self._waiting_probes)
 
     async def _dial(self) -> bool:
-        """Try each of the peer's addresses once; returns whether a connection is open."""
+        """Try each of the peer's addresses once, and return whether a connection was opened."""
         loop = asyncio.get_running_loop()
         for ip in await self._host.resolve():
             with contextlib.suppress(OSError):  # this includes TimeoutError
@@ -401,10 +404,10 @@ class _Link(asyncio.Protocol):
         self._queued_bytes = 0
 
     async def _keep_alive(self) -> None:
-        """Send heartbeats until the connection has ended; abort it if there are no replies.
+        """Send heartbeats until the connection closes, and abort it if the peer stops replying.
 
-        This counts heartbeats instead of time.  After a pause of this process much time has passed
-        without a reply, although the peer may have sent some.
+        This counts heartbeats rather than elapsed time. If this process is paused, a long time
+        passes without a reply being read, even though the peer may have sent some.
         """
         try:
             while not self._disconnected.is_set():
@@ -462,7 +465,7 @@ class _Incoming(asyncio.Protocol):
         self._transport: Any = None
         self._greeting: Greeting | None = None
         self._buffer = bytearray()
-        self._last_sign_s = 0.0
+        self._last_ack_s = 0.0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
@@ -475,8 +478,8 @@ class _Incoming(asyncio.Protocol):
             self._transport.abort()
             return
         now_s = time.monotonic()
-        if self._greeting is not None and now_s - self._last_sign_s > _HEARTBEAT_S / 2:
-            self._last_sign_s = now_s
+        if self._greeting is not None and now_s - self._last_ack_s > _HEARTBEAT_S / 2:
+            self._last_ack_s = now_s
             self._transport.write(_ALIVE)
 
     def _read(self) -> None:
@@ -496,8 +499,8 @@ class _Incoming(asyncio.Protocol):
             del self._buffer[:start]
 
     def _check_greeting(self, content: bytes) -> None:
-        """Check sender and recipient: another node may use this port now."""
+        """Check the sender and recipient, because the port may have been reused by another node."""
         greeting = _greeting_decoder.decode(content)
         if not self._owner.accepts(greeting):
-            raise msgspec.ValidationError(f"not for {self._owner.node}: {greeting}")
+            raise msgspec.ValidationError(f"{self._owner.node} does not accept {greeting}")
         self._greeting = greeting

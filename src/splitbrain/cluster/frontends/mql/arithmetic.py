@@ -27,7 +27,7 @@ from splitbrain.cluster.frontends.mql.values import (
 )
 
 _EXACT_MAX: Final = 2**53
-"""Up to this, a double can hold every integer."""
+"""A double represents every integer up to this value exactly."""
 
 
 def widest_type(numbers: Iterable[Any]) -> str:
@@ -35,7 +35,7 @@ def widest_type(numbers: Iterable[Any]) -> str:
 
 
 def typed_integer(value: int, type_name: str) -> Any:
-    """The value as an int or a long, or as the next wider type that holds it."""
+    """Return the value as an int or long, widening the type if the value does not fit."""
     if type_name == "int" and value in INT32:
         return value
     return Int64(value) if value in INT64 else float(value)
@@ -70,14 +70,14 @@ multiply = functools.partial(_calculate, operator.mul, DECIMAL_CONTEXT.multiply)
 
 
 def divide(left: Any, right: Any) -> Any:
-    """The quotient; the divisor must not be zero."""
+    """Return the quotient. The divisor must not be zero."""
     if widest_type((left, right)) == "decimal":
         return Decimal128(DECIMAL_CONTEXT.divide(_decimal(left), _decimal(right)))
     return float(left) / float(right)
 
 
 def total(values: Iterable[Any]) -> Any:
-    """The result of ``$sum``, which skips values that are not numbers."""
+    """Compute ``$sum``, which skips non-numeric values."""
     numbers = [*filter(is_number, values)]
     type_name = widest_type(numbers)
     if type_name == "decimal":
@@ -111,8 +111,8 @@ def _double_total(numbers: Sequence[Any]) -> float:
 
 
 def average(values: Iterable[Any]) -> Any:
-    """The result of ``$avg``, which skips values that are not numbers."""
+    """Compute ``$avg``, which skips non-numeric values."""
     numbers = [*filter(is_number, values)]
     if any(isinstance(number, int) and abs(number) > _EXACT_MAX for number in numbers):
-        raise Unsupported("$avg of an integer beyond 2**53")
+        raise Unsupported("$avg of an integer whose magnitude exceeds 2**53")
     return divide(total(numbers), len(numbers)) if numbers else None

@@ -21,9 +21,9 @@ class MongoError(Exception):
     """A command, or one item of a write, failed.
 
     Attributes:
-        code: one of MongoDB's error codes.
-        labels: indicate to drivers what they may retry.
-        details: further fields of a write error.
+        code: a MongoDB error code.
+        labels: error labels, which drivers use to decide what to retry.
+        details: additional fields of a write error.
     """
 
     def __init__(self, code: int, message: str, *labels: str, **details: object) -> None:
@@ -35,7 +35,7 @@ class MongoError(Exception):
 
 
 class Unsupported(MongoError):
-    """The command is outside the supported subset.  All of it is rejected, and nothing is changed."""
+    """The command is outside the supported subset. It is rejected entirely and has no effect."""
 
     def __init__(self, subject: str, advice: str = "", code: int = NOT_IMPLEMENTED) -> None:
         super().__init__(code, f"{subject} is not supported{'; ' if advice else ''}{advice}")
@@ -44,10 +44,12 @@ class Unsupported(MongoError):
 def not_among(
     subject: str, supported: Iterable[str], code: int = NOT_IMPLEMENTED
 ) -> Unsupported:
-    """The rejection of a name that is not on an allowlist."""
+    """Return the error for a name that is not on an allowlist."""
     return Unsupported(subject, f"use one of {', '.join(supported)}", code)
 
 
 def bad_operand(operator: str, operand: object, expected: str = "") -> Unsupported:
-    """The rejection of a value that an operator or option does not take."""
-    return Unsupported(f"{operator} with {operand!r:.80}", expected and f"it takes {expected}")
+    """Return the error for a value that an operator or option does not accept."""
+    return Unsupported(
+        f"the value {operand!r:.80} for {operator}", expected and f"expected {expected}"
+    )

@@ -31,7 +31,7 @@ Scope: TypeAlias = frozenset[str]
 """The names of the variables that are defined."""
 
 _COMMUTATIVE: Final = ("$sum", "$min", "$max", "$setUnion")
-"""MongoDB moves their constant arguments to the end, which decides ties such as 1 and 1.0."""
+"""MongoDB moves these operators' constant arguments last, which affects ties like 1 and 1.0."""
 
 
 class _Node(NamedTuple):
@@ -40,7 +40,7 @@ class _Node(NamedTuple):
 
 
 def compile_expression(expression: Any) -> Callable[[Document], Any]:
-    """A function that evaluates the expression for a document; the result may be ``MISSING``.
+    """Compile an expression into a function of a document, which can return ``MISSING``.
 
     >>> compile_expression({"$add": ["$a.b", 1]})({"a": {"b": 2}})
     3
@@ -52,7 +52,7 @@ def compile_expression(expression: Any) -> Callable[[Document], Any]:
 def named_arguments(
     operator: str, operand: Any, required: Sequence[str], optional: Sequence[str] = ()
 ) -> Document:
-    """The operand, after checking that it is a document with these fields and no others."""
+    """Check that the operand is a document with only the allowed fields, and return it."""
     if not isinstance(operand, dict) or not {*required} <= {*operand} <= {*required, *optional}:
         names = ", ".join((*required, *(f"optionally {name}" for name in optional)))
         raise bad_operand(operator, operand, f"a document with the fields {names}")
@@ -60,7 +60,7 @@ def named_arguments(
 
 
 def field_name(name: Any) -> str:
-    """The name of a computed field, which must not be a path."""
+    """Validate and return the name of a computed field, which must not be a path."""
     if type(name) is not str or len(parse_path(name)) > 1:
         raise Unsupported(f"the field name {name!r:.80}", "use a string without dots")
     return name
@@ -71,7 +71,7 @@ def _constant(value: Any) -> _Node:
 
 
 def _folded(evaluate: Callable[[Variables], Any]) -> _Node:
-    """Constants are evaluated at once, because MongoDB reports their errors without any document."""
+    """Evaluate constants eagerly, because MongoDB reports their errors even with no documents."""
     try:
         return _constant(evaluate({}))
     except KeyError:  # it reads a variable
@@ -120,7 +120,7 @@ def _function(name: str, operand: Any, scope: Scope) -> _Node:
 
 
 def or_null(value: Any) -> Any:
-    """The value, with null in place of a missing field."""
+    """Return the value, or null if the field is missing."""
     return None if value is MISSING else value
 
 
@@ -150,7 +150,9 @@ def _arguments(operator: str, operand: Any, scope: Scope, arity: Sequence[int]) 
 
 def _variable(name: Any) -> str:
     if type(name) is not str or not re.fullmatch("[a-z][A-Za-z0-9_]*", name):
-        raise Unsupported(f"the variable name {name!r:.40}", "begin it with a lowercase letter")
+        raise Unsupported(
+            f"the variable name {name!r:.40}", "use a name that begins with a lowercase letter"
+        )
     return name
 
 

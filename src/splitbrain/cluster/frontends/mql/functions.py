@@ -1,6 +1,6 @@
 """Expression operators that take evaluated arguments, such as ``$add`` and ``$concat``.
 
-Regular expressions are limited to the part of PCRE's syntax that can be translated exactly to Python's.
+Regular expressions are limited to the subset of PCRE syntax that translates exactly to Python's.
 """
 
 from __future__ import annotations
@@ -55,12 +55,14 @@ _ANY: Final = range(2**31)
 
 
 class Function(NamedTuple):
-    """An operator.
+    """An expression operator.
 
     Attributes:
-        apply: raises ``ValueError`` or ``ArithmeticError`` for arguments that it does not support.
-        arity: the possible numbers of arguments.
-        types: of all arguments, any of which may also be null to make the result null; empty: any.
+        apply: computes the result. It raises ``ValueError`` or ``ArithmeticError`` for unsupported
+            arguments.
+        arity: the allowed numbers of arguments.
+        types: the allowed argument types (empty: any). If there are any, a null argument is also
+            allowed and makes the result null.
     """
 
     apply: Callable[..., Any]
@@ -69,16 +71,16 @@ class Function(NamedTuple):
 
 
 def check_type(name: str, argument: Any) -> None:
-    """Reject an argument whose type the operator never takes."""
+    """Reject an argument whose type the operator does not accept."""
     types = FUNCTIONS[name].types
     if types and not is_null(argument) and type_of(argument) not in types:
-        raise bad_operand(name, argument, f"the types {', '.join(types)}")
+        raise bad_operand(name, argument, f"one of the types {', '.join(types)}")
     if name == "$setEquals" and not isinstance(argument, list):
         raise bad_operand(name, argument, "arrays")
 
 
 def call(name: str, arguments: Sequence[Any]) -> Any:
-    """The result of an operator of ``FUNCTIONS``."""
+    """Apply an operator from ``FUNCTIONS``."""
     function = FUNCTIONS[name]
     for argument in arguments:
         check_type(name, argument)
@@ -99,7 +101,7 @@ def _require(condition: object) -> None:
 
 
 def _fold(operation: Callable[[Any, Any], Any], identity: int, *numbers: Any) -> Any:
-    """Combine numbers from left to right, unless the result depends on MongoDB's query plan."""
+    """Combine numbers from left to right, rejecting results that depend on MongoDB's query plan."""
     result = functools.reduce(operation, numbers)
     # Some plans start from the identity, which changes -0.0 and decimals such as 1E+3.
     _require(encoded(result) == encoded(functools.reduce(operation, numbers, identity)))
@@ -110,7 +112,7 @@ def _fold(operation: Callable[[Any, Any], Any], identity: int, *numbers: Any) ->
 
 
 def _milliseconds(number: Any) -> int:
-    """An offset for a date; halves are rounded away from zero."""
+    """Convert a number to a date offset, rounding halves away from zero."""
     if isinstance(number, float):
         return int(Decimal(number).to_integral_value(ROUND_HALF_UP))
     return integer_operand("date arithmetic", number, INT64)
@@ -203,7 +205,7 @@ ISO_FORMAT: Final = "%Y-%m-%dT%H:%M:%S.%LZ"
 
 
 def format_date(date: datetime, template: str) -> str:
-    """The result of ``$dateToString`` in UTC."""
+    """Compute ``$dateToString`` in UTC."""
 
     def replacement(match: re.Match[str]) -> str:
         if match[0] == "%%":
@@ -231,7 +233,7 @@ def _to_string(value: Any) -> str:
 
 
 def _text(value: Any) -> str:
-    """The argument of an operator that treats null as the empty string."""
+    """Convert an argument to text, treating null as the empty string."""
     _require(is_null(value) or type_of(value) in ("string", "int", "long"))
     return "" if is_null(value) else _to_string(value)
 
@@ -370,7 +372,7 @@ _PATTERN_BYTES_MAX: Final = 2000
 _GROUPS_MAX: Final = 200
 _FLAGS: Final = {"i": re.IGNORECASE, "m": re.MULTILINE, "s": re.DOTALL, "u": 0, "x": 0}
 _IRREGULAR_CASE: Final = re.compile("[\u0130\u0131\u017f\u212a\u1fd3\u1fe3\ufb05\ufb06]")
-"""Letters whose case the two engines fold differently."""
+"""Letters that PCRE and Python case-fold differently."""
 
 _ESCAPE: Final = r"\\(?:[dDwWsSnrtf]|x[0-9a-fA-F]{2}|[^0-9A-Za-z])"
 _MEMBER: Final = rf"{_ESCAPE}|[^\\\[\]]"
@@ -396,7 +398,7 @@ _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
 
 def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], bool]:
-    """A function that reports whether a string contains a match."""
+    """Compile a pattern into a function that tests whether a string contains a match."""
     is_regex = isinstance(pattern, bson.Regex)
     if letters is MISSING:
         pattern, letters = (
@@ -409,7 +411,10 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
         or "\0" in pattern
         or len(pattern.encode()) > _PATTERN_BYTES_MAX
     ):
-        expected = f"a pattern of up to {_PATTERN_BYTES_MAX} bytes, with its options given once"
+        expected = (
+            f"a pattern of at most {_PATTERN_BYTES_MAX} bytes, with its options specified "
+            "only once"
+        )
         raise bad_operand("$regex", pattern, expected)
     if type(letters) is not str or not set(letters) <= set(_FLAGS):
         raise bad_operand("$options", letters, f"the letters {', '.join(_FLAGS)}")
@@ -445,7 +450,7 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
             continue
         token = _TOKEN.match(pattern, position)
         if token is None or (token.lastgroup == "repeat" and previous not in ("atom", "set")):
-            raise re.error(f"the syntax at {pattern[position:]!r:.20} is not available")
+            raise re.error(f"it has unsupported syntax at {pattern[position:]!r:.20}")
         position, previous = token.end(), str(token.lastgroup)
         if previous == "set":
             yield _translate_set(token[0])
@@ -456,7 +461,7 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
 
 
 def _translate_set(text: str) -> str:
-    """A set as alternatives, because its classes are ASCII while its letters fold case in Unicode."""
+    """Expand a character set to alternatives: classes are ASCII, but case folding is Unicode."""
     negated = text.startswith("[^")
     choices = []
     for low, high in re.findall(rf"({_MEMBER})(?:-({_MEMBER}))?", text[1 + negated : -1]):

@@ -43,7 +43,7 @@ from splitbrain.cluster.frontends.mql.values import (
 
 
 class _Leaf(NamedTuple):
-    """The treatment of one field; ``compute`` takes the array to slice, or else the whole document."""
+    """The projection of one field. ``compute`` takes the array to slice, or else the document."""
 
     kind: Literal["include", "exclude", "slice", "match", "compute"]
     compute: Callable[[Any], Any] = lambda value: value
@@ -55,7 +55,7 @@ _INCLUSION_IN_EXCLUSION, _EXCLUSION_IN_INCLUSION = 31253, 31254
 
 
 def compile_projection(specification: Any, *, in_find: bool) -> Callable[[Document], Document]:
-    """A function that projects one document.
+    """Compile a projection into a function of one document.
 
     >>> compile_projection({"a.b": 1}, in_find=True)({"_id": 1, "a": [{"b": 2, "c": 3}, 4]})
     {'_id': 1, 'a': [{'b': 2}]}
@@ -161,7 +161,7 @@ def _computes(tree: _Tree) -> bool:
 
 def _check_nesting(items: list[Any], tree: _Tree) -> None:
     if any(isinstance(item, list) for item in items) and _has(tree, "slice"):
-        raise Unsupported("$slice by a path through nested arrays")
+        raise Unsupported("$slice on a path that crosses nested arrays")
 
 
 def _exclude(value: Any, tree: _Tree) -> Any:
@@ -181,7 +181,7 @@ def _exclude(value: Any, tree: _Tree) -> Any:
 
 
 def _include(value: Any, tree: _Tree) -> Any:
-    """The included fields; a scalar in place of a document becomes ``MISSING``."""
+    """Return the included fields. A scalar where a document is expected becomes ``MISSING``."""
     if isinstance(value, list):
         _check_nesting(value, tree)
         items = [_include(item, tree) for item in value]
@@ -225,7 +225,7 @@ _UNWOUND_MAX: Final = 2_000_000
 
 
 def compile_pipeline(pipeline: Sequence[Any]) -> Stage:
-    """A function from the documents of a collection to the pipeline's result.
+    """Compile a pipeline into a function from a collection's documents to its result.
 
     >>> compile_pipeline([{"$group": {"_id": None, "n": {"$sum": "$a"}}}])([{"a": 1}, {"a": True}])
     [{'_id': None, 'n': 1}]
@@ -250,7 +250,7 @@ def compile_pipeline(pipeline: Sequence[Any]) -> Stage:
 
 
 def _check_index_names(pipeline: Sequence[Document]) -> None:
-    """MongoDB may restore a removed field at its old position, which is not tracked here."""
+    """Reject reused field names, because MongoDB may restore a field at its old position."""
     names: set[str] = set()
     for stage in pipeline:
         names.update(stage.get("$project", ()))
@@ -285,7 +285,7 @@ def _limit(operand: Any) -> Stage:
 
 def _count(operand: Any) -> Stage:
     if field_name(operand) == "_id":
-        raise bad_operand("$count", operand, "another field name")
+        raise bad_operand("$count", operand, "a field name other than _id")
     return lambda documents: [{operand: len(documents)}] if documents else []
 
 
@@ -300,12 +300,14 @@ def _merged(values: Sequence[Any]) -> Document:
 
 
 def _extreme(name: str, values: Sequence[Any]) -> Any:
-    """Of equal values such as 1 and 1.0, MongoDB returns either one, depending on its query plan."""
+    """Compute ``$min`` or ``$max``, rejecting ties like 1 and 1.0 that depend on the query plan."""
     result = SUMMARIES[name](values)
     key, data = sort_key(result), encoded(result)
     for value in values:
         if not is_null(value) and sort_key(value) == key and encoded(value) != data:
-            raise bad_operand(f"a tie between types in {name}", [result, value])
+            raise Unsupported(
+                f"{name} of equal values with different types ({[result, value]!r:.80})"
+            )
     return result
 
 
@@ -348,10 +350,12 @@ def _group(specification: Any) -> Stage:
 def _compound_id(
     fields: Document, evaluate: Callable[[Document], Any]
 ) -> Callable[[Document], Any]:
-    """A group key of one field treats a missing value as null; a key of several fields does not."""
+    """Compile a document group key. Only a single-field key treats a missing value as null."""
     for name, value in fields.items():
         if not name.startswith("$") and (is_number(value) or isinstance(value, bool)):
-            raise bad_operand("_id of $group", fields, "expressions; use $literal for a number")
+            raise bad_operand(
+                "_id in $group", fields, "expressions (use $literal for a number)"
+            )
     if len(fields) != 1 or (name := next(iter(fields))).startswith("$"):
         return evaluate
     return lambda document: {name: evaluate(document).get(name)}
@@ -378,7 +382,11 @@ def _unwind(operand: Any) -> Stage:
     )
     text, preserves = arguments["path"], arguments.get("preserveNullAndEmptyArrays", False)
     if type(text) is not str or not text.startswith("$") or not isinstance(preserves, bool):
-        raise bad_operand("$unwind", operand, "a path that begins with $, and a boolean option")
+        raise bad_operand(
+            "$unwind",
+            operand,
+            "a path that begins with $, and a boolean for preserveNullAndEmptyArrays",
+        )
     path = parse_path(text[1:])
     index_name = "includeArrayIndex" in arguments and field_name(arguments["includeArrayIndex"])
 
@@ -397,7 +405,7 @@ def _unwind(operand: Any) -> Stage:
 def _unwound(
     document: Document, path: Path, preserves: bool
 ) -> Iterator[tuple[Document, Int64 | None]]:
-    """The results for one document, each with its index in the array."""
+    """Yield the results for one document, each with its array index."""
     value, rest = walk(document, path)
     if rest or is_null(value):
         if preserves:

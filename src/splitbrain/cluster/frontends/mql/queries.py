@@ -37,7 +37,7 @@ Predicate: TypeAlias = Callable[[Any], bool]
 
 class _Field(Protocol):
     def __call__(self, *, expand: bool = True) -> Iterable[Any]:
-        """The values of one field; with ``expand``, also the items of arrays."""
+        """Return the values of one field, including array items if ``expand`` is true."""
 
 
 _Condition: TypeAlias = Callable[[_Field], bool]
@@ -49,7 +49,7 @@ _LOGICAL: Final[Mapping[str, Callable[[Iterable[bool]], bool]]] = {
 }
 _TOP_LEVEL: Final = (*_LOGICAL, "$expr", "$comment")
 _UNIMPLEMENTED: Final = ("$mod", "$bits", "$geo", "$near", "$within", "$min", "$max", "$_")
-"""Prefixes of MongoDB's other field operators."""
+"""Prefixes of the MongoDB field operators that are not implemented."""
 _NAN: Final = sort_key(math.nan)
 _TYPE_CODES: Final[Mapping[int | None, str]] = {
     1: "double",
@@ -73,7 +73,7 @@ _TYPE_CODES: Final[Mapping[int | None, str]] = {
 
 
 def compile_query(query: Any, *, allow_expr: bool = True) -> Predicate:
-    """A predicate that is true for the documents that match.
+    """Compile a query into a predicate on documents.
 
     >>> [*filter(compile_query({"a": 1}), [{"a": 1.0}, {"a": True}, {"a": [0, 1]}])]
     [{'a': 1.0}, {'a': [0, 1]}]
@@ -105,14 +105,14 @@ def _clause(name: str, operand: Any, allow_expr: bool) -> Predicate:
 
 
 def has_operators(operand: Any) -> bool:
-    """Whether the operand of a field is a document of operators instead of a value."""
+    """Return whether a field's operand is a document of operators rather than a value."""
     if not isinstance(operand, dict) or ("$ref" in operand and "$id" in operand):
         return False
     return next(iter(operand), "").startswith("$")
 
 
 def conjuncts(query: Document) -> Iterator[tuple[str, str, Any]]:
-    """The field, operator and operand of each condition that a valid query requires.
+    """Yield the field, operator and operand of each condition that a valid query requires.
 
     The field is empty for top-level operators such as ``$or``.
 
@@ -139,7 +139,7 @@ def conjuncts(query: Document) -> Iterator[tuple[str, str, Any]]:
 
 
 def compile_item_query(operand: Any) -> Predicate:
-    """The predicate that ``$elemMatch`` applies to each item of an array."""
+    """Compile the predicate that ``$elemMatch`` applies to each array item."""
     if has_operators(operand) and next(iter(operand)) not in _TOP_LEVEL:
         if "$all" in operand:
             raise Unsupported("$all directly inside $elemMatch")

@@ -1,6 +1,6 @@
-"""Updates by operators, replacements, and the documents that upserts insert.
+"""Update operators, replacement updates and upserts.
 
-An update operator is compiled into a function from a field's old value to its new one.
+Each update operator is compiled into a function from a field's old value to its new value.
 """
 
 from __future__ import annotations
@@ -59,10 +59,10 @@ from splitbrain.cluster.frontends.mql.values import (
 
 
 Modifier: TypeAlias = Callable[[Any], Any]
-"""Takes and returns a value or ``MISSING``, and does not change its argument.
+"""Maps a value or ``MISSING`` to a new one, without mutating its argument.
 
-Returning the argument itself means that MongoDB does not count the document as modified.  It does count
-some changes without effect, such as sorting an array that is already sorted.
+A modifier returns the argument itself if MongoDB would not count the document as modified. MongoDB
+does count some no-op changes, such as sorting an array that is already sorted.
 """
 
 
@@ -74,7 +74,7 @@ def _set(operand: Any) -> Modifier:
 
 def _increment(amount: Any) -> Modifier:
     if not is_number(amount):
-        raise MongoError(TYPE_MISMATCH, f"$inc needs a number, not {amount!r:.60}")
+        raise MongoError(TYPE_MISMATCH, f"$inc requires a number, not {amount!r:.60}")
 
     def modify(value: Any) -> Any:
         if value is MISSING:
@@ -157,7 +157,7 @@ def _item_order(specification: Any) -> list[tuple[Path, bool]]:
 def _item_key(path: Path, item: Any) -> SortKey:
     value, rest = walk(item, path)
     if rest:
-        raise Unsupported("$sort in $push by a path through an array")
+        raise Unsupported("$sort in $push on a path that crosses an array")
     return sort_key(or_null(value))
 
 
@@ -203,7 +203,7 @@ def _pull(operand: Any) -> Modifier:
 
 def _pull_all(operand: Any) -> Modifier:
     if not isinstance(operand, list):
-        raise MongoError(BAD_VALUE, f"$pullAll needs an array, not {operand!r:.60}")
+        raise MongoError(BAD_VALUE, f"$pullAll requires an array, not {operand!r:.60}")
     keys = set(map(sort_key, operand))
     return _removing("$pullAll", lambda item: sort_key(item) in keys)
 
@@ -243,7 +243,7 @@ _POSITIONAL_OPERATORS: Final = (
 
 
 class _Change(NamedTuple):
-    """One field of one operator; ``$rename`` has its target as ``path`` and no modifier."""
+    """One operator applied to one field. For ``$rename``, ``path`` is the target."""
 
     path: Path
     operator: str
@@ -252,24 +252,24 @@ class _Change(NamedTuple):
 
 
 class Update:
-    """A validated update, and the valid query that selects its documents.
+    """A validated update, together with the validated query that selects its documents.
 
     >>> Update({"$inc": {"a.$": 1}}, {"a": 5}).apply({"_id": 1, "a": [4, 5]})
     {'_id': 1, 'a': [4, 6]}
 
     Attributes:
-        is_replacement: the update is a whole document instead of operators.
+        is_replacement: whether the update is a whole document rather than operators.
     """
 
     def __init__(self, update: Any, query: Document) -> None:
         if not isinstance(update, dict):
-            raise Unsupported("an update by a pipeline", "use operators")
+            raise Unsupported("an update with an aggregation pipeline", "use update operators")
         self._update, self._query = update, query
         self.is_replacement = not next(iter(update), "").startswith("$")
         self._changes = [] if self.is_replacement else _parse(update)
 
     def apply(self, document: Document) -> Document:
-        """The document after the update; the same object if MongoDB reports no modification."""
+        """Return the updated document, or the same object if MongoDB would report no change."""
         if self.is_replacement:
             return self._replace(document)
         changes = [
@@ -281,7 +281,7 @@ class Update:
         return _modify(document, changes, inserting=False)
 
     def insert(self) -> Document:
-        """The document that an upsert inserts when nothing matches."""
+        """Return the document that an upsert inserts when nothing matches."""
         fields = _equalities(self._query)
         if self.is_replacement:
             fields = [(path, value) for path, value in fields if path[0] == "_id"]
@@ -316,7 +316,7 @@ def _parse(update: Document) -> list[_Change]:
             if operator not in MODIFIERS and operator != "$rename":
                 raise not_among(f"the update operator {operator:.40}", (*MODIFIERS, "$rename"))
             if not isinstance(fields, dict):
-                raise MongoError(FAILED_TO_PARSE, f"{operator} needs a document of fields")
+                raise MongoError(FAILED_TO_PARSE, f"{operator} requires a document of fields")
             for name, operand in fields.items():
                 changes += _parse_field(operator, name, operand)
     finally:  # a conflict among the earlier fields is reported before an error in a later one
@@ -350,7 +350,7 @@ def _check_conflicts(paths: Iterable[Path]) -> None:
 
 
 def _compare_paths(one: _Change, other: _Change) -> int:
-    """MongoDB applies changes by field name, comparing two numbers numerically."""
+    """Order changes as MongoDB applies them: by field name, with numeric names by value."""
     for left, right in zip(one.path, other.path, strict=False):
         if left != right:
             numeric = all(n.isascii() and n.isdigit() and n[0] != "0" for n in (left, right))
@@ -380,7 +380,7 @@ def _modify(document: Document, changes: Sequence[_Change], *, inserting: bool) 
 
 
 def check_id_type(value: Any) -> None:
-    """Raise if no document can have this ``_id`` in MongoDB."""
+    """Raise an error if MongoDB does not allow this value as an ``_id``."""
     if type_of(value) in ("array", "regex"):
         raise MongoError(INVALID_ID, f"_id cannot be of type {type_of(value)}")
 
@@ -416,7 +416,7 @@ def _load(value: Any, path: Path) -> Any:
 
 
 def _store(container: Any, path: Path, value: Any) -> None:
-    """Set a field and create its parents, or remove an existing one if the value is ``MISSING``."""
+    """Set a field, creating its parents. If the value is ``MISSING``, remove the field."""
     name, rest = path[0], path[1:]
     if rest:
         if _load(container, (name,)) is MISSING:
@@ -437,7 +437,7 @@ def _store(container: Any, path: Path, value: Any) -> None:
 
 
 def _check_viable(value: Any, path: Path) -> None:
-    """Raise if a field that does not exist could not be created."""
+    """Raise an error if a missing field could not be created at this path."""
     for name in path:
         is_index = isinstance(value, list) and array_index(name) is not None
         if not (value is MISSING or isinstance(value, dict) or is_index):
@@ -446,11 +446,13 @@ def _check_viable(value: Any, path: Path) -> None:
 
 
 def _not_viable(name: str, parent: Any) -> MongoError:
-    return MongoError(PATH_NOT_VIABLE, f"the field {name!r:.60} cannot be in {parent!r:.60}")
+    return MongoError(
+        PATH_NOT_VIABLE, f"cannot create the field {name!r:.60} in {parent!r:.60}"
+    )
 
 
 def _resolve_position(path: Path, query: Document, document: Document) -> Path:
-    """Replace ``$`` by the index of the first array item that the query matches.
+    """Replace ``$`` with the index of the first array item that the query matches.
 
     MongoDB's choice is unspecified if conditions match different items or different arrays.
     """
@@ -498,9 +500,9 @@ def _reads_array(name: str, operator: str, operand: Any, document: Document) -> 
 
 
 def _equalities(query: Document) -> list[tuple[Path, Any]]:
-    """The fields that an upsert copies from its query.
+    """Return the fields that an upsert copies from its query.
 
-    MongoDB takes them from the optimized query, so queries that it may simplify are rejected.
+    MongoDB takes them from the optimized query, so queries that it might simplify are rejected.
     """
     conditions = [*conjuncts(query)]
     fields = []
@@ -524,11 +526,11 @@ def _required_values(operator: str, operand: Any) -> Iterator[Any]:
     elif operator == "$in" and len(operand) == 1:
         yield from (value for value in operand if not isinstance(value, bson.Regex))
     elif _may_be_simplified(operator, operand):
-        raise bad_operand(f"an upsert whose query has {operator}", operand)
+        raise bad_operand(f"{operator} in the query of an upsert", operand)
 
 
 def _may_be_simplified(operator: str, operand: Any) -> bool:
-    """Whether MongoDB may turn the condition into an equality, or into a constant."""
+    """Return whether MongoDB might simplify the condition to an equality or a constant."""
     if operator == "$in":
         return len(distinct(operand)) < 2
     if operator not in ("$not", "$elemMatch") or not isinstance(operand, dict):
@@ -543,11 +545,11 @@ def _may_be_simplified(operator: str, operand: Any) -> bool:
 
 
 def _check_alternatives(operator: str, branches: Any, required_names: set[str]) -> None:
-    """Accept an ``$or`` of distinct equalities, from which MongoDB copies no field."""
+    """Allow only an ``$or`` of distinct equalities, from which MongoDB copies no fields."""
     conditions = [each for branch in branches for each in conjuncts(branch)]
     if (
         operator != "$or"
         or any(op != "$eq" or name in required_names for name, op, _ in conditions)
         or len({(name, sort_key(value)) for name, _, value in conditions}) < len(conditions)
     ):
-        raise bad_operand(f"an upsert whose query has {operator}", branches)
+        raise bad_operand(f"{operator} in the query of an upsert", branches)

@@ -1,7 +1,7 @@
-"""BSON's types as PyMongo decodes them, their order in MongoDB, and dotted paths in documents.
+"""BSON types as PyMongo decodes them, their sort order in MongoDB, and dotted paths.
 
-Python's own comparisons must not be used on these values: there ``True == 1``, NaN differs from itself,
-and the order of a dictionary's fields is ignored.
+Do not use Python's comparisons on these values. In Python, ``True == 1``, NaN is not equal to
+itself, and dictionaries compare equal regardless of field order.
 
 >>> sort_key(1) == sort_key(1.0) == sort_key(Decimal128("1.00")) != sort_key(True)
 True
@@ -39,7 +39,7 @@ class _Missing(enum.Enum):
 
 
 MISSING: Final = _Missing.MISSING
-"""The value of a field that does not exist, which differs from null."""
+"""The value of a nonexistent field, which is distinct from null."""
 
 NUMBERS: Final = ("int", "long", "double", "decimal")
 INT32: Final = range(-(2**31), 2**31)
@@ -67,7 +67,7 @@ _TYPE_NAMES: Final[Mapping[type, str]] = {
     bson.Regex: "regex",
     bson.Code: "javascript",
 }
-"""In ascending order of comparison, in which all numbers have the same rank."""
+"""Type names in ascending sort order. All numeric types share one rank."""
 _RANKS: Final = {
     name: rank
     for rank, name in enumerate((*_TYPE_NAMES.values(), "javascriptWithScope", "maxKey"))
@@ -76,7 +76,7 @@ _RANKS.update(dict.fromkeys(NUMBERS, _RANKS["int"]))
 
 
 def type_of(value: Any) -> str:
-    """The name of a value's type, as in ``$type``."""
+    """Return the name of a value's type, as used by ``$type``."""
     if isinstance(value, bson.MaxKey):
         return "maxKey"
     name = _TYPE_NAMES[type(value)]
@@ -86,7 +86,7 @@ def type_of(value: Any) -> str:
 
 
 def rank_of(value: Any) -> int:
-    """The position of a value's type in the comparison order."""
+    """Return the position of a value's type in the sort order."""
     return _RANKS[type_of(value)]
 
 
@@ -95,19 +95,19 @@ def is_number(value: Any) -> bool:
 
 
 def is_null(value: Any) -> bool:
-    """Whether the value is null or missing."""
+    """Return whether the value is null or missing."""
     return value is None or value is MISSING
 
 
 def is_true(value: Any) -> bool:
-    """Everything is true except false, null, a missing field and zero."""
+    """Return whether a value is truthy: anything but false, null, a missing field or zero."""
     if is_number(value):
         return sort_key(value) != sort_key(0)
     return value is not False and not is_null(value)
 
 
 def as_integer(value: Any) -> int | None:
-    """The 64-bit integer that equals this value, if there is one."""
+    """Return the 64-bit integer that equals this value, or None."""
     if not is_number(value):
         return None
     number = value.to_decimal() if isinstance(value, Decimal128) else Decimal(value)
@@ -117,7 +117,7 @@ def as_integer(value: Any) -> int | None:
 
 
 def integer_operand(operator: str, operand: Any, allowed: range = INT32) -> int:
-    """An operand that must be a whole number in this range."""
+    """Validate and return an operand that must be an integer in the allowed range."""
     number = as_integer(operand)
     if number is None or number not in allowed:
         raise bad_operand(operator, operand, f"an integer from {allowed[0]} to {allowed[-1]}")
@@ -129,7 +129,7 @@ def _number_key(value: Any) -> SortKey:
         value = value.to_decimal()
         if value.is_nan():
             return ()
-        # MongoDB rounds a double to 34 digits before it compares it with a decimal.
+        # MongoDB rounds a double to 34 digits before comparing it with a decimal.
         if DECIMAL_CONTEXT.create_decimal_from_float(float(value)) == value:
             value = float(value)
     return () if isinstance(value, float) and math.isnan(value) else (value,)
@@ -142,7 +142,7 @@ def _binary_key(value: bytes) -> SortKey:
 
 
 def regex_flags(value: bson.Regex[Any]) -> str:
-    """The flags of a regular expression as letters."""
+    """Return a regular expression's flags as letters."""
     return "".join(flag for flag in "ilmsux" if bson.Regex("", flag).flags & value.flags)
 
 
@@ -163,13 +163,13 @@ _KEYS: Final[Mapping[str, Callable[[Any], SortKey]]] = {
 
 
 def sort_key(value: Any) -> SortKey:
-    """A hashable key that compares as the value does in MongoDB; it begins with ``rank_of``."""
+    """Return a hashable key that sorts as the value does in MongoDB, starting with its rank."""
     name = type_of(value)
     return _RANKS[name], *_KEYS[name](value)
 
 
 def distinct(values: Iterable[Any]) -> list[Any]:
-    """The first of each group of equal values."""
+    """Remove duplicates, keeping the first of each group of equal values."""
     firsts: dict[SortKey, Any] = {}
     for value in values:
         firsts.setdefault(sort_key(value), value)
@@ -177,12 +177,12 @@ def distinct(values: Iterable[Any]) -> list[Any]:
 
 
 def encoded(value: Any) -> bytes:
-    """Bytes that are equal only for values of the same type and content, in the same field order."""
+    """Encode a value so that equal bytes imply the same type, content and field order."""
     return bson.encode({"": value})
 
 
 def plain(value: Any) -> Any:
-    """A deep copy in which each ``DBRef`` is the ordinary document that MongoDB stores for it."""
+    """Return a deep copy with each ``DBRef`` replaced by the document that MongoDB stores."""
     if isinstance(value, bson.DBRef):
         value = value.as_doc()
     if isinstance(value, dict):
@@ -191,7 +191,7 @@ def plain(value: Any) -> Any:
 
 
 def depth_of(value: Any) -> int:
-    """The number of nested documents and arrays."""
+    """Return the nesting depth of documents and arrays."""
     depth, level = 0, [value]
     while containers := [each for each in level if isinstance(each, dict | list)]:
         depth += 1
@@ -214,7 +214,7 @@ DBREF_FIELDS: Final = ("$ref", "$id", "$db")
 
 
 def parse_path(text: str, *, special: Iterable[str] = DBREF_FIELDS) -> Path:
-    """The parts of a path.  Only the ``special`` names may begin with ``$``, and not as the first."""
+    """Split a path. Only ``special`` names may begin with ``$``, and never in first position."""
     path = tuple(text.split("."))
     if len(path) > _PARTS_MAX:
         raise Unsupported(f"a field path with more than {_PARTS_MAX} parts")
@@ -225,7 +225,7 @@ def parse_path(text: str, *, special: Iterable[str] = DBREF_FIELDS) -> Path:
 
 
 def array_index(name: str) -> int | None:
-    """The position in an array that this part of a path selects, if it is a number."""
+    """Return the array index that a path component selects, or None if it is not a number."""
     if _INDEX.fullmatch(name):
         return int(name)
     if name.isascii() and name.isdigit():
@@ -234,12 +234,12 @@ def array_index(name: str) -> int | None:
 
 
 def overlap(one: Path, other: Path) -> bool:
-    """Whether the paths are equal, or one is a prefix of the other."""
+    """Return whether the paths are equal or one is a prefix of the other."""
     return one[: len(other)] == other[: len(one)]
 
 
 def walk(value: Any, path: Path) -> tuple[Any, Path]:
-    """Follow a path to its end or to the first array; return that value and the rest of the path."""
+    """Follow a path to its end or its first array. Return that value and the remaining path."""
     for position, name in enumerate(path):
         if isinstance(value, list):
             return value, path[position:]
@@ -248,7 +248,7 @@ def walk(value: Any, path: Path) -> tuple[Any, Path]:
 
 
 def candidates(document: Any, path: Path, *, expand: bool = True) -> Iterator[Any]:
-    """The values that a query compares; with ``expand``, also the items of an array at the end.
+    """Yield the values that a query compares. ``expand`` adds the items of a final array.
 
     >>> [*candidates({"a": [{"b": [1]}, {"c": 2}]}, ("a", "b"))]
     [1, [1], a missing field]
@@ -274,17 +274,17 @@ def candidates(document: Any, path: Path, *, expand: bool = True) -> Iterator[An
 
 
 def parse_sort(specification: Any) -> list[tuple[Path, bool]]:
-    """Each path of a sort, and whether it is descending."""
+    """Parse a sort specification into (path, is descending) pairs."""
     if not isinstance(specification, dict) or not 0 < len(specification) <= 32:
         raise bad_operand("a sort", specification, "a document with 1 to 32 fields")
     for direction in specification.values():
         if as_integer(direction) not in (1, -1):
-            raise bad_operand("a sort", direction, "1 or -1")
+            raise bad_operand("a sort direction", direction, "1 or -1")
     return [(parse_path(name), as_integer(way) == -1) for name, way in specification.items()]
 
 
 def compile_sort(specification: Any) -> Callable[[Iterable[Document]], list[Document]]:
-    """A function that sorts documents.  An array sorts by its least or greatest item."""
+    """Compile a sort into a function. An array sorts by its smallest or largest item."""
     fields = parse_sort(specification)
 
     def sort(documents: Iterable[Document]) -> list[Document]:

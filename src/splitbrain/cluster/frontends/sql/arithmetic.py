@@ -27,13 +27,13 @@ _DIVISION_DIGITS: Final = 4
 _WORD_DIGITS: Final = 9
 """MariaDB calculates a quotient in groups of this many digits."""
 _DIGITS_MAX: Final = 36
-"""On each side of the point.  Beyond that, MariaDB begins to drop digits."""
+"""The maximum digits on each side of the decimal point. MariaDB drops digits beyond this."""
 
 
 def calculate(
     symbol: str, left: Expression, right: Expression, settings: Settings
 ) -> Expression:
-    """``left + right``, or another of ``- * / %``."""
+    """Compile a binary arithmetic operator: one of ``+ - * / %``."""
     left, right = number_of(left, settings), number_of(right, settings)
     type_ = _result_type(symbol, left.type, right.type)
 
@@ -43,7 +43,7 @@ def calculate(
             return None
         if type_.kind == "decimal":
             with decimal.localcontext(EXACT):
-                # A zero loses its digits after the point, as it often does in MariaDB.
+                # A zero loses its fractional digits, as it often does in MariaDB.
                 return _checked(
                     type_, _OPERATORS[symbol](Decimal(first), Decimal(second)) or Decimal(0)
                 )
@@ -65,7 +65,9 @@ def _result_type(symbol: str, left: Type, right: Type) -> Type:
     scales = {"*": left.scale + right.scale, "/": left.scale + _DIVISION_DIGITS}
     scale = scales.get(symbol, max(left.scale, right.scale))
     if scale > _DIGITS_MAX:
-        raise unsupported(f"a DECIMAL with {scale} digits after the point", "use DOUBLE")
+        raise unsupported(
+            f"a DECIMAL with {scale} digits after the decimal point", "use DOUBLE"
+        )
     return Type("decimal", scale=scale)
 
 
@@ -76,7 +78,7 @@ def _quotient(left: Any, right: Any) -> Any:
     digits = max(sum(map(_whole_words, scales)), _whole_words(sum(scales) + _DIVISION_DIGITS))
     quotient = (left.scaleb(digits) // right).scaleb(-digits)
     if left and not quotient and quotient.is_signed():
-        raise unsupported("a DECIMAL quotient of negative zero", "use DOUBLE")
+        raise unsupported("a DECIMAL division that results in negative zero", "use DOUBLE")
     return quotient
 
 
@@ -91,7 +93,9 @@ def _whole_words(digits: int) -> int:
 def _remainder(left: Any, right: Any) -> Any:
     remainder = abs(left) % abs(right)
     if isinstance(left, Decimal) and left < 0 and not remainder:
-        raise unsupported("a DECIMAL remainder of negative zero", "use integers or ABS")
+        raise unsupported(
+            "a DECIMAL remainder that results in negative zero", "use integers or ABS"
+        )
     return -remainder if left < 0 else remainder
 
 
@@ -105,10 +109,10 @@ _OPERATORS: Final[Mapping[str, Callable[[Any, Any], Any]]] = {
 
 
 def _checked(type_: Type, value: Number) -> Number:
-    """The value, if its type can hold it.
+    """Return the value if it is in range for its type.
 
-    An overflow is a rejection rather than error 1690, because MariaDB's optimizer decides whether the
-    expression is evaluated at all.
+    An overflow is rejected as unsupported rather than reported as error 1690, because MariaDB's
+    optimizer determines whether the expression is evaluated at all.
     """
     if isinstance(value, float):
         name, fits = "DOUBLE", math.isfinite(value)
@@ -124,7 +128,7 @@ def _checked(type_: Type, value: Number) -> Number:
 
 
 def negative(operand: Expression, settings: Settings, *, is_literal: bool) -> Expression:
-    """``-operand``; ``is_literal``: the operand is a number, possibly with signs."""
+    """Compile ``-operand``. ``is_literal`` means that it is a possibly signed numeric literal."""
     operand = number_of(operand, settings)
     type_ = operand.type
     if type_.kind == "integer":
@@ -154,14 +158,14 @@ def absolute(operand: Expression, settings: Settings) -> Expression:
 
 
 def total_type(operand: Type) -> Type:
-    """The type of SUM."""
+    """Return the result type of SUM."""
     if operand.kind in ("integer", "decimal"):
         return Type("decimal", scale=operand.scale)
     return ANY if operand.kind == "any" else DOUBLE
 
 
 def total(type_: Type, values: Sequence[Any]) -> Number:
-    """SUM.  Python's ``sum`` compensates rounding errors since 3.12, and MariaDB does not."""
+    """Compute SUM without Python's ``sum``, which, unlike MariaDB, compensates for rounding."""
     result: Any = Decimal(0) if type_.kind == "decimal" else 0
     with decimal.localcontext(EXACT):
         for value in values:

@@ -29,25 +29,25 @@ _FLOAT_MAX: Final = 3.4028234663852886e38
 
 
 def base_type(column: Column) -> str:
-    """The name of the column's type, without its length or UNSIGNED."""
+    """Return the column's type name without its length or UNSIGNED."""
     return column.sql_type.partition("(")[0].partition(" ")[0]
 
 
 def capacity(column: Column) -> tuple[int, bool]:
-    """The maximum length of a string column, and whether it is a TEXT or BLOB, counted in bytes."""
+    """Return a string column's maximum length, and whether it is in bytes (TEXT or BLOB)."""
     name = base_type(column)
     if name.endswith(("text", "blob")):
         return BLOB_BYTES[name[:-4]], True
-    # Earlier versions stored types without a length, and did not limit their values.
+    # Tables from earlier versions have types without a length, whose values are unlimited.
     has_length = column.length or "(" in column.sql_type
     return column.length if has_length else BLOB_BYTES["long"], False
 
 
 def stored(column: Column, value: Any, type_: Type = ANY) -> Any:
-    """A value of this type as the column stores it, by the rules of MariaDB's strict mode.
+    """Convert a value for storage in the column, following MariaDB's strict mode.
 
     Raises:
-        SqlError: it does not fit.
+        SqlError: the value does not fit.
     """
     if value is None:
         if not column.nullable:
@@ -88,8 +88,10 @@ def _parsed(column: Column, value: str | bytes) -> Decimal:
 def _integer(column: Column, value: int | float | Decimal) -> int:
     low, high = column.between
     if low == 0 and -1 < value < 0:
-        raise unsupported(f"storing {value} in the column '{column.name}'", "it is UNSIGNED")
-    # A DOUBLE is rounded to the nearest even integer, a DECIMAL away from zero.
+        raise unsupported(
+            f"storing {value} in the column '{column.name}'", "the column is UNSIGNED"
+        )
+    # A DOUBLE rounds half to even, and a DECIMAL rounds half away from zero.
     number = int(rounded(value, 0)) if isinstance(value, Decimal) else round(value)
     if (
         high == 2**63 - 1
@@ -109,7 +111,7 @@ def _double(column: Column, value: float) -> float:
         if abs(value) > _FLOAT_MAX:
             raise _out_of_range(column)
         value = struct.unpack("f", struct.pack("f", value))[0]
-    return value + 0.0  # without negative zero
+    return value + 0.0  # normalizes negative zero
 
 
 def _string(column: Column, value: Any, type_: Type) -> str | bytes:
@@ -132,10 +134,14 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
     text, space = (data, b" ") if is_blob else (data.decode(), " ")
     if len(text.rstrip(space)) > limit:
         if is_blob and not is_utf8(text[:limit]):
-            raise unsupported(f"storing {len(text)} bytes in '{column.name}'", "it is too long")
+            raise unsupported(
+                f"storing {len(text)} bytes in '{column.name}'",
+                "the value is too long for the column",
+            )
         if not text[limit:].strip():
             raise unsupported(
-                f"truncating a value of '{column.name}'", "remove its white space"
+                f"truncating a value in the column '{column.name}'",
+                "remove its trailing whitespace",
             )
         raise _too_long(column)
     text = text[:limit].decode() if is_blob else text[:limit]
@@ -143,7 +149,7 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
 
 
 def _has_one_notation(value: Any, type_: Type) -> bool:
-    """Whether MariaDB writes a value into a string column in the same way as it displays it."""
+    """Return whether MariaDB stores a value in a string column exactly as it displays it."""
     if isinstance(value, Decimal):
         return value.as_tuple().exponent == -type_.scale
     if isinstance(value, float):
@@ -156,14 +162,14 @@ def _too_long(column: Column) -> SqlError:
 
 
 def is_plain_key(column: Column, value: Any) -> bool:
-    """Whether keys, which are compared as bytes, order this value as the column's collation does."""
+    """Return whether this value sorts the same bytewise as in the column's collation."""
     if not (column.pads or base_type(column) == "char"):
         return True
     return not value.endswith(" ") and min(value, default=" ") >= " "
 
 
 def indexed(columns: Sequence[Column], name: str, value: Any) -> Any:
-    """The value by which rows can be looked up; None if every row has to be compared."""
+    """Return the value to use in a key lookup, or None if a full scan is needed."""
     column = next(column for column in columns if column.name == name)
     if column.kind == "integer":
         return value if isinstance(value, int) and -(2**63) <= value < 2**63 else None

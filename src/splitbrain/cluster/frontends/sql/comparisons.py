@@ -27,9 +27,9 @@ from splitbrain.cluster.frontends.sql.values import (
 )
 
 Order: TypeAlias = Callable[[Any, Any], int]
-"""Compares two values that are not NULL, and returns -1, 0 or 1."""
+"""Compares two non-NULL values and returns -1, 0 or 1."""
 _SOUGHT: Final = ""
-"""No column has this name."""
+"""A pseudo-column name that no real column can have."""
 
 
 def _sign(left: Any, right: Any) -> int:
@@ -37,7 +37,7 @@ def _sign(left: Any, right: Any) -> int:
 
 
 def order_of(type_: Type) -> Order:
-    """The order of values of one type; in documents, numbers come before strings."""
+    """Return the comparison function for a type. In documents, numbers sort before strings."""
 
     def order(left: Any, right: Any) -> int:
         are_strings = isinstance(left, str | bytes), isinstance(right, str | bytes)
@@ -53,7 +53,7 @@ def order_of(type_: Type) -> Order:
 def _comparable(
     operands: Sequence[Expression], settings: Settings, *, is_range: bool = False
 ) -> tuple[Sequence[Expression], Order]:
-    """The operands after conversion to a common type, and their order."""
+    """Convert the operands to a common type, and return them with their comparison function."""
     types = [operand.type for operand in operands]
     if any(type_.kind == "any" for type_ in types):
         return operands, functools.partial(_order_by_value, settings)
@@ -66,7 +66,9 @@ def _comparable(
     ):
         weaker = {other.kind for other in strings if other.coercibility > type_.coercibility}
         if len(weaker) > 1:
-            raise unsupported("comparing text and bytes with a text column", "use one type")
+            raise unsupported(
+                "comparing text and bytes with a text column", "use a single type"
+            )
     if not any(other.is_number for other in types):
         type_ = type_ or common_type(types, settings.collation)
         order = _sign if type_.collation == "nopad" else order_of(type_)
@@ -79,11 +81,11 @@ def _comparable(
 
 
 class _Readings(NamedTuple):
-    """The values that MariaDB may use for an operand of a numeric comparison.
+    """The two values that MariaDB may use for an operand of a numeric comparison.
 
     Attributes:
-        exact: with all digits, including those of a quotient beyond its scale.
-        shown: rounded to the scale of its type.
+        exact: the value with all its digits, including a quotient's digits beyond its scale.
+        shown: the value rounded to its type's scale.
     """
 
     exact: Number
@@ -96,7 +98,9 @@ def _readings(operand: Expression, settings: Settings) -> Expression:
         if isinstance(value, str | bytes):
             number = Decimal(numeric_prefix(value, settings))
             if number and not -30 < number.adjusted() < 60:
-                raise unsupported(f"comparing {value!r:.60} with a number", "write a DOUBLE")
+                raise unsupported(
+                    f"comparing {value!r:.60} with a number", "use a DOUBLE literal"
+                )
         elif operand.type.kind == "decimal" and isinstance(number, Decimal):
             return _Readings(number, rounded(number, operand.type.scale))
         return _Readings(number, number)
@@ -106,7 +110,7 @@ def _readings(operand: Expression, settings: Settings) -> Expression:
 
 
 def _numeric_order(types: Sequence[Type], *, is_range: bool) -> Order:
-    """Where MariaDB's choice of a reading depends on its plan, all readings must agree."""
+    """Return a comparison that rejects operands whose order depends on MariaDB's query plan."""
     kinds = {"text" if type_.is_string else type_.kind for type_ in types}
 
     def order(left: _Readings, right: _Readings) -> int:
@@ -128,7 +132,7 @@ def _numeric_order(types: Sequence[Type], *, is_range: bool) -> Order:
 
 
 def _order_by_value(settings: Settings, left: Any, right: Any) -> int:
-    """The fields of documents have no declared type."""
+    """Compare values by their runtime types, because document fields have no declared type."""
     if isinstance(left, str | bytes) and isinstance(right, str | bytes):
         return compare_strings("nopad", left, right)
     if isinstance(left, int) and isinstance(right, int):
@@ -144,7 +148,7 @@ def _order_by_value(settings: Settings, left: Any, right: Any) -> int:
 def compared(
     signs: Sequence[int], left: Expression, right: Expression, settings: Settings
 ) -> Expression:
-    """A comparison that is true if the order of the operands is one of ``signs``."""
+    """Compile a comparison that is true if the operands' order is one of ``signs``."""
     operands, order = _comparable((left, right), settings)
     return strict(INTEGER, lambda first, second: int(order(first, second) in signs), *operands)
 
@@ -165,11 +169,13 @@ def _check_range(value: Expression, low: Expression, high: Expression) -> None:
     if value.type.kind == "integer" and any(
         isinstance(bound, float) and bound in (2**63, 2**64) for bound in (first, last)
     ):
-        raise unsupported("a DOUBLE at the limit of BIGINT in BETWEEN", "write an integer")
+        raise unsupported("a DOUBLE at the limit of BIGINT in BETWEEN", "use an integer")
     if value.type.coercibility != COLUMN or first is None or last is None:
         return
     if low.type.is_string != high.type.is_string:
-        raise unsupported("BETWEEN a string and a number", "use bounds of the same type")
+        raise unsupported(
+            "BETWEEN with one string bound and one numeric bound", "use bounds of the same type"
+        )
     if (
         low.type.kind == high.type.kind == "text"
         and low.type.collation != "nopad"
@@ -177,12 +183,13 @@ def _check_range(value: Expression, low: Expression, high: Expression) -> None:
         and first.upper().rstrip() == last.upper().rstrip()
     ):
         raise unsupported(
-            "BETWEEN two strings that are equal in the connection's collation", "use >= and <="
+            "BETWEEN with string bounds that are equal in the connection's collation",
+            "use >= and <=",
         )
 
 
 def between(operands: Sequence[Expression], settings: Settings) -> Expression:
-    """``value BETWEEN low AND high``; all three are converted to one type."""
+    """Compile ``value BETWEEN low AND high``, converting all three operands to one type."""
     _check_range(*operands)
     operands, order = _comparable(operands, settings, is_range=True)
 
@@ -200,7 +207,7 @@ def between(operands: Sequence[Expression], settings: Settings) -> Expression:
 
 
 def is_in(value: Expression, items: Sequence[Expression], settings: Settings) -> Expression:
-    """``value IN (items)``.  A string is compared with numbers and with strings separately."""
+    """Compile ``value IN (items)``. A string is compared with numbers and strings separately."""
     groups = [items]
     if not value.type.is_number:
         groups = [
@@ -239,19 +246,19 @@ def _is_among(value: Expression, items: Sequence[Expression], settings: Settings
 
 
 def truth(operand: Expression, settings: Settings) -> Expression:
-    """1, 0 or NULL."""
+    """Compile an operand's truth value: 1, 0 or NULL."""
     return strict(INTEGER, lambda number: int(number != 0), number_of(operand, settings))
 
 
 def connective(
     operands: Sequence[Expression], *, decisive: int, guards: Collection[int] = ()
 ) -> Expression:
-    """AND (``decisive`` is 0) or OR (1).
+    """Compile AND (if ``decisive`` is 0) or OR (if it is 1).
 
     Args:
-        operands: truth values, from left to right.
-        decisive: one operand with this value determines the result.
-        guards: the indices of operands that end the evaluation if they have that value.
+        operands: the truth values, from left to right.
+        decisive: the operand value that determines the result on its own.
+        guards: the indices of the operands that short-circuit the evaluation.
     """
 
     def evaluate(row: Mapping[str, Any]) -> int | None:

@@ -1,7 +1,7 @@
-"""From the WHERE of a statement to the keys that have to be read, and the rows that meet it.
+"""Derives the keys to read from a WHERE clause, and selects the matching rows.
 
-The condition is evaluated again over each row that was read, so a condition that is not recognised here
-costs time, but never gives a wrong result.
+The condition is evaluated again on every row that is read. A condition that the key planner does
+not recognize is therefore slower, but never gives a wrong result.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from splitbrain.cluster.frontends.tables import Column, Name, Row, Span, Table, 
 
 
 _LOOKUPS_MAX: Final = 10_000
-"""At most this many keys or ranges are looked up one by one."""
+"""The maximum number of individual keys or ranges to look up."""
 _MIRRORED_COMPARISONS: Final[Mapping[type[exp.Expr], type[exp.Expr]]] = {
     exp.GT: exp.LT,
     exp.GTE: exp.LTE,
@@ -38,18 +38,18 @@ _MIRRORED_COMPARISONS: Final[Mapping[type[exp.Expr], type[exp.Expr]]] = {
 
 
 class Reads(msgspec.Struct, frozen=True, kw_only=True):
-    """The reads of a statement: single keys, or else spans in the order of keys."""
+    """What a statement reads: either individual keys, or key spans in ascending order."""
 
     keys: tuple[bytes, ...] | None = None
     spans: tuple[Span, ...] = ()
 
 
 class _Limits(msgspec.Struct):
-    """The bounds of one column.
+    """The constraints on one column.
 
     Attributes:
-        equal: it has one of these values.
-        ranges: comparisons that it meets, each with its operator and value.
+        equal: the values that the column can have.
+        ranges: the comparisons that it must satisfy, as (operator, value) pairs.
     """
 
     equal: list[Any] | None = None
@@ -57,7 +57,7 @@ class _Limits(msgspec.Struct):
 
 
 def reads_of(table: Table, where: exp.Expr | None, scope: Scope) -> Reads:
-    """The keys of all rows of the table that may meet the condition."""
+    """Return the keys or spans that cover every row that can match the condition."""
     prefixes = [table.start()]
     limits = _limits(table, where, scope)
     for name in table.key:
@@ -84,7 +84,7 @@ def _span(start: bytes, limit: _Limits) -> Span:
 
 
 def has_inexact_bound(table: Table, where: exp.Expr, scope: Scope) -> bool:
-    """Whether a key column is compared with a constant that the column cannot hold unchanged."""
+    """Return whether a key column is compared with a constant that it cannot store exactly."""
     key = {folded(column.name): column for column in table.columns if column.name in table.key}
     for condition in operands_of(where, exp.And):
         node, comparisons, operands = _comparison(condition)
@@ -141,7 +141,7 @@ def _is_document_id(value: Any) -> bool:
 
 
 def _ids_shown_as(value: Any) -> list[Any]:
-    """The values of ``_id`` that SQL shows as this value."""
+    """Return the ``_id`` values that appear in SQL as this value."""
     if isinstance(value, str) and bson.ObjectId.is_valid(value):
         return [value, bson.ObjectId(value)]
     return [value]
@@ -150,7 +150,7 @@ def _ids_shown_as(value: Any) -> list[Any]:
 def _comparison(
     node: exp.Expr,
 ) -> tuple[exp.Expr | None, Sequence[type[exp.Expr]], Sequence[exp.Expr]]:
-    """What a condition compares, the operators (none for equality), and the other operands."""
+    """Split a condition into its subject, its operators (none for equality) and its operands."""
     if isinstance(node, exp.In):
         return node.this.unnest(), (), node.expressions
     if isinstance(node, exp.Between):
@@ -174,7 +174,7 @@ _SYSTEM_DATABASES: Final = ("information_schema", "mysql", "performance_schema",
 
 
 def reject_system_database(name: str) -> None:
-    """For a database that does not exist: reject it if MariaDB would have it."""
+    """Reject the name of a MariaDB system database. Call this only if it does not exist."""
     if name.lower() in _SYSTEM_DATABASES:
         raise unsupported(f"the system database '{name}'", "use SHOW TABLES and SHOW COLUMNS")
 
@@ -188,7 +188,7 @@ async def existing_table(tables: Tables, name: Name) -> Table:
 
 
 def visible(table: Table, row: Row) -> Row:
-    """A row as expressions see it: with folded names, and values of SQL types."""
+    """Return a row as expressions see it, with case-folded names and SQL-typed values."""
     if table.columns:
         return {folded(column.name): row.get(column.name) for column in table.columns}
     return {folded(name): _sql_value(value) for name, value in row.items()}
@@ -207,7 +207,7 @@ def _sql_value(value: Any) -> Any:
 
 
 class Selection:
-    """The rows of a table that meet the WHERE clause of a statement."""
+    """The rows of a table that match a statement's WHERE clause."""
 
     def __init__(self, table: Table, statement: exp.Expr, scope: Scope) -> None:
         where = statement.args.get("where")
@@ -223,10 +223,10 @@ class Selection:
     async def read(
         self, tables: Tables, *, lock: bool, limit: int = ALL
     ) -> list[tuple[bytes, Row]]:
-        """The first ``limit`` rows in the order of their keys.
+        """Return the first ``limit`` matching rows in key order.
 
-        With ``lock``, single keys are locked whether they exist or not.  Rows of a range are locked
-        after they were read, and then compared again.
+        With ``lock``, individual keys are locked whether or not they exist. Rows in a range are
+        locked after they are read, and then matched again.
         """
         reads = reads_of(self._table, self._where, self._scope)
         if reads.keys is not None:
@@ -255,7 +255,8 @@ class Selection:
                 keys = [key for key, _ in found]
                 found = await self._look_up(tables, keys, lock=True, limit=needed)
                 if len(found) < len(keys):
-                    # Rows changed while this statement waited for their locks, so read on after them.
+                    # Some rows changed while this statement waited for their locks, so continue
+                    # scanning after them.
                     remaining = Span(keys[-1] + b"\0", span.end)
             pairs += found
         return pairs

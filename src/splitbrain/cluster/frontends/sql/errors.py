@@ -1,4 +1,4 @@
-"""Errors of MySQL: their numbers, their SQL states, and sentences that say what to do."""
+"""MySQL error numbers, SQLSTATE values and messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pymysql.constants import ER
 
 from splitbrain.errors import Definite
 
-SUPPORTED: Final = "docs/mysql-front-end.md lists the supported SQL"
+SUPPORTED: Final = "see docs/minitikv/mysql-front-end.md for the supported SQL"
 NO_PRIMARY_KEY: Final = 3750
 READ_ONLY_TRANSACTION: Final = 1792
 TRANSACTION_IN_PROGRESS: Final = 1568
@@ -52,7 +52,7 @@ _STATES: Final = {
 CONFLICTS: Final = frozenset(
     ("write-conflict", "deadlock", "aborted", "already-exists", "collected", "txn-timeout")
 )
-"""Refusals of a transaction that may succeed when the client retries it."""
+"""Transaction error codes after which a retry by the client may succeed."""
 
 MALFORMED: Final = (
     LookupError,
@@ -64,11 +64,11 @@ MALFORMED: Final = (
     struct.error,
     BSONError,
 )
-"""Errors of a statement or command in which a part is missing, or has a wrong type."""
+"""The exceptions caused by a missing or wrongly typed part of a statement or command."""
 
 
 class SqlError(Exception):
-    """A statement was refused, and has changed nothing."""
+    """A statement failed and had no effect."""
 
     def __init__(self, number: int, message: str) -> None:
         super().__init__(number, message)
@@ -81,30 +81,30 @@ class SqlError(Exception):
 
     @property
     def is_rejection(self) -> bool:
-        """Whether MariaDB may accept the statement.  A rejection leaves the session as it was."""
+        """Whether the statement is merely unsupported. This leaves the session unchanged."""
         return self.number in (ER.NOT_SUPPORTED_YET, NO_PRIMARY_KEY)
 
 
 def unsupported(subject: str, instead: str = SUPPORTED) -> SqlError:
-    """The refusal of something that MySQL has and splitbrain does not."""
+    """Return the error for a MySQL feature that splitbrain does not support."""
     return SqlError(ER.NOT_SUPPORTED_YET, f"{subject} is not supported; {instead}")
 
 
-def of_refusal(refusal: Definite) -> SqlError:
-    """The error for a transaction that was rolled back.
+def rollback_error(failure: Definite) -> SqlError:
+    """Return the MySQL error for a transaction that was rolled back.
 
-    A conflict is reported as MySQL's deadlock, because programs retry the transaction after both.
+    A conflict is reported as a deadlock, because applications already retry after that error.
 
-    >>> of_refusal(Definite("write-conflict", "written since the start")).number
+    >>> rollback_error(Definite("write-conflict", "written since the start")).number
     1213
-    >>> of_refusal(Definite("no-leader", "n1")).number
+    >>> rollback_error(Definite("no-leader", "n1")).number
     1205
     """
-    if refusal.code == "too-large":
+    if failure.code == "too-large":
         return SqlError(
             ER.TOO_BIG_ROWSIZE,
-            "The write is larger than the cluster's limit (8 MiB by default), and the transaction "
-            "was rolled back; use smaller values",
+            "The write exceeds the cluster's size limit (8 MiB by default), so the "
+            "transaction was rolled back; use smaller values",
         )
-    number = ER.LOCK_DEADLOCK if refusal.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
-    return SqlError(number, f"{refusal.code}: the transaction was rolled back; retry it")
+    number = ER.LOCK_DEADLOCK if failure.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
+    return SqlError(number, f"{failure.code}: the transaction was rolled back; retry it")

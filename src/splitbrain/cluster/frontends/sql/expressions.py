@@ -1,6 +1,6 @@
-"""Compiles the tree of an expression into a typed function of a row.
+"""Compiles an expression's syntax tree into a typed function of a row.
 
-Names and types are checked during compilation, so errors do not depend on whether a table has rows.
+Names and types are checked at compile time, so errors do not depend on whether a table has rows.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def compiled(node: exp.Expr, scope: Scope) -> Expression:
     """Compile an expression.
 
     Raises:
-        SqlError: it has an unknown column, or is not supported.
+        SqlError: the expression refers to an unknown column or is not supported.
     """
     node = node.unnest()
     compile_node = _COMPILERS.get(type(node))
@@ -58,7 +58,7 @@ def compiled(node: exp.Expr, scope: Scope) -> Expression:
 
 
 def operands_of(node: exp.Expr, connective: type[exp.Expr]) -> list[exp.Expr]:
-    """The operands of a chain of ANDs or ORs, from left to right."""
+    """Return the operands of a chain of ANDs or ORs, from left to right."""
     operands, pending = [], [node]
     while pending:
         node = pending.pop().unnest()
@@ -70,7 +70,7 @@ def operands_of(node: exp.Expr, connective: type[exp.Expr]) -> list[exp.Expr]:
 
 
 def _arguments(node: exp.Expr, scope: Scope, *names: str) -> list[Expression]:
-    """The named arguments that are present, followed by the node's list of expressions."""
+    """Compile the named arguments that are present, followed by the node's expression list."""
     nodes = [node.args[name] for name in names if node.args.get(name) is not None]
     return [compiled(argument, scope) for argument in (*nodes, *node.expressions)]
 
@@ -136,7 +136,7 @@ def _coalesce(node: exp.Expr, scope: Scope) -> Expression:
     if any(type_.is_string for type_ in types):
         type_ = strings.common_type(types, scope.settings.collation)
         if any(other.is_hex or other.is_float for other in types):
-            raise unsupported("COALESCE of a string with 0x... or a FLOAT", "use one type")
+            raise unsupported("COALESCE of a string with 0x... or a FLOAT", "use a single type")
         operands = [strings.converted(operand, type_) for operand in operands]
     else:
         if NULL in (operand.type for operand in operands) and UNSIGNED in types:
@@ -153,7 +153,7 @@ def _coalesce(node: exp.Expr, scope: Scope) -> Expression:
 
 
 def _has_null_operand(node: exp.Expr, scope: Scope) -> bool:
-    """Arithmetic on NULL gives MariaDB a DOUBLE with a fixed number of decimals."""
+    """Detect arithmetic on NULL, which MariaDB types as a DOUBLE with a fixed scale."""
     return any(
         compiled(part, scope).type == NULL and not isinstance(part.parent, exp.Coalesce)
         for part in node.find_all(exp.Null, exp.Placeholder)
@@ -172,7 +172,7 @@ def _common_number_type(types: Sequence[Type]) -> Type:
         return Type("decimal", scale=max(type_.scale for type_ in types))
     if DOUBLE not in types:
         raise unsupported(
-            "COALESCE of a FLOAT with an exact number", "write a DOUBLE such as 0e0"
+            "COALESCE of a FLOAT with an exact number", "use a DOUBLE literal such as 0e0"
         )
     return DOUBLE
 
@@ -188,7 +188,7 @@ def _change_case(node: exp.Expr, scope: Scope) -> Expression:
 
 
 def _session_function(node: exp.Expr, scope: Scope) -> Expression:
-    """A function that the grammar has given a canonical name."""
+    """Compile a function that the grammar has rewritten to a canonical name."""
     if node.name != "inserted_value":
         return scope.context.functions[node.name]
     return scope.column(node.expressions[0], INSERTED)

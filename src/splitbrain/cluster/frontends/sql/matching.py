@@ -1,20 +1,20 @@
-"""The allowlist of SQL syntax, and the matcher that gives a statement its canonical form.
+"""The allowlist of SQL syntax, and the matcher that rewrites a statement to canonical form.
 
-sqlglot reads many dialects, so its tree is not enough to decide what a statement means in MySQL.  It
-drops ``AND CHAIN`` from ``ROLLBACK``, reads ``INT8`` as ``TINYINT``, accepts ``IN (1,,2)``, and groups
-``a = b < c`` from the right.  A statement therefore has to match this grammar first.  Matching rewrites
-it into a canonical form, with quoted names, placeholders for literals, and explicit parentheses around
-chained comparisons.  sqlglot builds trees from that form only.
+sqlglot accepts many dialects, so its tree alone does not determine what a statement means in MySQL.
+For example, it drops ``AND CHAIN`` from ``ROLLBACK``, reads ``INT8`` as ``TINYINT``, accepts ``IN
+(1,,2)``, and groups ``a = b < c`` from the right. A statement therefore has to match this grammar
+first. Matching rewrites it into a canonical form, with quoted names, placeholders for literals, and
+explicit parentheses around chained comparisons. sqlglot only ever parses that form.
 
     WORD  'symbol'    a token
     a b   a | b       a sequence; the first alternative that matches
     [a]   {a}         optional; repeated any number of times
     label=a           record the match as a ``Part`` with this label
     ~a   "text"       omit the match from the canonical form; add text to it
-    &a   !a           look ahead: a must match, or must not match
+    &a   !a           look ahead: a must match; a must not match
     ^                 parenthesize what the rule has matched so far
 
-The terminals, such as ``name`` and ``literal``, are in ``_TERMINALS``.
+The terminals, such as ``name`` and ``literal``, are defined in ``_TERMINALS``.
 """
 
 from __future__ import annotations
@@ -137,11 +137,11 @@ filter: LIKE like=string | WHERE where=expression
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A labelled part of a statement.
+    """A labeled part of a statement.
 
     Attributes:
-        canonical: its canonical form, in which ``:v3`` stands for the token with index 3.
-        parts: the labelled parts inside it.
+        canonical: the canonical form, in which ``:v3`` stands for the token at index 3.
+        parts: the labeled parts nested inside this one.
     """
 
     label: str
@@ -153,11 +153,11 @@ class Part(msgspec.Struct, frozen=True):
         return [part for part in self.parts if part.label == label]
 
     def get(self, label: str) -> Part | None:
-        """The last part with this label."""
+        """Return the last part with this label."""
         return next((part for part in reversed(self.parts) if part.label == label), None)
 
     def text(self, label: str) -> str:
-        """The words of the last part with this label; empty if there is none."""
+        """Return the text of the last part with this label, or an empty string."""
         part = self.get(label)
         return " ".join(token.value for token in part.tokens) if part else ""
 
@@ -179,14 +179,14 @@ class _State:
 
 
 _Matcher: TypeAlias = Callable[[_State, int], int]
-"""Returns the index after the match.  Otherwise it returns -1, and leaves the output unchanged."""
+"""Returns the index after the match, or -1 on failure, leaving the output unchanged."""
 
 
 def match(tokens: Sequence[Token]) -> Part:
-    """The statement, labelled with its kind.
+    """Match a statement, and return it as a part labeled with its kind.
 
     Raises:
-        Mismatch: the grammar does not allow it.
+        Mismatch: the grammar does not allow the statement.
     """
     state = _State(tokens)
     if _RULES["statement"](state, 0) != len(tokens):
@@ -252,7 +252,7 @@ def _repeated(inner: _Matcher) -> _Matcher:
 
 
 def _prefixed(operator: str, inner: _Matcher) -> _Matcher:
-    """``~inner``, ``&inner`` or ``!inner``."""
+    """Build the matcher for ``~inner``, ``&inner`` or ``!inner``."""
 
     def matcher(state: _State, index: int) -> int:
         output_size = len(state.output)
@@ -265,7 +265,7 @@ def _prefixed(operator: str, inner: _Matcher) -> _Matcher:
     return matcher
 
 
-def _labelled(label: str, inner: _Matcher) -> _Matcher:
+def _labeled(label: str, inner: _Matcher) -> _Matcher:
     def matcher(state: _State, index: int) -> int:
         output_size, part_count = len(state.output), len(state.parts)
         end = inner(state, index)
@@ -287,13 +287,13 @@ def _added(text: str) -> _Matcher:
 
 
 def _parenthesize(state: _State, index: int) -> int:
-    """Add a closing parenthesis; ``_rule`` adds the opening one once the rule has matched."""
+    """Add a closing parenthesis. ``_rule`` adds the opening one once the rule has matched."""
     state.output.append(_CLOSE)
     return index
 
 
 def _rule(body: _Matcher) -> _Matcher:
-    """A rule that uses ``^``."""
+    """Wrap a rule that uses ``^``."""
 
     def matcher(state: _State, index: int) -> int:
         start = len(state.output)
@@ -326,7 +326,7 @@ def _read_element(word: str, words: deque[str]) -> _Matcher:
     if word in "~&!":
         return _prefixed(word, _read_element(words.popleft(), words))
     if word.endswith("="):
-        return _labelled(word[:-1], _read_element(words.popleft(), words))
+        return _labeled(word[:-1], _read_element(words.popleft(), words))
     if word[0] == '"':
         return _added(word[1:-1])
     if word[0] == "'" or word.isupper():

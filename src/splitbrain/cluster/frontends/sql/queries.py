@@ -42,7 +42,7 @@ _CONTROL_CHARACTERS: Final = "".join(map(chr, (*range(33), 127)))
 
 
 class _Item(msgspec.Struct, frozen=True):
-    """A column of the result; ``source`` is the folded name of a plain column of the table."""
+    """A result column. ``source`` is the folded table column name, if it is a plain column."""
 
     title: str
     expression: Expression
@@ -53,7 +53,7 @@ class Query:
     """A compiled SELECT.
 
     Raises:
-        SqlError: it has an unknown column, or is not supported.
+        SqlError: the query refers to an unknown column or is not supported.
     """
 
     def __init__(self, node: exp.Expr, table: Table | None, context: Context) -> None:
@@ -77,7 +77,7 @@ class Query:
 
     @property
     def columns(self) -> list[tuple[str, Type]] | None:
-        """The columns of the result; None if they depend on the fields of the documents."""
+        """The result columns, or None if they depend on the documents' fields."""
         return None if self._has_document_star else self._columns()
 
     def _columns(self) -> list[tuple[str, Type]]:
@@ -134,7 +134,9 @@ class Query:
         if any(item.expression.type.collation == "date" for item in items):
             raise unsupported("a date parameter in the select list", "send it as text")
         if self._aggregates and any(map(_uses_single_row, nodes)):
-            raise unsupported("a column next to an aggregate function", "use two statements")
+            raise unsupported(
+                "selecting both a plain column and an aggregate function", "use two statements"
+            )
         return items
 
     def _star(self, node: exp.Expr, document_fields: Sequence[str]) -> list[_Item]:
@@ -148,7 +150,7 @@ class Query:
         ]
 
     def _aggregate(self, node: exp.Expr) -> Expression:
-        """An aggregate function, as a column of the single row of totals."""
+        """Compile an aggregate function as a column of the single row of aggregate results."""
         is_star = isinstance(node.this, exp.Star)
         operand = constant(INTEGER, 1) if is_star else compiled(node.this, self._scope)
         function: Callable[[list[Any]], Any]
@@ -175,7 +177,7 @@ class Query:
         return Expression(type_, lambda row: row[name])
 
     def _check_extreme(self, operand: exp.Expr) -> None:
-        """MariaDB reads MIN and MAX of a key from the index, after rounding the bounds."""
+        """Reject inexact bounds, which MariaDB rounds when it reads MIN or MAX from an index."""
         table, where = self._table, self._node.args.get("where")
         is_key = (
             table
@@ -185,19 +187,19 @@ class Query:
         if table and where and is_key and has_inexact_bound(table, where.this, self._scope):
             raise unsupported(
                 "MIN or MAX of a key with this condition",
-                "compare key columns with values of their own type",
+                "compare key columns with values of the same type",
             )
 
     # -- order and limit --------------------------------------------------------------------
 
     def _sort_item(self, node: exp.Expr) -> _Item:
-        """A plain name is a column of the result, if there is one with that name."""
+        """Compile an ORDER BY item. A plain name refers to a result column if one has that name."""
         source = folded(node.name) if isinstance(node, exp.Column) else ""
         if source and not node.text("table"):
             named = [item for item in self._items if folded(item.title) == source]
             if len(named) > 1 and len({item.source or id(item) for item in named}) > 1:
                 raise unsupported(
-                    f"ORDER BY the ambiguous name '{node.name}'", "use other aliases"
+                    f"ORDER BY the ambiguous name '{node.name}'", "use distinct aliases"
                 )
             if named:
                 return named[0]
@@ -207,7 +209,7 @@ class Query:
         is_placeholder = isinstance(unsigned, exp.Placeholder)
         kind = self._scope.context.token(unsigned).kind if is_placeholder else ""
         if kind in ("number", "parameter") or isinstance(unsigned, exp.Boolean):
-            raise unsupported("ORDER BY with a number or a parameter", "name the column")
+            raise unsupported("ORDER BY with a number or a parameter", "use the column name")
         aliases = {
             folded(item.title) for item in self._items if folded(item.title) != item.source
         }
@@ -220,12 +222,12 @@ class Query:
         return _Item("", compiled(node, self._scope), source)
 
     def _has_key_order(self, table: Table) -> bool:
-        """Whether rows are read in the requested order."""
+        """Return whether rows are already read in the requested order."""
         order = [(item.source, descending) for item, descending in self._order]
         return order == [(folded(name), False) for name in table.key[: len(order)]]
 
     def _row_range(self) -> tuple[int, int]:
-        """The rows that LIMIT and OFFSET select: [first, last)."""
+        """Return the range [first, last) of rows that LIMIT and OFFSET select."""
         first = self._count("offset", 0)
         count = self._count("limit", ALL)
         return (first, first + count) if count else (0, 0)
@@ -248,7 +250,7 @@ def _uses_single_row(node: exp.Expr) -> bool:
 
 
 def _sortable(item: _Item, table: Table) -> Expression:
-    """MariaDB pads text when it sorts, which changes the order of some control characters."""
+    """Reject values whose order depends on MariaDB's padding or truncation of sort keys."""
     is_char = any(
         folded(column.name) == item.source and base_type(column) == "char" and not column.pads
         for column in table.columns
@@ -262,7 +264,9 @@ def _sortable(item: _Item, table: Table) -> Expression:
                     f"sorting the computed bytes {value!r:.60}", "sort by columns"
                 )
         elif value.endswith("\0") or (is_char and min(value, default=" ") < " "):
-            raise unsupported(f"sorting the text {value!r:.60}", "it has a control character")
+            raise unsupported(
+                f"sorting the text {value!r:.60}", "it contains a control character"
+            )
         return value
 
     type_ = item.expression.type
@@ -270,7 +274,7 @@ def _sortable(item: _Item, table: Table) -> Expression:
 
 
 def _sorted(rows: Sequence[Row], expression: Expression, *, descending: bool) -> list[Row]:
-    """A stable sort in which NULL is the least value."""
+    """Sort rows stably, with NULL as the smallest value."""
     type_ = expression.type
     is_plain = type_ != ANY and type_.kind != "decimal" and type_.collation == "nopad"
     key: Callable[[Any], Any] = functools.cmp_to_key(order_of(type_))
@@ -283,7 +287,7 @@ def _sorted(rows: Sequence[Row], expression: Expression, *, descending: bool) ->
 
 
 def _title(node: exp.Expr, item: Part, context: Context) -> str:
-    """The name of a column of the result: its alias, its name, its value, or its source text."""
+    """Return a result column's name: its alias, column name, literal value or source text."""
     token = context.token(node) if isinstance(node, exp.Placeholder) else None
     if item.get("alias"):
         title = item.text("alias")

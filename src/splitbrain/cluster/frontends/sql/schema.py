@@ -63,14 +63,14 @@ _COMMENT_CHARACTERS_MAX: Final = 1024
 
 
 def pads(part: Part, *, inherited: bool) -> bool:
-    """Whether the collation of a column, table or database ignores trailing spaces.
+    """Return whether the collation of a column, table or database ignores trailing spaces.
 
     Raises:
-        SqlError: its character set or collation is not supported.
+        SqlError: the character set or collation is not supported.
     """
     charset, collation = part.text("charset").lower(), part.text("collation").lower()
     if len(part.all("charset")) > 1 or len(part.all("collation")) > 1:
-        raise unsupported("more than one character set or collation", "specify one")
+        raise unsupported("more than one character set or collation", "specify only one")
     if charset not in ("", "utf8mb4"):
         raise unsupported(f"the character set {charset!r:.40}", "use utf8mb4")
     if collation and collation not in _PADS:
@@ -79,7 +79,7 @@ def pads(part: Part, *, inherited: bool) -> bool:
 
 
 def _is_common_encoding(root: Part) -> bool:
-    """Whether a table's character set and collation are valid; without text, they have no effect."""
+    """Return whether a table's charset and collation are safe to ignore if it has no text."""
     options = [*root.all("charset"), *root.all("collation")]
     text = " ".join(option.tokens[0].value.lower() for option in options)
     return any(
@@ -90,10 +90,10 @@ def _is_common_encoding(root: Part) -> bool:
 
 
 def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], list[Column]]:
-    """The primary key and the columns of a CREATE TABLE.
+    """Return the primary key and the columns of a CREATE TABLE statement.
 
     Raises:
-        SqlError: it is invalid or not supported.
+        SqlError: the statement is invalid or not supported.
     """
     root = context.statement.root
     for engine in root.all("engine"):
@@ -135,7 +135,9 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
     if column.kind != "text" and part.get("collation"):
         raise unsupported(f"COLLATE for the type {column.sql_type}", "omit it")
     if len(part.all("null")) > 1 or len(part.all("default")) > 1:
-        raise unsupported(f"a repeated attribute of the column '{column.name}'", "specify one")
+        raise unsupported(
+            f"a repeated attribute of the column '{column.name}'", "specify it only once"
+        )
     column = msgspec.structs.replace(
         column,
         nullable=part.text("null").upper() != "NOT NULL",
@@ -159,10 +161,12 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
 
 
 def _default_sql(default: Part, value: Expression) -> str:
-    """How DESCRIBE shows the default of a TEXT or BLOB, unless it is a plain string."""
+    """Return how DESCRIBE displays a TEXT or BLOB default, or "" for a plain string."""
     token = next(token for token in reversed(default.tokens) if token.key != ")")
     if token.kind == "string" and token.prefix:
-        raise unsupported("a character set before the default of a TEXT or BLOB", "omit it")
+        raise unsupported(
+            "a character set introducer on the default of a TEXT or BLOB", "omit it"
+        )
     if token.kind == "hex":
         digits = token.value.hex()
         return f"0x{digits}" if value.type.is_hex else f"X'{digits}'"
@@ -172,7 +176,7 @@ def _default_sql(default: Part, value: Expression) -> str:
 
 
 def _typed_column(part: Part) -> Column:
-    """The column with its type, and the range of its values."""
+    """Build a column from its declared type, including its value range."""
     name, type_name = part.text("column_name"), part.text("type").lower()
     type_name = _SYNONYMS.get(type_name, type_name)
     length = int(part.text("length")) if part.get("length") else None
@@ -209,7 +213,7 @@ def _typed_column(part: Part) -> Column:
 
 
 def _size(column: Column) -> int:
-    """An upper bound of the bytes that MariaDB reserves for a column in a row or key."""
+    """Return an upper bound on the bytes that MariaDB reserves for a column in a row or key."""
     if column.kind in ("integer", "double"):
         return 8
     return 12 if capacity(column)[1] else column.length * (4 if column.kind == "text" else 1)
@@ -238,7 +242,7 @@ def _check_limits(columns: Sequence[Column], key: Sequence[Column]) -> None:
         or sum(max(size, 21) if size < 259 else 21 for size in sizes) > _INLINE_BYTES_MAX
     ):
         raise unsupported(
-            "a row beyond InnoDB's size limits", "use fewer columns, TEXT or BLOB"
+            "a row that exceeds InnoDB's size limits", "use fewer columns, or use TEXT or BLOB"
         )
 
 
@@ -246,7 +250,7 @@ def _check_limits(columns: Sequence[Column], key: Sequence[Column]) -> None:
 
 
 FIRST_DATABASE: Final = "test"
-"""It exists from the start, as in a new MariaDB."""
+"""The database that exists by default, as in a new MariaDB installation."""
 
 _NAME: Final = re.compile(
     r"(?!#mysql50#|(?i:db_(row_id|trx_id|roll_ptr))$)[^\0-\x1f\u0130]{1,64}(?<! )"
@@ -255,12 +259,13 @@ _NAME: Final = re.compile(
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
-    """What a CREATE or DROP did.
+    """The result of a CREATE or DROP.
 
     Attributes:
-        dropped: tables whose rows can now be removed.
+        dropped: the tables whose rows can now be removed.
         changed: the number of affected rows that MariaDB reports.
-        error: to report after the commit; DROP TABLE drops the tables that it finds.
+        error: an error to report after the commit. DROP TABLE drops the tables that exist even if
+            others are missing.
     """
 
     dropped: Sequence[Table] = ()
@@ -269,7 +274,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def name_of(table: Part, context: Context, database: str = "") -> Name:
-    """The name of a table; ``database`` takes priority over the one in the name."""
+    """Return a table's qualified name. ``database`` overrides the one in the name."""
     names = [token.value for token in table.tokens[::2]]
     return context.table_name(database or (names[0] if len(names) > 1 else ""), names[-1])
 
@@ -290,7 +295,7 @@ def check_name(name: str) -> None:
 
 
 def check(context: Context) -> None:
-    """Raise the errors that come before the implicit commit, including all rejections."""
+    """Raise the errors that precede the implicit commit, including all unsupported features."""
     root = context.statement.root
     for token in root.tokens:
         if token.kind == "name":
@@ -313,7 +318,7 @@ async def define(context: Context, tables: Tables) -> Outcome:
     """Execute a CREATE or DROP.
 
     Raises:
-        SqlError: it failed, and has changed nothing.
+        SqlError: the statement failed and had no effect.
     """
     root = context.statement.root
     context.has_warnings = bool(root.get("exists"))
@@ -400,7 +405,7 @@ _ESCAPES: Final = str.maketrans(
 
 
 def show_variables(context: Context) -> Result:
-    """SHOW VARIABLES, and SHOW STATUS, for which this server has no rows."""
+    """Execute SHOW VARIABLES or SHOW STATUS. The latter always returns no rows."""
     root = context.statement.root
     variables = Variables() if root.get("global") else context.variables
     rows = variables.rows() if root.get("variables") else ()
@@ -408,7 +413,7 @@ def show_variables(context: Context) -> Result:
 
 
 async def show_schema(context: Context, tables: Tables) -> Result:
-    """SHOW DATABASES, SHOW TABLES, SHOW COLUMNS and DESCRIBE."""
+    """Execute SHOW DATABASES, SHOW TABLES, SHOW COLUMNS or DESCRIBE."""
     root = context.statement.root
     suffix = f" ({root.text('like')})" if root.get("like") else ""
     if table := root.get("table"):
@@ -471,7 +476,7 @@ def _default(column: Column) -> str | None:
 def filtered(
     context: Context, titles: Sequence[str], rows: Sequence[Sequence[Any]], like_type: Type
 ) -> Result:
-    """The rows that meet the WHERE clause, or whose first column matches the LIKE pattern."""
+    """Filter rows by the WHERE clause, or by matching the first column against LIKE."""
     root = context.statement.root
     if where := root.get("where"):
         names = [folded(title) for title in titles]

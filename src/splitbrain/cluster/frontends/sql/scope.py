@@ -28,16 +28,16 @@ from splitbrain.cluster.frontends.sql.variables import Variables
 from splitbrain.cluster.frontends.tables import Column, Name, Table
 
 INSERTED: Final = "\0"
-"""Before a column's name in a row: its value in the row that could not be inserted."""
+"""The column name prefix for VALUES(column) in ON DUPLICATE KEY UPDATE."""
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a statement.
 
     Attributes:
-        columns: their names and types; None if the statement returns no rows.
-        changed: how many rows it changed.
-        matched: how many rows met its condition, if that can differ from ``changed``.
+        columns: the column names and types, or None if the statement has no result set.
+        changed: the number of changed rows.
+        matched: the number of rows that matched the condition, if that can differ from ``changed``.
     """
 
     columns: Sequence[tuple[str, Type]] | None = None
@@ -50,11 +50,12 @@ class Context(msgspec.Struct, kw_only=True):
     """One execution of a statement.
 
     Attributes:
-        parameters: their values by token index; empty while the statement is being prepared.
-        database: the default one; may be empty.
-        functions: the values of DATABASE() and similar functions, by their canonical names.
-        uses_table: the statement got far enough to begin a transaction in MariaDB.
-        has_warnings: MariaDB may have recorded a warning.
+        parameters: the parameter values by token index. Empty while the statement is being
+            prepared.
+        database: the default database, which may be empty.
+        functions: the values of DATABASE() and similar functions, by canonical name.
+        uses_table: whether the statement got far enough that MariaDB would begin a transaction.
+        has_warnings: whether MariaDB may have recorded a warning.
     """
 
     statement: Statement
@@ -66,17 +67,17 @@ class Context(msgspec.Struct, kw_only=True):
     has_warnings: bool = False
 
     def table_name(self, database: str, name: str) -> Name:
-        """The full name of a table; SqlError if no database is given or selected."""
+        """Return a table's qualified name. Raise SqlError if no database is given or selected."""
         if not (database or self.database):
             raise SqlError(ER.NO_DB_ERROR, "No database selected; select one with USE")
         return database or self.database, name
 
     def token(self, node: exp.Expr) -> Token:
-        """The literal, parameter or variable that a placeholder stands for."""
+        """Return the literal, parameter or variable that a placeholder represents."""
         return self.statement.root.tokens[int(node.name[1:])]
 
     def value(self, node: exp.Expr) -> Expression:
-        """The value of a placeholder."""
+        """Return the value of a placeholder."""
         token = self.token(node)
         if token.kind == "parameter":
             return self.parameters.get(int(node.name[1:]), Expression(ANY, lambda _row: None))
@@ -98,7 +99,7 @@ class Context(msgspec.Struct, kw_only=True):
 
 
 def folded(name: str) -> str:
-    """The name of a column as a key in rows; column names are case-insensitive."""
+    """Return a column name in its lowercase form, because column names are case-insensitive."""
     return name.lower()
 
 
@@ -113,14 +114,14 @@ def type_of(column: Column) -> Type:
 
 
 class Scope(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an expression stands.
+    """The context in which an expression is compiled.
 
     Attributes:
-        table: whose columns it can use.
-        alias: the name of the table in this statement.
-        columns: the types of the columns by folded name; None for a collection.
-        writes: it is part of an INSERT or UPDATE, where MariaDB turns warnings into errors.
-        aggregate: compiles an aggregate function, where one is allowed.
+        table: the table whose columns the expression can use.
+        alias: the table's name in this statement.
+        columns: the column types by folded name, or None for a collection.
+        writes: whether this is an INSERT or UPDATE, where MariaDB turns warnings into errors.
+        aggregate: compiles an aggregate function, if aggregates are allowed.
     """
 
     context: Context
@@ -144,7 +145,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def qualifies(self, node: exp.Expr) -> bool:
-        """Whether the table and database before a column's name, if any, are those of the scope."""
+        """Return whether a column's table and database qualifiers, if any, match this scope."""
         database = self.table.name[0] if self.table else ""
         return node.text("table") in ("", self.alias) and node.text("db") in ("", database)
 
@@ -154,7 +155,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         if self.table is None and node.text("table"):
             raise unsupported(f"the column {node.sql('mysql')} without a table", "add FROM")
         if type_ is None and name == "_rowid":
-            raise unsupported("_rowid", "name the column of the primary key")
+            raise unsupported("_rowid", "use the name of the primary key column")
         if type_ is None or not self.qualifies(node):
             full_name = ".".join(filter(None, (node.text("db"), node.text("table"), node.name)))
             raise SqlError(ER.BAD_FIELD_ERROR, f"Unknown column '{full_name}'")

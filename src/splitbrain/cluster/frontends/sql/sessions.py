@@ -67,11 +67,11 @@ _ISOLATION, _READ_ONLY = CHARACTERISTICS
 
 
 class Session:
-    """One session; it runs one statement at a time.
+    """An SQL session, which runs one statement at a time.
 
     Attributes:
-        user: the name given at the login.
-        database: the selected one; may be empty.
+        user: the login name.
+        database: the selected database, which may be empty.
     """
 
     def __init__(self, client: Client, user: str, number: int, database: str = "") -> None:
@@ -81,9 +81,9 @@ class Session:
         self.transactions = Transactions(client)
         self.database = database
         self._overrides: dict[str, Any] = {}
-        """Characteristics of the open or the next transaction that replace those of the session."""
+        """Characteristics of the open or next transaction that override the session's."""
         self.has_warnings = False
-        """MariaDB might list something in SHOW WARNINGS."""
+        """Whether MariaDB might list anything in SHOW WARNINGS."""
 
     async def run(
         self,
@@ -91,12 +91,12 @@ class Session:
         parameters: Sequence[Expression] = (),
         database: str | None = None,
     ) -> Result:
-        """Execute one statement; ``database`` was the selected one when it was prepared.
+        """Execute one statement. ``database`` is the one that was selected at prepare time.
 
         Raises:
-            SqlError: it failed or was rejected.
-            Definite: nothing was done, and the transaction was rolled back.
-            Undetermined: it is unknown whether it was committed.
+            SqlError: the statement failed or is not supported.
+            Definite: the statement had no effect, and the transaction was rolled back.
+            Undetermined: it is unknown whether the transaction committed.
         """
         if len(parameters) != len(statement.parameters):
             raise SqlError(
@@ -135,7 +135,7 @@ class Session:
         return (plan.columns or ()) if isinstance(plan, Query) else ()
 
     async def use(self, database: str) -> None:
-        """Select a database; SqlError if it does not exist."""
+        """Select a database. Raise SqlError if it does not exist."""
         exists = functools.partial(schema.has_database, name=database)
         if not await Transactions(self._client).run(exists):
             schema.check_name(database)
@@ -209,7 +209,7 @@ class Session:
                 self._overrides = {}
 
     def _sendable(self, result: Result) -> Result:
-        """Reject text that MariaDB would alter on its way to the client."""
+        """Reject text that MariaDB would alter when sending it to the client."""
         for row in result.rows:
             for value in row:
                 if isinstance(value, str) and not value.isascii():
@@ -240,7 +240,7 @@ class Session:
         await self.transactions.commit()
 
     async def _end(self, root: Part) -> None:
-        """COMMIT or ROLLBACK; AND CHAIN begins a transaction with the same characteristics."""
+        """Execute COMMIT or ROLLBACK. AND CHAIN begins a transaction with the same settings."""
         overrides, self._overrides = self._overrides, {}
         await (
             self.transactions.commit() if root.get("commit") else self.transactions.roll_back()
@@ -282,7 +282,8 @@ class Session:
             commits |= variables["autocommit"] and not had_autocommit
         if commits and overrides != self._overrides:
             raise unsupported(
-                "setting autocommit together with the transaction", "use two SETs"
+                "setting autocommit and transaction characteristics in one statement",
+                "use two SET statements",
             )
         self.variables, self._overrides = variables, overrides
         if commits:  # as in MariaDB, the characteristics remain for one more transaction
@@ -297,7 +298,10 @@ class Session:
         *,
         for_next: bool,
     ) -> tuple[Variables, dict[str, Any]]:
-        """The variables and overrides after one assignment; ``for_next``: of one transaction only."""
+        """Return the variables and overrides after one assignment.
+
+        With ``for_next``, the assignment applies only to the next transaction.
+        """
         changed = variables.changed(name, value)
         if not for_next:
             if not self.transactions.is_open:
@@ -350,7 +354,7 @@ def _writes(node: exp.Expr) -> bool:
 
 
 def _characteristics(root: Part) -> dict[str, Any]:
-    """The isolation level and access mode that a statement names."""
+    """Return the isolation level and access mode that a statement specifies."""
     characteristics: dict[str, Any] = {}
     if level := root.text("level"):
         characteristics[_ISOLATION] = level.upper().replace(" ", "-")
@@ -360,7 +364,7 @@ def _characteristics(root: Part) -> dict[str, Any]:
 
 
 def with_names(variables: Variables, part: Part) -> Variables:
-    """The variables after SET NAMES or SET CHARACTER SET."""
+    """Return the variables after SET NAMES or SET CHARACTER SET."""
     charset = part.text("charset")
     is_default = part.all("charset")[0].tokens[0].key == "DEFAULT"
     variables = variables.with_names(
@@ -368,11 +372,11 @@ def with_names(variables: Variables, part: Part) -> Variables:
     )
     if part.tokens[0].key == "NAMES":
         return variables
-    return variables.changed("character_set_connection", "utf8mb4")  # that of the database
+    return variables.changed("character_set_connection", "utf8mb4")  # the database's charset
 
 
 def new_value(name: str, part: Part, context: Context) -> Any:
-    """The value that one assignment of a SET gives to this variable."""
+    """Return the value that one assignment in a SET statement gives to this variable."""
     if value := part.get("value"):
         tree = tree_of(value)
         if tree.find(exp.Column):

@@ -44,13 +44,13 @@ class _Writer:
         return [(node.this.name, compiled(node.expression, self._scope)) for node in nodes]
 
     def _invalid(self, error: SqlError) -> SqlError:
-        """Outside strict mode, MariaDB would store a different value instead of failing."""
+        """Return the error, or "unsupported" if MariaDB would store an adjusted value instead."""
         if error.is_rejection or (
             self._scope.context.variables.is_strict and not self._ignores
         ):
             return error
         return unsupported(
-            "adjusting an invalid value (IGNORE or a lenient sql_mode)", error.message
+            "adjusting an invalid value (with IGNORE or a non-strict sql_mode)", error.message
         )
 
     def _set(self, row: dict[str, Any], name: str, expression: Expression, source: Row) -> None:
@@ -68,12 +68,12 @@ class _Writer:
             self._scope.context.has_warnings = True
         if column.name in self._table.key and not is_plain_key(column, row[column.name]):
             raise unsupported(
-                f"the key {value!r:.60} in a column that is padded with spaces",
+                f"the key {value!r:.60} in a column with a PAD SPACE collation",
                 "remove its trailing spaces and control characters, or use a plain VARCHAR",
             )
 
     def _assigned(self, row: Row, assignments: Assignments, inserted: Row | None = None) -> Row:
-        """The row after ``column = expression, ...``, from left to right."""
+        """Return the row after applying ``column = expression, ...`` from left to right."""
         new = dict(row)
         values = visible(self._table, inserted) if inserted else {}
         values = {INSERTED + name: value for name, value in values.items()}
@@ -95,7 +95,7 @@ class _Writer:
 
 
 def _document_value(name: str, value: Any) -> Any:
-    """A value for a field of a MongoDB collection."""
+    """Convert an SQL value for a field of a MongoDB collection."""
     if name.startswith("$") or "." in name or "\0" in name:
         raise unsupported(f"the field name {name!r:.60}", "use a name without $ or a dot")
     if isinstance(value, int) and value >= 2**63:
@@ -115,7 +115,9 @@ class Insert(_Writer):
             column.name for column in table.columns
         ]
         if not self._names:
-            raise unsupported("INSERT into a collection without a list of fields", "name them")
+            raise unsupported(
+                "INSERT into a collection without a field list", "list the fields"
+            )
         lists = [values.expressions for values in node.expression.expressions]
         if node.expression.find(exp.Column):
             raise unsupported("a column in the values of INSERT", "use constants")
@@ -162,7 +164,10 @@ class Insert(_Writer):
         return Result(changed=changed, matched=changed + unchanged)
 
     def _new_rows(self) -> tuple[list[Row], SqlError | None]:
-        """The rows before the first invalid one, and its error; an earlier duplicate takes priority."""
+        """Return the rows before the first invalid one, and that row's error.
+
+        The error is deferred because a duplicate key in an earlier row takes priority.
+        """
         given = set(map(folded, self._names))
         for name, column in self._columns.items():
             if name not in given and not column.nullable and column.default is None:
@@ -201,7 +206,7 @@ class Update(_Writer):
             if self._key(new) != key:
                 if len(pairs) > 1:
                     raise unsupported(
-                        "changing the primary key of several rows", "change them one by one"
+                        "changing the primary key of multiple rows", "update one row at a time"
                     )
                 if await tables.lock([self._key(new)]):
                     raise self._duplicate(new)

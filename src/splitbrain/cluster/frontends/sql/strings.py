@@ -31,7 +31,7 @@ _SAME_CASE_RULES: Final = re.compile("[\0-\u012f\u0131-\u017f\u0386-\u03ce\u0400
 
 
 def common_type(types: Sequence[Type], connection: Collation) -> Type:
-    """The string type to which operands are converted before they are combined or compared."""
+    """Return the string type that operands are converted to for combination or comparison."""
     if any(type_.kind == "any" for type_ in types):
         return ANY
     strings = [type_ for type_ in types if type_.is_string]
@@ -43,18 +43,18 @@ def common_type(types: Sequence[Type], connection: Collation) -> Type:
     strongest = [type_ for type_ in strings if type_.coercibility == coercibility]
     collations = {type_.collation for type_ in strongest if type_.kind == "text"}
     if len(collations) > 1 and coercibility == COLUMN:
-        raise unsupported("combining columns of different collations", "use one collation")
+        raise unsupported("combining columns of different collations", "use a single collation")
     if any(type_.kind == "bytes" for type_ in strongest):
         return Type("bytes", coercibility=coercibility)
     if len(collations) > 1:  # a binary collation takes priority
         collations -= {"general", "other"}
     if len(collations) != 1:
-        raise unsupported("combining strings of different collations", "use one collation")
+        raise unsupported("combining strings of different collations", "use a single collation")
     return Type("text", collation=collations.pop(), coercibility=coercibility)
 
 
 def converted(operand: Expression, type_: Type) -> Expression:
-    """The operand as a string of this type."""
+    """Convert the operand to a string of this type."""
     operand = string_of(operand)
     if type_.kind == "any":
         return operand
@@ -95,7 +95,7 @@ def length(operand: Expression, *, in_bytes: bool) -> Expression:
 def change_case(
     operand: Expression, change: Callable[[str], str], connection: Collation
 ) -> Expression:
-    """LOWER or UPPER: they map each character to one character, and leave bytes unchanged."""
+    """Compile LOWER or UPPER, which map characters one to one and leave bytes unchanged."""
 
     def change_character(character: str) -> str:
         changed = change(character)
@@ -118,7 +118,7 @@ def change_case(
 def substring(
     operand: Expression, bounds: Sequence[Expression], connection: Collation
 ) -> Expression:
-    """SUBSTRING; ``bounds`` are the start and, optionally, the length."""
+    """Compile SUBSTRING. ``bounds`` are the start and, optionally, the length."""
 
     def whole(number: Any) -> int:
         if isinstance(number, str | bytes):
@@ -143,7 +143,7 @@ def substring(
 
 
 def compare_strings(collation: Collation, left: str | bytes, right: str | bytes) -> int:
-    """-1, 0 or 1.
+    """Compare two strings in a collation, and return -1, 0 or 1.
 
     >>> [compare_strings(collation, "a", "a ") for collation in ("nopad", "pad")]
     [-1, 0]
@@ -156,7 +156,7 @@ def compare_strings(collation: Collation, left: str | bytes, right: str | bytes)
 
 
 def _folded(collation: Collation, data: Any) -> Any:
-    """The string without the differences that the collation ignores."""
+    """Normalize away the differences that the collation ignores."""
     if collation in ("nopad", "pad"):
         return data
     if not data.isascii() or (collation == "other" and data and not data.isalnum()):
@@ -183,7 +183,7 @@ def like(value: Expression, pattern: Expression, connection: Collation) -> Expre
 
 @functools.lru_cache(maxsize=16)
 def _pattern(wildcards: str) -> re.Pattern[str]:
-    """Each piece between two ``%`` takes its first match, so that matching never backtracks."""
+    """Compile a LIKE pattern, matching each piece between ``%`` signs without backtracking."""
     pieces: list[list[str]] = [[]]
     for part in re.findall(r"\\.|.", wildcards, re.DOTALL):
         if part == "%":

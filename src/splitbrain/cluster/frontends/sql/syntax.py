@@ -47,7 +47,7 @@ _ARGUMENTS: Final[Mapping[type[exp.Expr], Sequence[str]]] = {
     **dict.fromkeys((exp.And, exp.Or, exp.Add, exp.Sub, exp.Mul, exp.Is), _TWO),
     **dict.fromkeys((exp.EQ, exp.NEQ, exp.NullSafeEQ, exp.LT, exp.LTE, exp.GT, exp.GTE), _TWO),
 }
-"""The allowed nodes and their arguments.  It also guards against changes in new sqlglot versions."""
+"""The allowed nodes and their arguments. This also guards against changes in sqlglot."""
 
 _SYNTAX_ERRORS: Final = ("FROM", ")", "<", ">", "=")
 """A mismatch at one of these tokens is a syntax error, even if sqlglot accepts the statement."""
@@ -55,12 +55,12 @@ _CLASSIFIED_CHARACTERS_MAX: Final = 100_000
 
 
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
-    """A statement of the supported syntax.
+    """A statement that uses only supported syntax.
 
     Attributes:
-        root: the whole statement; the label is its kind.
-        tree: of a SELECT, INSERT, UPDATE or DELETE.
-        parameters: the indices of the tokens that are question marks.
+        root: the whole statement, labeled with its kind.
+        tree: the syntax tree of a SELECT, INSERT, UPDATE or DELETE.
+        parameters: the indices of the ``?`` tokens.
     """
 
     sql: str
@@ -70,10 +70,10 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parsed(sql: str) -> Statement | None:
-    """The only statement in a text; None if the text has only comments.
+    """Parse a single statement. Return None if the text contains only comments.
 
     Raises:
-        SqlError: it has a syntax error, or syntax that is not supported.
+        SqlError: the syntax is invalid or not supported.
     """
     if not sql.strip(" \t\r\n;"):
         raise SqlError(ER.EMPTY_QUERY, "Query was empty")
@@ -83,7 +83,7 @@ def parsed(sql: str) -> Statement | None:
     if not tokens:
         return None
     if any(token.key == ";" for token in tokens):
-        raise unsupported("more than one statement at a time", "send them one by one")
+        raise unsupported("more than one statement at a time", "send them separately")
     try:
         root = match(tokens)
     except Mismatch as mismatch:
@@ -97,10 +97,10 @@ def parsed(sql: str) -> Statement | None:
 
 
 def tree_of(part: Part) -> exp.Expr:
-    """The tree of an expression or a statement about rows.
+    """Return the syntax tree of an expression or a data manipulation statement.
 
     Raises:
-        SqlError: it has a node or an argument that is not in the allowlist.
+        SqlError: the tree has a node or argument that is not on the allowlist.
     """
     try:
         tree = sqlglot.parse_one(part.canonical, dialect="mysql")
@@ -143,7 +143,7 @@ def _rejection(sql: str, tokens: Sequence[Token], index: int) -> SqlError:
 
 
 def _looks_valid(sql: str) -> bool:
-    """Whether a rejected statement is probably valid in MySQL; this only selects the error number."""
+    """Guess whether MySQL accepts a rejected statement. This only affects the error number."""
     try:
         return len(sql) > _CLASSIFIED_CHARACTERS_MAX or bool(
             sqlglot.parse(sql, dialect="mysql")

@@ -1,4 +1,4 @@
-"""The tokens of a statement and the values of its literals, by MariaDB's lexical rules."""
+"""Splits a statement into tokens and decodes its literals, using MariaDB's lexical rules."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _CHARSETS: Final = frozenset(
     UTF8MB4 UTF8
     """.split()  # noqa: SIM905
 )
-"""With a leading underscore, these are introducers of strings, not names."""
+"""With a leading underscore, these are character set introducers rather than names."""
 
 _LETTER: Final = r"[0-9A-Za-z_$\x80-\ud7ff\ue000-\uffff]"
 _TOKEN: Final = re.compile(
@@ -97,11 +97,11 @@ class Token(msgspec.Struct, frozen=True):
     """One token.
 
     Attributes:
-        key: its spelling in the grammar; empty for literals and quoted names.
-        value: the name, the unescaped string, the bytes, or the digits.
-        start, end: its position in the statement.
-        prefix: the introducer of a string, or ``0x``.
-        is_joined: it consists of adjacent strings, which is only valid in expressions.
+        key: the token's spelling in the grammar. Empty for literals and quoted names.
+        value: the name, the unescaped string, the bytes or the digits.
+        start, end: the token's position in the statement.
+        prefix: a string's character set introducer, or ``0x``.
+        is_joined: whether the token joins adjacent strings, which is only valid in expressions.
     """
 
     kind: Kind
@@ -114,13 +114,13 @@ class Token(msgspec.Struct, frozen=True):
 
 
 def tokenize(sql: str) -> tuple[str, list[Token]]:
-    """The statement without the markers of executable comments, and its tokens.
+    """Return the statement with executable comment markers removed, and its tokens.
 
     >>> [token.value for token in tokenize("SELECT 'a' 'b' /*!50000 , 1 */ -- c")[1]]
     ['SELECT', 'ab', ',', '1']
 
     Raises:
-        SqlError: a quotation mark or a comment is not closed.
+        SqlError: a quoted string or a comment is not closed.
     """
     if "/*!" in sql or "/*M!" in sql:
         sql = "".join(_without_markers(sql))
@@ -138,7 +138,7 @@ def tokenize(sql: str) -> tuple[str, list[Token]]:
 
 
 def position(sql: str, offset: int) -> str:
-    """The line and column of an offset, for error messages."""
+    """Format an offset as a line and column, for error messages."""
     line = sql.count("\n", 0, offset) + 1
     column = offset - sql.rfind("\n", 0, offset)
     return f"line {line}, column {column}"
@@ -147,12 +147,12 @@ def position(sql: str, offset: int) -> str:
 def _unclosed(sql: str, offset: int) -> SqlError:
     return SqlError(
         ER.PARSE_ERROR,
-        f"Syntax error at {position(sql, offset)}: a quotation mark or a comment is not closed",
+        f"Syntax error at {position(sql, offset)}: a quoted string or comment is not closed",
     )
 
 
 def _without_markers(sql: str) -> Iterator[str]:
-    """The pieces of a statement, with the content of the comments that MariaDB 10.11 executes."""
+    """Yield the statement in pieces, unwrapping the comments that MariaDB 10.11 executes."""
     offset, is_inside, previous = 0, False, " "
     while match := _TOKEN.match(sql, offset):
         start, offset = match.span()

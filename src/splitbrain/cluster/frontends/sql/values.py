@@ -1,7 +1,7 @@
 """SQL types, and conversions between them.
 
-Values are None, int, Decimal, float, str or bytes.  A str holds bytes that are not UTF-8 as surrogates,
-because drivers also send binary data in ordinary string literals.
+Values are None, int, Decimal, float, str or bytes. A str represents invalid UTF-8 bytes as
+surrogates, because drivers also send binary data in ordinary string literals.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from splitbrain.cluster.frontends.sql.errors import unsupported
 
 Number: TypeAlias = int | Decimal | float
 Collation: TypeAlias = Literal["nopad", "pad", "general", "other", "date"]
-"""Binary with and without significant trailing spaces, general_ci, another one, or a date as text."""
+"""Binary NO PAD, binary PAD SPACE, general_ci, any other collation, or a date as text."""
 
 COLUMN: Final = 2
 LITERAL: Final = 4
 """Coercibility, as in MySQL: the string with the lower number determines the collation."""
 
 EXACT: Final = decimal.Context(prec=400, rounding=decimal.ROUND_HALF_UP)
-"""Has enough digits to calculate with any supported DECIMAL without rounding."""
+"""A context with enough precision to calculate with any supported DECIMAL exactly."""
 NUMBER: Final = re.compile(r" *[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,3})?")
 _DIGITS_MAX: Final = 38
 
@@ -35,11 +35,12 @@ class Type(msgspec.Struct, frozen=True):
     """The type of an expression.
 
     Attributes:
-        kind: ``any`` is a field of a document, or a parameter that has no value yet.
-        scale: the digits of a DECIMAL after the point.
-        is_float: a FLOAT, which is displayed with 6 digits.
-        is_hex: a literal such as 0x41, which MariaDB treats as a number in some contexts.
-        is_switch: a variable that is 0 or 1 as a number, but OFF or ON as a string.
+        kind: ``any`` is used for a document field, or for a parameter that has no value yet.
+        scale: the number of digits after a DECIMAL's decimal point.
+        is_float: whether this is a FLOAT, which is displayed with 6 digits.
+        is_hex: whether this is a literal such as 0x41, which MariaDB treats as a number in some
+            contexts.
+        is_switch: whether this is a variable that is 0 or 1 as a number, but OFF or ON as a string.
     """
 
     kind: Literal["null", "integer", "decimal", "double", "text", "bytes", "any"]
@@ -69,7 +70,7 @@ SYSTEM_TEXT: Final = Type("text", collation="general", coercibility=3)
 
 
 class Expression(msgspec.Struct, frozen=True):
-    """A compiled expression; ``evaluate`` takes a row whose names are in lower case."""
+    """A compiled expression. ``evaluate`` takes a row with lowercase column names."""
 
     type: Type
     evaluate: Callable[[Mapping[str, Any]], Any]
@@ -77,11 +78,12 @@ class Expression(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """What operators need to know about the session and the statement.
+    """The session and statement settings that affect operators.
 
     Attributes:
-        collation: that of the connection.
-        warn: called with a description where MariaDB records a warning; it may raise SqlError.
+        collation: the connection's collation.
+        warn: called with a description wherever MariaDB would record a warning. It may raise
+            SqlError.
     """
 
     collation: Collation
@@ -95,14 +97,14 @@ def constant(type_: Type, value: Any) -> Expression:
 def derived(
     type_: Type, evaluate: Callable[[Mapping[str, Any]], Any], *operands: Expression
 ) -> Expression:
-    """An expression over these operands.  A constant one is evaluated now, even without a row."""
+    """Build an expression from operands, evaluating it immediately if they are all constant."""
     if all(operand.is_constant for operand in operands):
         return constant(type_, evaluate({}))
     return Expression(type_, evaluate)
 
 
 def strict(type_: Type, function: Callable[..., Any], *operands: Expression) -> Expression:
-    """A function of the operands' values, which is NULL if one of them is."""
+    """Build an expression that applies ``function``, or is NULL if any operand is NULL."""
 
     def evaluate(row: Mapping[str, Any]) -> Any:
         values = [operand.evaluate(row) for operand in operands]
@@ -112,7 +114,7 @@ def strict(type_: Type, function: Callable[..., Any], *operands: Expression) -> 
 
 
 def number_constant(text: str) -> Expression:
-    """A numeric literal.
+    """Compile a numeric literal.
 
     >>> [number_constant(text).type.kind for text in ("1", "1.0", "1e0")]
     ['integer', 'decimal', 'double']
@@ -129,7 +131,7 @@ def number_constant(text: str) -> Expression:
 
 
 def number_of(operand: Expression, settings: Settings) -> Expression:
-    """The operand in a numeric context, where a string is a DOUBLE."""
+    """Convert the operand for a numeric context, where a string becomes a DOUBLE."""
     if operand.type.is_number:
         return operand
     check_numeric(operand.type)
@@ -143,13 +145,13 @@ def number_of(operand: Expression, settings: Settings) -> Expression:
 
 
 def check_numeric(type_: Type) -> None:
-    """Reject strings that MariaDB converts to numbers by other rules than ``numeric_prefix``."""
+    """Reject strings whose conversion to a number does not follow ``numeric_prefix``."""
     if type_.is_hex or type_.collation == "date":
         raise unsupported("a hexadecimal literal or a date as a number", "use a decimal number")
 
 
 def numeric_prefix(value: str | bytes, settings: Settings) -> str:
-    """The number at the start of a string; 0 if there is none."""
+    """Return the number at the start of a string, or "0" if there is none."""
     text = as_bytes(value).decode("latin-1")
     match = NUMBER.match(text)
     prefix = match[0] if match else "0"
@@ -165,7 +167,7 @@ def numeric_prefix(value: str | bytes, settings: Settings) -> str:
 
 
 def string_of(operand: Expression) -> Expression:
-    """The operand in a string context, where a number is its text."""
+    """Convert the operand for a string context, where a number becomes text."""
     type_ = operand.type
     if type_.is_string:
         return operand
@@ -191,12 +193,12 @@ def is_utf8(value: str | bytes) -> bool:
 
 
 def rounded(value: Decimal, scale: int) -> Decimal:
-    """A DECIMAL with this scale; halves are rounded away from zero."""
+    """Round a DECIMAL to this scale, with halves rounded away from zero."""
     return EXACT.plus(value.quantize(Decimal(1).scaleb(-scale), context=EXACT))
 
 
 def displayed(type_: Type, value: Any) -> bytes:
-    """A value other than NULL, as the text protocol sends it."""
+    """Format a non-NULL value for the text protocol."""
     if isinstance(value, str | bytes):
         return as_bytes(value)
     if isinstance(value, float):
@@ -207,7 +209,7 @@ def displayed(type_: Type, value: Any) -> bytes:
 
 
 def double_text(value: float) -> str:
-    """A DOUBLE in MariaDB's notation.
+    """Format a DOUBLE as MariaDB does.
 
     >>> [double_text(value) for value in (2.0, 1e14, 1e15, 1e-7, -1.5e-16)]
     ['2', '100000000000000', '1e15', '0.0000001', '-1.5e-16']

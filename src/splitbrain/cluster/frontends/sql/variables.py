@@ -33,7 +33,7 @@ _ALIASES: Final = {
     "tx_read_only": "transaction_read_only",
 }
 _CHARSETS: Final = {"utf8mb4": "\U0010ffff", "utf8mb3": "\uffff", "ascii": "\x7f"}
-"""The greatest character of each character set.  Statements and results with others are rejected."""
+"""The highest code point in each character set. Text beyond it is rejected."""
 _COLLATIONS: Final[Mapping[str, Collation]] = {
     "nopad_bin": "nopad",
     "0900_bin": "nopad",
@@ -63,7 +63,7 @@ _MODES: Final = (
 )
 """The values of sql_mode, in the order in which MariaDB lists them."""
 
-# Each of these functions returns the value to store, or raises ValueError with the accepted values.
+# Each validator returns the value to store, or raises a ValueError that lists the accepted values.
 
 
 def _switch(value: Any) -> bool:
@@ -141,7 +141,7 @@ _SESSION_VARIABLES: Final[Mapping[str, tuple[Any, Callable[[Any], Any]]]] = {
     "net_read_timeout": (30, _seconds),
     "net_write_timeout": (60, _seconds),
     "wait_timeout": (28800, _seconds),
-    # These concern features that do not exist here, such as foreign keys and metadata locks.
+    # These control features that are not implemented, such as foreign keys and metadata locks.
     "foreign_key_checks": (True, _switch),
     "interactive_timeout": (28800, _seconds),
     "lock_wait_timeout": (31536000, _seconds),
@@ -150,7 +150,7 @@ _SESSION_VARIABLES: Final[Mapping[str, tuple[Any, Callable[[Any], Any]]]] = {
     "time_zone": ("SYSTEM", _time_zone),
     "unique_checks": (True, _switch),
 }
-"""The default of each variable, and the function that checks a new value."""
+"""Each variable's default value and validator."""
 
 _FIXED_SESSION_VARIABLES: Final[Mapping[str, Any]] = {
     "auto_increment_increment": 1,
@@ -170,7 +170,7 @@ _SERVER_VARIABLES: Final[Mapping[str, Any]] = {
     "read_only": False,
     "system_time_zone": "UTC",
     "version": VERSION,
-    "version_comment": "splitbrain: minitikv behind MySQL's protocol",
+    "version_comment": "splitbrain: MySQL front end for minitikv",
 }
 _DEFAULTS: Final[Mapping[str, Any]] = {
     **_SERVER_VARIABLES,
@@ -180,7 +180,7 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
 
 
 def canonical_name(name: str) -> str:
-    """The name of a known variable; SqlError for any other."""
+    """Return a variable's canonical name. Raise SqlError if it is unknown."""
     name = _ALIASES.get(name.lower(), name.lower())
     if name not in _DEFAULTS:
         raise SqlError(
@@ -191,7 +191,7 @@ def canonical_name(name: str) -> str:
 
 
 class Variables(msgspec.Struct, frozen=True):
-    """The variables of one session.  It is immutable, so a SET that fails changes nothing."""
+    """A session's variables. They are immutable, so a failed SET changes nothing."""
 
     values: Mapping[str, Any] = msgspec.field(default_factory=lambda: _DEFAULTS)
 
@@ -209,7 +209,7 @@ class Variables(msgspec.Struct, frozen=True):
         return "STRICT" in self["sql_mode"]
 
     def check_characters(self, text: str, *names: str) -> None:
-        """Reject text that MariaDB would alter when it converts it to these character sets."""
+        """Reject text that MariaDB would alter when converting it to these character sets."""
         for name in names:
             charset = self[f"character_set_{name}"] or "utf8mb4"
             if charset == "utf8mb4" or text.isascii():
@@ -219,12 +219,12 @@ class Variables(msgspec.Struct, frozen=True):
                     raise unsupported(f"{character!r} in {charset}", "run SET NAMES utf8mb4")
 
     def read(self, reference: str) -> Expression:
-        """The value of ``@@name`` or ``@@scope.name``."""
+        """Return the value of ``@@name`` or ``@@scope.name``."""
         scope, _, name = reference.rpartition(".")
         name = canonical_name(name)
         is_session = scope in ("session", "local") and name not in _SERVER_VARIABLES
         if scope not in ("", "global") and not is_session:
-            raise unsupported(f"@@{reference}", f"write @@{name}")
+            raise unsupported(f"@@{reference}", f"use @@{name}")
         value = _DEFAULTS[name] if scope == "global" else self[name]
         if isinstance(value, int):
             return constant(
@@ -233,7 +233,7 @@ class Variables(msgspec.Struct, frozen=True):
         return constant(SYSTEM_TEXT, value)
 
     def changed(self, name: str, value: Any) -> Variables:
-        """The variables after ``SET name = value``."""
+        """Return the variables after ``SET name = value``."""
         if name not in _SESSION_VARIABLES:
             raise unsupported(f"changing the variable '{name}'", "it is read-only")
         check = _SESSION_VARIABLES[name][1]
@@ -255,11 +255,11 @@ class Variables(msgspec.Struct, frozen=True):
         return Variables(values)
 
     def with_names(self, charset: str, collation: str) -> Variables:
-        """The variables after ``SET NAMES charset [COLLATE collation]``."""
+        """Return the variables after ``SET NAMES charset [COLLATE collation]``."""
         try:
             charset = _charset(charset)
             if collation and not _collation(collation).startswith(f"{charset}_"):
-                raise ValueError(f"the collations of {charset}")
+                raise ValueError(f"a collation of {charset}")
         except ValueError as error:
             raise unsupported(
                 f"SET NAMES {charset:.40} {collation:.40}", f"use {error}"
@@ -270,7 +270,7 @@ class Variables(msgspec.Struct, frozen=True):
         return variables.changed("collation_connection", collation) if collation else variables
 
     def rows(self) -> list[tuple[str, str]]:
-        """All variables, as SHOW VARIABLES returns them."""
+        """Return all variables as SHOW VARIABLES lists them."""
         names = {**{name: name for name in self.values}, **_ALIASES}
         return [(name, _display_value(self[names[name]])) for name in sorted(names)]
 
