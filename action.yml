@@ -1,30 +1,32 @@
 name: splitbrain drill
 description: >-
-  Runs a drill: scenarios of a distributed system under faults, each with its seeds, and says which came
-  out as expected. Uploads the reports of those that did not.
+  Runs a splitbrain drill, which is a set of fault-injection scenarios with expected verdicts.
+  Uploads a summary, and the reports of the runs that did not have their expected verdict.
 
 inputs:
   drill:
-    description: The drill's file, such as drills/nightly.toml
+    description: The path of the drill file, such as drills/nightly.toml
     required: true
   python-version:
-    description: The version of Python to run with
+    description: The Python version to use
     default: "3.12"
   args:
     description: >-
-      More options of splitbrain drill, such as --shard 1/4 --deadline 30m. Quotes and backslashes group
-      words as in a shell. Variables, commands and wildcards are not expanded.
+      Additional options for splitbrain drill, such as --shard 1/4 --deadline 30m. Quotes and
+      backslashes work as in a shell. Variables, commands and wildcards are not expanded.
     default: ""
   extras:
-    description: Extras of splitbrain to install, separated by commas, such as postgres,power
+    description: Comma-separated list of splitbrain extras to install, such as postgres,power
     default: ""
   artifact:
-    description: Name of the artifact; jobs of one workflow need one each
+    description: The name of the uploaded artifact. It must be unique within the workflow.
     default: splitbrain-drill
 
 outputs:
   exit-code:
-    description: 0 all as expected, 1 one was not, 2 malformed, 3 one undecided, 4 one could not be run
+    description: >-
+      The drill's exit code: 0 if all scenarios passed, 1 if a scenario failed, 2 if the input was
+      invalid, 3 if a verdict was unknown, or 4 if a scenario could not be run.
     value: ${{ steps.drill.outputs.exit-code }}
 
 runs:
@@ -74,7 +76,7 @@ runs:
             sys.exit(2)
         os.execv(sys.argv[1], sys.argv[1:] + words)
         ' "$RUNNER_TEMP/splitbrain/bin/splitbrain" drill "$DRILL" \
-          --store "$RUNNER_TEMP/splitbrain-store" \
+          --results-dir "$RUNNER_TEMP/splitbrain-store" \
           --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz" || code=$?
         echo "exit-code=$code" >> "$GITHUB_OUTPUT"
         exit "$code"

@@ -1,8 +1,8 @@
-"""Builds what cannot be committed: the protobuf modules.
+"""Generate the protobuf modules, which are not committed.
 
-Everything else about the project is in pyproject.toml.  The modules are generated next to their
-``.proto`` files, for wheels and editable installs alike; ``python setup.py build_protos`` makes
-them alone.
+All other project configuration is in pyproject.toml. The modules are generated next to their
+``.proto`` files, for both wheels and editable installs. To generate them without building anything
+else, run ``python setup.py build_protos``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ SOURCE = Path(__file__).resolve().parent / "src"
 def build_protos() -> None:
     """Generate ``*_pb2.py`` and ``*_pb2.pyi``.
 
-    Paths are given from ``src``, so that the modules import each other by their full name.
+    Paths are relative to ``src``, so that the modules import each other by their full names.
     """
     import grpc_tools
     from grpc_tools import protoc
@@ -29,37 +29,37 @@ def build_protos() -> None:
     arguments = [f"-I{out}", f"-I{well_known}", f"--python_out={out}", f"--pyi_out={out}"]
     if protoc.main(["protoc", *arguments, *protos]) != 0:
         raise SystemExit(
-            f"protoc could not compile the .proto files in {SOURCE}; see its message above"
+            f"protoc could not compile the .proto files in {SOURCE}; see its output above"
         )
     for stub in SOURCE.rglob("*_pb2.pyi"):
-        # protoc writes a bare Mapping, which strict mypy refuses
+        # protoc emits Mapping without type arguments, which mypy rejects in strict mode.
         stub.write_text("# mypy: disable-error-code=type-arg\n" + stub.read_text())
 
 
 class BuildProtos(Command):
-    """``python setup.py build_protos``."""
+    """The ``python setup.py build_protos`` command."""
 
     description = "generate the protobuf modules in the source tree"
     user_options: list[tuple[str, str | None, str]] = []  # noqa: RUF012
 
     def initialize_options(self) -> None:
-        """No options."""
+        """Do nothing, because this command has no options."""
 
     def finalize_options(self) -> None:
-        """No options."""
+        """Do nothing, because this command has no options."""
 
     def run(self) -> None:
-        """Generate."""
+        """Generate the protobuf modules."""
         build_protos()
 
 
 class BuildPy(build_py):
-    """The ordinary step, after the modules were generated."""
+    """The standard ``build_py`` step, extended to generate the protobuf modules first."""
 
     def run(self) -> None:
-        """Generate, then collect the modules."""
+        """Generate the protobuf modules, and then collect all modules."""
         build_protos()
-        # The list of files may have been made before the generated ones existed.
+        # The file list may have been cached before the generated files existed.
         self.__dict__.pop("data_files", None)
         super().run()
 

@@ -1,10 +1,11 @@
-"""What a budget buys where a thousand keys are easy and one is not, in a million operations.
+"""Measure how much of a large history can be checked within a time and memory budget.
 
     python benchmarks/budgets.py [--operations 1000000] [--keys 1000] [--seconds 30] [--mb 800]
 
-For each shape of the history a file is written and given to ``splitbrain check`` in a process of its
-own.  Prints the seconds it took, its processor time, the most memory it held, and how many keys were
-decided.  Asserts nothing: the machine decides what is done in the time.
+By default, each history has a million operations on a thousand easy keys and one hard key. For each
+case, the script writes the history to a file and runs ``splitbrain check`` on it in a separate
+process. It prints the wall-clock time, the CPU time, the peak memory and the number of keys
+decided. It asserts nothing, because the results depend on the machine's speed.
 """
 
 from __future__ import annotations
@@ -34,21 +35,21 @@ LAST = (
     (10**9, "invoke", "read", None),
     (10**9, "ok", "read", 72),
 )
-"""Two values written at once, and read one after the other."""
+"""Two concurrent writes, followed by two sequential reads that return different values."""
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """How the operations are spread, and what makes the one key hard.
+    """The distribution of the operations, and the properties that make one key hard.
 
     Attributes:
-        share: of all operations, on the hard key; 0 for as many as on any other.
-        clients: how many act on the hard key at once.
-        functions: of the hard key.
-        crash: share of its operations of unknown outcome.
-        easy: functions of the easy keys.
+        fraction: the fraction of operations that use the hard key (0: as many as any other key).
+        clients: the number of concurrent clients on the hard key.
+        functions: the functions applied to the hard key.
+        crash: the fraction of the hard key's operations whose outcome is unknown.
+        easy: the functions applied to the easy keys.
     """
 
-    share: float
+    fraction: float
     clients: int = 100
     functions: tuple[str, ...] = ("read", "write", "cas")
     crash: float = 0.05
@@ -56,21 +57,23 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 CASES = {
-    "spread evenly": Case(share=0),
-    "half on the hard key": Case(share=0.5),
-    "nine tenths on the hard key": Case(share=0.9),
-    "evenly, compare-and-swaps everywhere": Case(share=0, easy=("read", "write", "cas")),
-    "nine tenths, mostly compare-and-swaps, a third of unknown outcome": Case(
-        share=0.9, functions=("write", "cas", "cas", "cas"), crash=0.3
+    "spread evenly": Case(fraction=0),
+    "50% on the hard key": Case(fraction=0.5),
+    "90% on the hard key": Case(fraction=0.9),
+    "spread evenly, compare-and-swap on all keys": Case(
+        fraction=0, easy=("read", "write", "cas")
     ),
-    "half, appends": Case(
-        share=0.5, clients=40, functions=("read", "append", "append", "write"), crash=0.0
+    "90% on the hard key, mostly compare-and-swap, 30% indeterminate": Case(
+        fraction=0.9, functions=("write", "cas", "cas", "cas"), crash=0.3
+    ),
+    "50% on the hard key, with appends": Case(
+        fraction=0.5, clients=40, functions=("read", "append", "append", "write"), crash=0.0
     ),
 }
 
 
 class _Client:
-    """One logical process after another, each on atomic objects in memory."""
+    """A client of in-memory atomic objects. It gets a new process ID after an unknown outcome."""
 
     def __init__(
         self, number: int, stream: Stream, functions: tuple[str, ...], crash: float
@@ -84,14 +87,14 @@ class _Client:
 
 
 def lines(case: Case, operations: int, keys: int) -> Iterator[str]:
-    """One event a line: each operation begins, takes effect, ends.
+    """Yield one line per event. Each operation is invoked, takes effect, and then completes.
 
-    Last comes what no order explains, though any two calls of it might be right: to see that it is
-    wrong, an engine has to try every order of all that was before.
+    The history ends with operations that are not linearizable together, although any two of them
+    are. To detect this, an engine must try every order of all the preceding operations.
     """
     stream = Random(11).stream("budgets", str(case))
     random = stream.random
-    share = case.share or 1 / (keys + 1)
+    fraction = case.fraction or 1 / (keys + 1)
     hard = [_Client(n, stream, case.functions, case.crash) for n in range(case.clients)]
     easy = [_Client(case.clients + n, stream, case.easy, 0.0) for n in range(EASY_CLIENTS)]
     every = case.clients + EASY_CLIENTS
@@ -99,7 +102,7 @@ def lines(case: Case, operations: int, keys: int) -> Iterator[str]:
     index = fresh = begun = 0
     running = 0
     while begun < operations or running:
-        is_hard = random() < share
+        is_hard = random() < fraction
         clients = hard if is_hard else easy
         client = clients[int(random() * len(clients))]
         if client.open is None:
@@ -167,8 +170,10 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000)
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--mb", type=float, default=800.0)
-    parser.add_argument("--only", default="", help="cases whose names hold this")
-    parser.add_argument("--keep", type=Path, help="where to leave the histories")
+    parser.add_argument(
+        "--only", default="", help="run only the cases whose names contain this text"
+    )
+    parser.add_argument("--keep", type=Path, help="keep the histories in this directory")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         for number, (name, case) in enumerate(CASES.items()):
@@ -179,10 +184,10 @@ def main() -> None:
                 with path.open("w") as file:
                     file.writelines(lines(case, arguments.operations, arguments.keys))
             print(name, flush=True)
-            print(f"    {judged(path, arguments.seconds, arguments.mb)}", flush=True)
+            print(f"    {run_check(path, arguments.seconds, arguments.mb)}", flush=True)
 
 
-def judged(path: Path, seconds: float, megabytes: float) -> str:
+def run_check(path: Path, seconds: float, megabytes: float) -> str:
     command = [
         sys.executable,
         "-m",
@@ -197,13 +202,13 @@ def judged(path: Path, seconds: float, megabytes: float) -> str:
     began = time.perf_counter()
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        said = process.stdout.read()
+        output = process.stdout.read()
         _, _, used = os.wait4(process.pid, 0)
         process.returncode = 0
     spent = time.perf_counter() - began
     return (
-        f"{spent:.1f} s, {used.ru_utime + used.ru_stime:.1f} s of processor time, "
-        f"{used.ru_maxrss / 1024:.0f} MiB: {said.strip()[:600]}"
+        f"{spent:.1f} s, {used.ru_utime + used.ru_stime:.1f} s of CPU time, "
+        f"{used.ru_maxrss / 1024:.0f} MiB: {output.strip()[:600]}"
     )
 
 

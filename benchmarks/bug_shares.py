@@ -1,13 +1,14 @@
-"""In how many seeds each seeded bug is found.
+"""Count the seeds that find each seeded bug.
 
     python benchmarks/bug_shares.py [BUG ...]
     python benchmarks/bug_shares.py --ordinary [BUG ...]
 
-The first runs the command that ``list bugs`` prints, under the seeds 1 to 20, the second only
-what anybody would: the workload under ``--nemesis all``, seeds 1 to 5.
+The first form runs the command that ``list bugs`` prints, with seeds 1 to 20. The second runs the
+bug's workload with ``--nemesis all`` and no tuning, with seeds 1 to 5.
 
-Prints a line for each bug: its share, the kinds reported, and the longest run in seconds of wall
-time.  The shares of the first form belong into each bug's file in ``cluster/bugs``.
+For each bug, the script prints how many seeds found it, the anomaly kinds reported, and the
+wall-clock time of the longest run. Copy the counts from the first form into each bug's file in
+``cluster/bugs``.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def main() -> None:
             for seed in seeds:
                 words = [str(seed) if word == "N" else word for word in command]
                 begun = time.perf_counter()
-                done = tool(*words, "--json", "--store", store)
+                done = tool(*words, "--json", "--results-dir", store)
                 longest_s = max(longest_s, time.perf_counter() - begun)
                 if done.returncode == INVALID:
                     found.append(seed)
@@ -58,7 +59,7 @@ def main() -> None:
             f"longest {longest_s:.1f} s",
             flush=True,
         )
-    print(f"{any_seed} found by at least one seed")
+    print(f"bugs found by at least one seed: {any_seed}")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-/* Watches a process's syncs from outside: preloaded, it writes each fsync and fdatasync down.
+/* A preloaded library that records every successful fsync and fdatasync of a process.
 
-   The file named by SYNC_LOG_DIR and SPLITBRAIN_NODE is mapped into memory.  It begins with the number
-   of syncs; then follow their times, begin and end, in nanoseconds of CLOCK_MONOTONIC.  Records are
-   written before the call returns to the program, so that whoever has seen the program act on a sync
-   finds the sync's record.  A process without these variables is left alone. */
+   The log is the memory-mapped file $SYNC_LOG_DIR/$SPLITBRAIN_NODE. It contains the number of syncs,
+   followed by the start and end time of each, in CLOCK_MONOTONIC nanoseconds. A record is written
+   before the call returns, so it is already visible when the program acts on the sync. Nothing is
+   recorded unless both environment variables are set. */
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -62,9 +62,9 @@ static int timed(int (*sync)(int), int descriptor)
     uint64_t begin_ns = now_ns();
     int result = sync(descriptor);
     if (the_log != NULL && result == 0) {
-        uint64_t place = atomic_fetch_add(&the_log->count, 1);
-        if (place < CAPACITY)
-            the_log->records[place] = (struct record){begin_ns, now_ns()};
+        uint64_t slot = atomic_fetch_add(&the_log->count, 1);
+        if (slot < CAPACITY)
+            the_log->records[slot] = (struct record){begin_ns, now_ns()};
     }
     return result;
 }

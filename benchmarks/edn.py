@@ -1,9 +1,9 @@
-"""How many operations a second go to EDN and come back, and in how much memory.
+"""Measure the speed and memory use of writing and reading EDN histories.
 
     python benchmarks/edn.py [OPERATIONS]        default 1,000,000 events
 
-Histories: a register with keys (plain lines), list-append transactions, and what a Jepsen test with
-keywords in its values gives, each line of which needs a mark.
+There are three histories: keyed registers (simple lines), list-append transactions, and a Jepsen
+history with keywords in its values. Each line of the third needs a marker to preserve the keywords.
 """
 
 from __future__ import annotations
@@ -24,17 +24,20 @@ from splitbrain.history.op import Op
 def registers(events: int) -> Iterator[Op]:
     for call in range(events // 2):
         process, key = call % 10, f"k{call // 200}"
-        f, asked, got = ("write", call, call) if call % 2 else ("read", None, call - 1)
-        for kind, value in (("invoke", asked), ("ok", got)):
+        f, invoked, completed = ("write", call, call) if call % 2 else ("read", None, call - 1)
+        for kind, value in (("invoke", invoked), ("ok", completed)):
             yield Op(time_ns=call * 1000, process=process, type=kind, f=f, key=key, value=value,
                      node="n1")  # fmt: skip
 
 
 def transactions(events: int) -> Iterator[Op]:
     for call in range(events // 2):
-        asked = [["append", call % 50, call], ["r", call % 7, None]]
-        got = [["append", call % 50, call], ["r", call % 7, [call - 3, call - 2, call - 1]]]
-        for kind, value in (("invoke", asked), ("ok", got)):
+        invoked = [["append", call % 50, call], ["r", call % 7, None]]
+        completed = [
+            ["append", call % 50, call],
+            ["r", call % 7, [call - 3, call - 2, call - 1]],
+        ]
+        for kind, value in (("invoke", invoked), ("ok", completed)):
             yield Op(time_ns=call * 1000, process=call % 10, type=kind, f="txn", value=value)
 
 
@@ -47,11 +50,11 @@ def keyworded(events: int) -> Iterator[str]:
             )
 
 
-def timed(words: str, events: int, began: float) -> None:
+def timed(label: str, events: int, began: float) -> None:
     seconds = time.perf_counter() - began
     memory_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
     print(
-        f"  {words:24} {seconds:6.1f} s  {events / seconds:9,.0f} ops/s  peak {memory_mb:,.0f} MB"
+        f"  {label:24} {seconds:6.1f} s  {events / seconds:9,.0f} ops/s  peak {memory_mb:,.0f} MB"
     )
 
 
@@ -68,7 +71,7 @@ def both_ways(name: str, ops: Iterable[Op], path: Path) -> None:
 
 
 def marked(events: int, path: Path) -> None:
-    print("keywords in values (each line has a mark)")
+    print("keywords in values (every line needs a marker)")
     path.write_text("".join(keyworded(events)))
     began = time.perf_counter()
     history = read_edn(path)
@@ -84,7 +87,7 @@ def main() -> None:
     events = int(sys.argv[1]) if len(sys.argv) > 1 else 1_000_000
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "history.edn")
-        both_ways(f"register by key, {events:,} events", registers(events), path)
+        both_ways(f"keyed registers, {events:,} events", registers(events), path)
         both_ways(f"list-append, {events:,} events", transactions(events), path)
         marked(events // 10, path)
 

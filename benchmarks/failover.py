@@ -1,13 +1,18 @@
-"""How long nothing succeeds after a kill of the leader, in units of the election timeout T = 1 s.
+"""Measure the outage after the leader is killed, in units of the election timeout T = 1 s.
 
     python benchmarks/failover.py [--on local|sim] [--kills 10] [--seed 1]
 
-Ten workers at 100 operations a second go on all the while; the leader is killed again and again and
-comes back 4 s later.  A gap lasts from the moment at which the kill was asked for to the first success
-of any client after another leader was elected, so it holds the kill itself, the silence until a
-follower's timeout, the vote, the new leader's first entry and the clients' way to it.  A timeout is
-drawn from [T, 2 T): the expected least of four of them is 1.2 T.  Target: median at most 2.5 T, none
-over 5 T.  In sim the times are virtual; on local they are the machine's, and a loaded one is late.
+Ten workers send a total of 100 operations per second throughout the run. The leader is killed
+repeatedly, and is restarted 4 s after each kill.
+
+A gap starts when the kill is requested, and ends at the first successful operation after a new
+leader is elected. It therefore includes the kill itself, the wait for a follower's timeout, the
+vote, the new leader's first entry, and the time that clients need to find the new leader. Timeouts
+are drawn from [T, 2 T), so the expected minimum among four followers is 1.2 T. The target is a
+median of at most 2.5 T and a maximum of 5 T.
+
+Times are virtual on ``sim``. On ``local`` they are wall-clock times, and grow with the machine's
+load.
 """
 
 from __future__ import annotations
@@ -42,11 +47,14 @@ PLAIN: Mapping[str, str | int | float | bool] = {
     "slow-commit-ms": 0.0,
     "election-timeouts": "",
 }
-"""No knob is drawn from the seed: equal election timeouts, for one, make votes split."""
+"""Fixed values for the knobs, which are otherwise drawn from the seed.
+
+Some random values would distort the result. For example, equal election timeouts cause split votes.
+"""
 
 
 def kills_of_the_leader(count: int) -> tuple[ScheduledFault, ...]:
-    """A kill every eight seconds, and its restart."""
+    """Return a schedule that kills the leader every eight seconds, and then restarts it."""
     schedule: list[ScheduledFault] = []
     for number in range(count):
         at_s, id_ = FIRST_S + PERIOD_S * number, f"kill-{number + 1}"
@@ -59,7 +67,7 @@ def kills_of_the_leader(count: int) -> tuple[ScheduledFault, ...]:
 
 
 def spec_of(substrate: str, seed: int, kills: int) -> TestSpec:
-    """The run that is measured."""
+    """Return the spec of the run to measure."""
     return TestSpec(
         workload="register",
         substrate=substrate,
@@ -71,18 +79,18 @@ def spec_of(substrate: str, seed: int, kills: int) -> TestSpec:
 
 
 def gaps_s(history: History, events: Sequence[Mapping[str, Any]]) -> list[float]:
-    """Seconds without success after each kill of a leader; infinite where none came any more."""
+    """Return the gap in seconds after each leader kill, or infinity if service never resumed."""
     elected = [event["time_ns"] for event in events if event["kind"] == "leader"]
     succeeded = [op.time_ns for op in history if op.process >= 0 and op.type == "ok"]
     gaps = []
     for completion in history:
         begun = history.invocation(completion.index)
         if completion.f != "start-kill" or begun is None:
-            continue  # another operation, or the invocation itself
+            continue  # not the completion of a kill
         kill = history[begun]
         value = completion.value
         if value["parameters"].get("leader") not in value["targets"]:
-            continue  # nobody led just then
+            continue  # there was no leader at that time
         leader_ns = min((at for at in elected if at > kill.time_ns), default=None)
         success_ns = min(
             (at for at in succeeded if leader_ns is not None and at > leader_ns), default=None
@@ -93,14 +101,16 @@ def gaps_s(history: History, events: Sequence[Mapping[str, Any]]) -> list[float]
 
 
 def measure(spec: TestSpec, store: Path) -> tuple[str, list[float]]:
-    """Run it: its verdict in a sentence, and its gaps."""
+    """Run the test, and return the headline of its verdict and its gaps."""
     finished = run_test(spec, catalogs.builtin(), store=store)
     run = read_run(finished.directory)
     return finished.sentence, gaps_s(run.history, run.events)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Time without success after a leader's kill.")
+    parser = argparse.ArgumentParser(
+        description="Measure the outage after the leader is killed."
+    )
     parser.add_argument("--on", choices=("local", "sim"), default="local")
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--seed", type=int, default=1)
@@ -111,8 +121,8 @@ def main() -> None:
         sentence, gaps = measure(spec, Path(store))
     print(f"{sentence}\nload average before: {load:.1f} on {os.cpu_count()} cores")
     if not gaps:
-        raise SystemExit("no kill found a leader: no figure")
-    print(f"on {given.on}, {len(gaps)} kills of the leader, gaps in T = 1 s:")
+        raise SystemExit("no result: the cluster had no leader at the time of any kill")
+    print(f"on {given.on}, {len(gaps)} leader kills, gaps in units of T = 1 s:")
     print("  " + "  ".join(f"{gap:.2f}" for gap in gaps))
     print(
         f"  median {statistics.median(gaps):.2f} T (target at most 2.5), "

@@ -1,11 +1,12 @@
-"""How many files one read walks through, from the harness's dispatch to its completion.
+"""Count the source files that one read passes through, from invocation to completion.
 
-A simulated run with one client is profiled: `sys.setprofile` sees each call of a Python function.
-From the moment in which a read's invocation is written to the history until its completion is, the
-files under src/splitbrain are noted in which a function was called or resumed.  Everything in the
-simulation runs in one thread, so this is all that the read needed: harness, client, network, the
-stores with their consensus, and back.  Now and then a tick or a heartbeat falls between; so of all
-reads that were answered the one with the fewest files is told.
+The script profiles a simulated run with one client, using `sys.setprofile` to observe every Python
+function call. Between the moments when a read's invocation and its completion are written to the
+history, it records each file under src/splitbrain in which a function is called or resumed.
+
+The simulation is single-threaded, so this covers everything that the read needs: the harness, the
+client, the network, and the stores with their consensus protocol. A tick or heartbeat sometimes
+occurs during a read, so the script reports the successful read that entered the fewest files.
 
     python benchmarks/files_entered.py [--workload register] [--seconds 5] [--most 30]
 """
@@ -30,7 +31,7 @@ ROOT = str(Path(splitbrain.__file__).parent)
 
 
 class Entered:
-    """Files entered by each read."""
+    """Collects the files that each read enters."""
 
     def __init__(self) -> None:
         self.reads: list[set[str]] = []
@@ -41,7 +42,7 @@ class Entered:
             self._files.add(frame.f_code.co_filename)
 
     def record(self, op: Op) -> None:
-        """A line of the history was written."""
+        """Handle an event that was just written to the history."""
         sys.setprofile(None)
         if op.f != "read":
             return
@@ -53,7 +54,7 @@ class Entered:
 
 
 def files_entered(workload: str, seconds: float) -> list[str]:
-    """Of the read that needed the fewest files."""
+    """Return the files entered by the read that entered the fewest."""
     entered, write = Entered(), JsonlWriter.write
 
     def watched(writer: JsonlWriter, line: Any) -> None:
@@ -66,7 +67,7 @@ def files_entered(workload: str, seconds: float) -> list[str]:
         with tempfile.TemporaryDirectory() as store:
             words = f"run {workload} --on sim --concurrency 1 --time-limit {seconds} --seed 1"
             with contextlib.suppress(SystemExit), contextlib.redirect_stdout(io.StringIO()):
-                command_line([*words.split(), "--json", "--store", store])
+                command_line([*words.split(), "--json", "--results-dir", store])
     finally:
         JsonlWriter.write = write  # type: ignore[method-assign]
     return sorted(str(Path(name).relative_to(ROOT)) for name in min(entered.reads, key=len))
@@ -76,7 +77,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--workload", default="register")
     parser.add_argument("--seconds", type=float, default=5.0)
-    parser.add_argument("--most", type=int, default=0, help="fail if there are more")
+    parser.add_argument(
+        "--most", type=int, default=0, help="fail if the read enters more than this many files"
+    )
     arguments = parser.parse_args()
     files = files_entered(arguments.workload, arguments.seconds)
     print(*files, f"{len(files)} files", sep="\n")

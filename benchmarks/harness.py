@@ -1,7 +1,7 @@
-"""How many operations a second the harness itself can do: generator, interpreter, workers, recording.
+"""Measure the throughput of the harness itself: generator, interpreter, workers and recorder.
 
-The client does nothing and the clock is real; each operation's invocation and completion are both
-written as JSON lines.  Figures are printed, never asserted.
+The client does nothing, and the clock is real. Each operation's invocation and completion are
+written as JSON lines. The script prints its results and asserts nothing.
 
     python benchmarks/harness.py [--seconds 5] [--concurrency 10 100]
 """
@@ -26,8 +26,8 @@ from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 
 
-class Nothing:
-    """A client, a system, a testbed and a substrate that do nothing, at once."""
+class NoOp:
+    """A no-op object that serves as the client, the system, the testbed and the substrate."""
 
     name = "nothing"
     nodes: dict[str, Any] = {}  # noqa: RUF012
@@ -37,10 +37,10 @@ class Nothing:
         self.net = self
         self._start = time.monotonic_ns()
 
-    async def open(self, *_: Any) -> Nothing:
+    async def open(self, *_: Any) -> NoOp:
         return self
 
-    async def start(self, *_: Any) -> Nothing:
+    async def start(self, *_: Any) -> NoOp:
         return self
 
     async def nothing(self, *_: Any) -> None:
@@ -51,7 +51,7 @@ class Nothing:
     async def invoke(self, op: Op) -> Op:
         return Op(process=op.process, type="ok", f=op.f, key=op.key, value=op.value)
 
-    async def kv(self, node: str) -> Nothing:
+    async def kv(self, node: str) -> NoOp:
         return self
 
     async def probes(self) -> dict[str, int]:
@@ -67,7 +67,7 @@ class Nothing:
         return time.monotonic_ns() - self._start
 
 
-class Lines:
+class FileRecorder:
     """A recorder that writes the history to a file."""
 
     def __init__(self, path: Path) -> None:
@@ -83,19 +83,19 @@ class Lines:
 
 
 def simple() -> Any:
-    """Reads and writes of one register."""
+    """Generate reads and writes on one register."""
     return mix(lambda: {"f": "read", "key": 0}, lambda: {"f": "write", "key": 0, "value": 7})
 
 
 def keyed(concurrency: int) -> Any:
-    """200 operations a key, several keys at once."""
+    """Generate 200 operations per key, on several keys concurrently."""
     per_key = 5 if concurrency % 5 == 0 else concurrency
     keys = iter(range(10**9))
     return concurrent_keys(per_key, keys, lambda key: limit(200, simple()))
 
 
 def sliding() -> Any:
-    """What the workload register does: a window of six keys."""
+    """Generate operations on a sliding window of six keys, as the register workload does."""
     from splitbrain.workloads.keys import SlidingKeys
 
     def draw(stream: Any, unique: int) -> tuple[str, Any]:
@@ -111,7 +111,7 @@ def measure(generator: Any, concurrency: int, seconds: float, path: Path) -> tup
         rate_hz=0.0,
         time_limit_s=seconds,
     )
-    nothing: Any = Nothing()
+    nothing: Any = NoOp()
     workload = Workload(
         name="nothing",
         vocabulary="kv",
@@ -125,9 +125,9 @@ def measure(generator: Any, concurrency: int, seconds: float, path: Path) -> tup
         workload=workload,
         system=nothing,
         substrate=nothing,
-        packages=lambda world: (),
+        packages=lambda context: (),
     )
-    site = RunInfo(
+    run_info = RunInfo(
         spec=spec,
         directory=None,
         label="benchmark",
@@ -135,7 +135,7 @@ def measure(generator: Any, concurrency: int, seconds: float, path: Path) -> tup
         journal=NullJournal(),
         events=lambda event: None,
     )
-    outcome = asyncio.run(drive(test, site, Lines(path)))
+    outcome = asyncio.run(drive(test, run_info, FileRecorder(path)))
     return outcome.ops, outcome.time_s
 
 
@@ -155,8 +155,8 @@ def main() -> None:
                 lines = path.read_bytes().count(b"\n")
             print(
                 f"{name:16} concurrency {concurrency:4}: {ops / seconds:9,.0f} operations/s, "
-                f"{ops / cpu:9,.0f} per second of CPU "
-                f"({ops} operations, {lines} lines, {seconds:.1f} s)"
+                f"{ops / cpu:9,.0f} per CPU second ({ops} operations, {lines} lines, "
+                f"{seconds:.1f} s)"
             )
 
 

@@ -1,8 +1,8 @@
-"""Figures of the linearizability engines on synthetic histories; prints, asserts nothing.
+"""Measure the linearizability engines on synthetic histories. The script asserts nothing.
 
     python benchmarks/linearizable.py [--seconds 10] [--corpora DIR]
 
-Times are of one core, from the history to the Result, explanation included.
+Each time is for one core, and covers the whole check, including the explanation of any anomaly.
 """
 
 import argparse
@@ -43,7 +43,7 @@ SHAPES = {
     "cas-register, one key, 150 ops, 10 clients, 13 % unknown": Shape(
         calls=150, processes=10, crash=0.13, values=5, functions=CAS
     ),
-    "the same, failed cas observed": Shape(
+    "cas-register, one key, 150 ops, 10 clients, 13 % unknown, failed cas observed": Shape(
         calls=150, processes=10, crash=0.13, values=5, functions=CAS, observe=True
     ),
     "cas-register, one key, 300 ops, 20 clients, 7 % unknown": Shape(
@@ -77,12 +77,14 @@ def engines(seconds: float) -> None:
             print(f"    {label:22} {len(spent):3} runs  mean {mean:8.4f} s  max {most:8.4f} s")
 
 
-def exchanged(history: History) -> History:
-    """Near the end, two clients are told what the other one was, thousands of operations apart."""
+def swap_results(history: History) -> History:
+    """Swap the results of two operations near the end that are thousands of operations apart."""
     late = history[len(history) * 9 // 10 :]
-    telling = [op for op in late if op.type == "ok" and op.f in ("dequeue", "pop", "contains")]
-    one = telling[0]
-    other = next(op for op in reversed(telling) if op.value != one.value)
+    observations = [
+        op for op in late if op.type == "ok" and op.f in ("dequeue", "pop", "contains")
+    ]
+    one = observations[0]
+    other = next(op for op in reversed(observations) if op.value != one.value)
     return history.with_ops(
         {
             one.index: msgspec.structs.replace(one, value=other.value),
@@ -92,17 +94,17 @@ def exchanged(history: History) -> History:
 
 
 def objects(seconds: float) -> None:
-    """One object with distinct elements; and the same history with a wrong result near its end."""
-    print("100000 ops, 30 clients, processor time")
-    for name, asking in DISTINCT.items():
+    """Check one object with distinct elements, with and without a wrong result near the end."""
+    print("100000 ops, 30 clients, CPU time")
+    for name, make_requests in DISTINCT.items():
         model, locks = OBJECTS[name](), name in ("lock", "mutex")
         for crash in (0,) if locks else (0, 0.05):
             stream = Random(1).stream("benchmark", name)
             shape = Shape(calls=100_000, processes=30, crash=crash)
-            history = synthetic_object(stream, model, asking(stream), shape)
-            for told in (history,) if locks else (history, exchanged(history)):
+            history = synthetic_object(stream, model, make_requests(stream), shape)
+            for variant in (history,) if locks else (history, swap_results(history)):
                 began = time.process_time()
-                result = LinearizableChecker(model).check(told, {}, Budget(seconds))
+                result = LinearizableChecker(model).check(variant, {}, Budget(seconds))
                 spent = time.process_time() - began
                 label = f"{name}, {crash:.0%} unknown"
                 print(f"    {label:28} {result.verdict:8} by {result.kernel}  {spent:.2f} s")
@@ -122,8 +124,8 @@ def codecs() -> None:
     path.unlink()
     size = len(history)
     print(f"history.jsonl, {size} events")
-    print(f"    encode {(encoded - began) / size * 1e6:.2f} us an event")
-    print(f"    read and pair {(ended - written) / size * 1e6:.2f} us an event")
+    print(f"    encode {(encoded - began) / size * 1e6:.2f} us per event")
+    print(f"    read and pair {(ended - written) / size * 1e6:.2f} us per event")
 
 
 def corpora(root: Path) -> None:
@@ -136,7 +138,7 @@ def corpora(root: Path) -> None:
         model = make_model(recorded.model or "kv", **recorded.options)
         result = LinearizableChecker(model).check(recorded.history, {}, Budget(60))
         spent.append((time.perf_counter() - began, row["path"], result.verdict))
-    print(f"{len(rows)} public histories, reading included: {sum(s[0] for s in spent):.2f} s")
+    print(f"{len(rows)} public histories, including parsing: {sum(s[0] for s in spent):.2f} s")
     for seconds, path, verdict in sorted(spent, reverse=True)[:3]:
         print(f"    {path:36} {verdict:8} {seconds:.3f} s")
 

@@ -1,10 +1,11 @@
-"""What it costs a program that its disk can have faults: the same work with and without.
+"""Measure the overhead of the fault-injecting disk, by running the same work with and without it.
 
     python benchmarks/lossy_disk.py
 
-First single operations on files, then transactions of the workload ``append`` on PostgreSQL, by ten
-clients as fast as they can, in alternating runs.  The mount's syncs do not wait for a real disk, so
-they may be the faster ones.  Never asserts.
+The script first times individual file operations. It then runs the ``append`` workload on
+PostgreSQL with ten clients and no rate limit, alternating between the two disks. Syncs on the
+mounted disk do not wait for real hardware, so they can be faster than ordinary ones. The script
+asserts nothing.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ APPEND = """
     --rate 0 --time-limit 10 --seed 1 --json --nemesis
 """
 NEVER = "disk-slow --nemesis-interval 100000"
-"""A fault that mounts the disk, and does not come in time."""
+"""A fault that causes the disk to be mounted, but whose interval is too long for it to occur."""
 ROUNDS = 3
 
 
@@ -65,7 +66,7 @@ WORK: dict[str, tuple[Callable[[int], None], int]] = {
 
 
 def micros(directory: Path) -> dict[str, float]:
-    """Of one operation."""
+    """Return the mean duration of each kind of operation, in microseconds."""
     took = {}
     file = os.open(directory / "file", os.O_CREAT | os.O_RDWR)
     for name, (work, times) in WORK.items():
@@ -77,8 +78,8 @@ def micros(directory: Path) -> dict[str, float]:
 
 
 def commits_per_s(nemesis: str, store: str) -> float:
-    """Transactions that succeeded in one run."""
-    words = [*APPEND.split(), *nemesis.split(), "--store", store]
+    """Run one test, and return its successful transactions per second."""
+    words = [*APPEND.split(), *nemesis.split(), "--results-dir", store]
     done = subprocess.run(
         [sys.executable, "-m", "splitbrain", *words],
         capture_output=True,

@@ -1,4 +1,4 @@
-"""A cluster of minitikv on processes of this machine, and clients that load it: for ``minitikv.py``."""
+"""A minitikv cluster of local processes and its load generators, used by ``minitikv.py``."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from splitbrain.systems.minitikv.node_roles import MEMBERS
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv, start_nodes
 
 NODES = ("n1", "n2", "n3")
-"""The stores; the placement driver's members are MEMBERS, a process each."""
+"""The stores. The placement driver runs on MEMBERS. Every node is a separate process."""
 WARM_UP_S = 2.0
 
 
-class World(msgspec.Struct, frozen=True):
-    """A cluster that runs, and what the clients need."""
+class Cluster(msgspec.Struct, frozen=True):
+    """A running cluster, and the objects that its clients need."""
 
     testbed: Testbed
     running: RunningMinitikv
@@ -44,17 +44,17 @@ class World(msgspec.Struct, frozen=True):
     random: Random
 
     def caller(self) -> GrpcCaller:
-        """Connections of one's own."""
+        """Create a caller that has its own connections."""
         addresses = {node: self.testbed.client_address(node) for node in self.testbed.nodes}
         return GrpcCaller(addresses, NODES)
 
     @property
     def stores(self) -> Sequence[Node]:
-        """The nodes that are stores."""
+        """The store nodes."""
         return [self.testbed.node(name) for name in NODES]
 
     def raw(self, caller: GrpcCaller, count: int, op_timeout_s: float) -> list[RawClient]:
-        """Sessions that share a caller and one knowledge of the regions."""
+        """Create sessions that share one caller and one region cache."""
         pick = self.random.stream("access")
         options = ClientOptions(op_timeout_s=op_timeout_s)
         regions = RegionClient(caller, self.pacer, MEMBERS, pick, options, encoded=False)
@@ -72,14 +72,14 @@ class World(msgspec.Struct, frozen=True):
         ]
 
 
-class Told(msgspec.Struct):
-    """What clients were answered."""
+class Outcomes(msgspec.Struct):
+    """The start and end times of successful operations, and failure counts by error code."""
 
     spans_ns: list[tuple[int, int]] = []
     failed: dict[str, int] = {}
 
     def rate(self, begin_ns: int, end_ns: int) -> tuple[float, float, float]:
-        """A second; median and 99th percentile in ms."""
+        """Return operations per second, and the median and 99th percentile latency in ms."""
         times = sorted(b - a for a, b in self.spans_ns if begin_ns <= b < end_ns)
         if not times:
             return 0.0, float("nan"), float("nan")
@@ -90,26 +90,26 @@ class Told(msgspec.Struct):
 Step = Callable[[int], Awaitable[object]]
 
 
-async def repeat(step: Step, told: Told, stop: asyncio.Event) -> None:
-    """One after the other until the end."""
+async def repeat(step: Step, outcomes: Outcomes, stop: asyncio.Event) -> None:
+    """Run the step repeatedly until ``stop`` is set."""
     count = 0
     while not stop.is_set():
-        asked = time.monotonic_ns()
+        sent = time.monotonic_ns()
         try:
             await step(count)
         except (Definite, Undetermined) as error:
-            told.failed[error.code] = told.failed.get(error.code, 0) + 1
+            outcomes.failed[error.code] = outcomes.failed.get(error.code, 0) + 1
             await asyncio.sleep(0.01)
         else:
-            told.spans_ns.append((asked, time.monotonic_ns()))
+            outcomes.spans_ns.append((sent, time.monotonic_ns()))
         count += 1
 
 
 def cpu_s() -> tuple[float, float]:
-    """Processor time used so far: by the clients (this process), and by the stores that it started."""
+    """Return the CPU time used so far by the clients (this process) and by its child processes."""
     parents, ticks = {}, {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # it has ended meanwhile
+        with contextlib.suppress(OSError):  # the process has just exited
             fields, pid = stat.read_text().rpartition(")")[2].split(), int(stat.parent.name)
             parents[pid], ticks[pid] = int(fields[1]), int(fields[11]) + int(fields[12])
 
@@ -121,34 +121,34 @@ def cpu_s() -> tuple[float, float]:
 
 
 async def load(steps: Sequence[Step], seconds: float) -> str:
-    """Warm up, measure: the figures in words, and a second first of all."""
-    told, stop = Told(), asyncio.Event()
-    clients = [asyncio.create_task(repeat(step, told, stop)) for step in steps]
+    """Warm up, measure, and return a table row that starts with the operations per second."""
+    outcomes, stop = Outcomes(), asyncio.Event()
+    clients = [asyncio.create_task(repeat(step, outcomes, stop)) for step in steps]
     await asyncio.sleep(WARM_UP_S)
     begin, used = time.monotonic_ns(), cpu_s()
     await asyncio.sleep(seconds)
     end, since = time.monotonic_ns(), cpu_s()
     stop.set()
     await asyncio.gather(*clients)
-    rate, median, tail = told.rate(begin, end)
-    failed = ", ".join(f"{count} {code}" for code, count in told.failed.items())
+    rate, median, tail = outcomes.rate(begin, end)
+    failed = ", ".join(f"{count} {code}" for code, count in outcomes.failed.items())
     count = max(1.0, rate * (end - begin) / 1e9)
     cpu = "".join(f"{(b - a) / count * 1e6:10,.0f}" for a, b in zip(used, since, strict=True))
     return f"{rate:9,.0f}{median:10.1f}{tail:10.1f}{cpu}   {failed}"
 
 
-async def patiently(ask: Callable[[], Awaitable[Any]]) -> Any:
-    """Ask until the answer is something."""
+async def poll(query: Callable[[], Awaitable[Any]]) -> Any:
+    """Poll until the result is truthy, for about 10 s."""
     for _ in range(50):
-        answer = await ask()
-        if answer:
-            return answer
+        response = await query()
+        if response:
+            return response
         await asyncio.sleep(0.2)
-    raise SystemExit("the cluster does not come to terms: no figures")
+    raise SystemExit("no result: timed out waiting for the cluster")
 
 
 def plans(mode: str, scale: float) -> Mapping[str, NodePlan]:
-    """Three stores and three members, each on a node of its own."""
+    """Plan three stores and three placement driver members, each on a separate node."""
     stores = {
         node: StoreConfig(node=node, nodes=NODES, scale=scale, mode=mode, pd=MEMBERS)
         for node in NODES
@@ -160,40 +160,40 @@ def plans(mode: str, scale: float) -> Mapping[str, NodePlan]:
 
 
 async def with_cluster(
-    mode: str, scale: float, site: RunInfo, body: Callable[[World], Awaitable[None]]
+    mode: str, scale: float, run_info: RunInfo, body: Callable[[Cluster], Awaitable[None]]
 ) -> None:
-    """Start, do, end."""
-    test = resolve(site.spec, catalogs.builtin())
-    testbed = await test.substrate.open(site)
+    """Start a cluster, run ``body`` on it, and stop it."""
+    test = resolve(run_info.spec, catalogs.builtin())
+    testbed = await test.substrate.open(run_info)
     try:
         pacer = RealPacer()
-        child = site.random.child("system")
+        child = run_info.random.child("system")
         running = await start_nodes(
-            site.spec, testbed, child, pacer, plans(mode, scale), 2 * 3 * scale
+            run_info.spec, testbed, child, pacer, plans(mode, scale), 2 * 3 * scale
         )
-        world = World(testbed, running, pacer, site.random)
+        cluster = Cluster(testbed, running, pacer, run_info.random)
         await running.ready()
-        await patiently(lambda: _regions_known(world))
-        await body(world)
+        await poll(lambda: _regions_known(cluster))
+        await body(cluster)
         await running.stop()
     finally:
         await testbed.close()
 
 
-async def _regions_known(world: World) -> bool:
-    """Does the placement driver know the first region yet?"""
-    caller = world.caller()
-    answers = [await caller.call(node, GetRegion(b""), timeout_s=2.0) for node in MEMBERS]
+async def _regions_known(cluster: Cluster) -> bool:
+    """Return whether the first region is registered with the placement driver."""
+    caller = cluster.caller()
+    responses = [await caller.call(node, GetRegion(b""), timeout_s=2.0) for node in MEMBERS]
     await caller.close()
-    return any(answer.error is None for answer in answers)
+    return any(response.error is None for response in responses)
 
 
-def run(mode: str, scale: float, body: Callable[[World], Awaitable[None]]) -> None:
-    """A cluster of its own for ``body``; the load average stands above its figures."""
+def run(mode: str, scale: float, body: Callable[[Cluster], Awaitable[None]]) -> None:
+    """Print the load average, and then run ``body`` on a new cluster."""
     print(f"   load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores", flush=True)
     spec = TestSpec(workload="register", nodes=NODES + MEMBERS, options={"proxies": False})
     with tempfile.TemporaryDirectory(prefix="minitikv-") as directory:
-        site = RunInfo(
+        run_info = RunInfo(
             spec=spec,
             directory=str(Path(directory) / "run"),
             label=f"splitbrain-minitikv-{os.getpid()}",
@@ -202,4 +202,4 @@ def run(mode: str, scale: float, body: Callable[[World], Awaitable[None]]) -> No
             events=lambda event: None,
         )
         substrate = resolve(spec, catalogs.builtin()).substrate
-        substrate.run(lambda: with_cluster(mode, scale, site, body))
+        substrate.run(lambda: with_cluster(mode, scale, run_info, body))

@@ -1,26 +1,29 @@
-"""Compares splitbrain with another linearizability checker: verdict, CPU time and peak memory.
+"""Compare splitbrain with another linearizability checker: verdict, CPU time and peak memory.
 
     python benchmarks/peers.py [--peer 'COMMAND {}'] [--seconds 30] [--mb 4096] [--only kv]
 
-Without --peer, only splitbrain is measured.  The peer is a program that you provide.  Its command
-is split into words as a shell would split it, but no shell runs it.  Each {} is replaced by the path of
-the history.  A peer that exceeds --seconds of wall-clock time is killed, and --mb limits its memory.
+Without --peer, only splitbrain is measured. The peer is a program that you provide. Its command is
+split into words by shell rules, but is not run in a shell. Each {} is replaced by the path of the
+history. The peer is killed if it exceeds --seconds of wall-clock time, and --mb limits its memory.
 
 Input: a file with one JSON object per line, in real-time order.
 
     {"index": 0, "process": 3, "type": "invoke", "f": "cas", "key": "k0", "value": [1, 4]}
     {"index": 1, "process": 3, "type": "ok", "f": "cas", "key": "k0", "value": [1, 4]}
 
-    type     invoke, and later for the same process one of: ok; fail (the operation had no effect);
-             info (it may take effect at any time after its invocation, or never)
-    key      names an independent register, whose initial value is null
-    f, value read: the ok event has the value, an integer or null; write: an integer; cas: [old, new]
+    type    invoke, followed later by one of these for the same process:
+            ok, fail (the operation had no effect), or
+            info (it may take effect at any time after its invocation, or never)
+    key     the name of an independent register, whose initial value is null
+    f       read, write or cas
+    value   for read, the result (an integer or null), given in the ok event;
+            for write, an integer; for cas, [old, new]
 
-Output: the last line on standard output is valid, invalid or unknown, either as that word or as
-{"verdict": "valid"}.  The exit code is ignored.
+Output: the last line on standard output must be valid, invalid or unknown, either as a plain word
+or in the form {"verdict": "valid"}. The exit code is ignored.
 
-The clients of these histories never pause: each begins an operation as soon as its last one has ended.
-A history of distinct values writes each value once.
+The clients in these histories never pause: each starts an operation as soon as its previous one
+completes. Unless a case limits the number of values, every write has a unique value.
 """
 
 from __future__ import annotations
@@ -48,11 +51,11 @@ OUT_OF_MEMORY = ("out of memory", "outofmemory", "memoryerror", "cannot allocate
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """A history.
+    """The parameters of a generated history.
 
     Attributes:
-        values: number of distinct values; 0 for a new one each time.
-        crash: share of operations of unknown outcome.
+        values: the number of distinct values (0: every write has a unique value).
+        crash: the fraction of operations whose outcome is unknown.
         stale: whether a read near the end returns the first value that was written.
     """
 
@@ -70,8 +73,10 @@ CASES = {
     "kv, 10 keys, 30 clients, 10,000 operations": Case(operations=10_000, keys=10),
     "kv, 10 keys, 30 clients, 100,000 operations": Case(operations=100_000, keys=10),
     "register, 10 clients, 10,000 operations": Case(operations=10_000, clients=10),
-    "the same with a stale read": Case(operations=10_000, clients=10, stale=True),
-    "register, 30 clients, 100,000 operations, 5 % of unknown outcome": Case(
+    "register, 10 clients, 10,000 operations, one stale read": Case(
+        operations=10_000, clients=10, stale=True
+    ),
+    "register, 30 clients, 100,000 operations, 5% indeterminate": Case(
         operations=100_000, crash=0.05
     ),
     "cas-register, 5 values, 10 clients, 10,000 operations": Case(
@@ -87,7 +92,7 @@ CASES = {
 
 
 class Client:
-    """One operation after another: it begins, takes effect, ends."""
+    """A sequential client. Each operation is invoked, takes effect, and then completes."""
 
     def __init__(self, process: int) -> None:
         self.process = process
@@ -127,7 +132,7 @@ def request(case: Case, number: int, random: Random) -> dict[str, Any]:
 def completion(
     request: dict[str, Any], states: dict[str, int], crashed: bool
 ) -> dict[str, Any]:
-    """Let it take effect; what it answers."""
+    """Apply the request to the registers, and return its completion event."""
     f, key, value = request["f"], request["key"], request["value"]
     if f == "read":
         value = states.get(key)
@@ -173,7 +178,8 @@ def measure(command: Sequence[str], seconds: float | None, megabytes: float) -> 
             timed_out = not select.select([exited], [], [], seconds)[0]
         finally:
             os.close(exited)
-            os.killpg(process.pid, signal.SIGKILL)  # also the children of a wrapper script
+            # Also kills the children of a wrapper script
+            os.killpg(process.pid, signal.SIGKILL)
             _, process.returncode, used = os.wait4(process.pid, 0)
         output.seek(0)
         errors.seek(0)
@@ -190,7 +196,7 @@ def measure(command: Sequence[str], seconds: float | None, megabytes: float) -> 
 
 
 def verdict_of(output: str) -> str | None:
-    """The verdict in the last line of a checker's output; None if there is none."""
+    """Parse the verdict from the last line of a checker's output. Return None if there is none."""
     verdict = output.strip().rpartition("\n")[2].strip()
     with contextlib.suppress(ValueError, TypeError, KeyError):
         verdict = json.loads(verdict)["verdict"]
@@ -198,13 +204,15 @@ def verdict_of(output: str) -> str | None:
 
 
 def peer_command(text: str) -> list[str]:
-    """The words of --peer."""
+    """Split the value of --peer into words."""
     try:
         words = shlex.split(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
     if not any("{}" in word for word in words):
-        raise argparse.ArgumentTypeError("the command needs {} for the path of the history")
+        raise argparse.ArgumentTypeError(
+            "the command must contain {} as a placeholder for the path of the history"
+        )
     return words
 
 
@@ -213,11 +221,16 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument(
-        "--peer", type=peer_command, metavar="'COMMAND {}'", help="the other checker"
+        "--peer",
+        type=peer_command,
+        metavar="'COMMAND {}'",
+        help="the command that runs the other checker",
     )
-    parser.add_argument("--seconds", type=float, default=30.0, help="time limit of each check")
-    parser.add_argument("--mb", type=float, default=4096.0, help="memory limit of each check")
-    parser.add_argument("--only", default="", help="only cases whose names contain this text")
+    parser.add_argument("--seconds", type=float, default=30.0, help="time limit for each check")
+    parser.add_argument("--mb", type=float, default=4096.0, help="memory limit for each check")
+    parser.add_argument(
+        "--only", default="", help="run only the cases whose names contain this text"
+    )
     arguments = parser.parse_args()
     columns = ["history", "splitbrain", *(["peer"] if arguments.peer else [])]
     print(f"| {' | '.join(columns)} |\n|{'---|' * len(columns)}")

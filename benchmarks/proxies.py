@@ -1,6 +1,6 @@
-"""What a proxy costs: throughput and round trips through the proxy process, and straight.
+"""Measure proxy overhead: throughput and round-trip time, with and without the proxy process.
 
-Prints figures; asserts nothing.
+The script prints its results and asserts nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ TRIPS = 3000
 
 
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Echo whatever comes, as long as it comes."""
+    """Echo all data until the connection closes."""
     with contextlib.suppress(OSError):
         while data := await reader.read(1 << 16):
             writer.write(data)
@@ -28,8 +28,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
     writer.close()
 
 
-async def megabytes_a_second(port: int) -> float:
-    """Send and receive at once."""
+async def megabytes_per_second(port: int) -> float:
+    """Measure throughput while sending and receiving concurrently."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     chunk = bytes(1 << 16)
     began = time.perf_counter()
@@ -47,7 +47,7 @@ async def megabytes_a_second(port: int) -> float:
 
 
 async def trip_us(port: int, count: int = TRIPS) -> float:
-    """Mean round trip of a small message."""
+    """Return the mean round-trip time of a small message, in microseconds."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     began = time.perf_counter()
     for _ in range(count):
@@ -59,7 +59,7 @@ async def trip_us(port: int, count: int = TRIPS) -> float:
 
 
 async def main() -> None:
-    """Straight, through a clean proxy, through one that delays."""
+    """Measure a direct connection, a proxy without faults, and a proxy that adds a delay."""
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     run = RunInfo(
@@ -72,13 +72,16 @@ async def main() -> None:
     )
     proxies = await Proxies.start(run, "/dev/null")
     through = (await proxies.open((LinkSpec(name="a", port=port),), 0))["a"]
-    for name, where in (("straight", port), ("proxied", through)):
-        trip, speed = await trip_us(where), await megabytes_a_second(where)
-        print(f"{name:10} {trip:8.0f} us a round trip   {speed:8.0f} MB/s both ways")
+    for name, where in (("direct", port), ("proxied", through)):
+        trip, speed = await trip_us(where), await megabytes_per_second(where)
+        print(f"{name:11} {trip:8.0f} us per round trip   {speed:8.0f} MB/s in each direction")
     late = Flow(delay_ms=10)
     await proxies.set({"a": LinkState(forward=late, backward=late)})
-    trip, speed = await trip_us(through, 50), await megabytes_a_second(through)
-    print(f"{'10 ms late':10} {trip:8.0f} us a round trip   {speed:8.0f} MB/s both ways")
+    trip, speed = await trip_us(through, 50), await megabytes_per_second(through)
+    print(
+        f"{'10 ms delay':11} {trip:8.0f} us per round trip   {speed:8.0f} MB/s in each "
+        "direction"
+    )
     await proxies.close()
     server.close()
 

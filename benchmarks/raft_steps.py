@@ -1,8 +1,9 @@
-"""What a step of the Raft core costs: a group of five that agrees on writes and reads, no faults.
+"""Measure the cost of a Raft core step, for writes and reads in a five-node group without faults.
 
     python benchmarks/raft_steps.py [operations]
 
-Everything is in memory; disks and network are instant.  Prints processor time; never asserts.
+Everything runs in memory, with no disk or network latency. The script prints CPU times and asserts
+nothing.
 """
 
 from __future__ import annotations
@@ -69,8 +70,8 @@ def measure(name: str, operations: int, *, read: bool) -> None:
         group.settle()
     seconds = time.process_time() - start
     print(
-        f"{name}: {operations / seconds:,.0f} operations/s, "
-        f"{group.steps / operations:.1f} messages and {group.readys / operations:.1f} readys each, "
+        f"{name}: {operations / seconds:,.0f} operations/s, {group.steps / operations:.1f} "
+        f"messages and {group.readys / operations:.1f} Ready batches each, "
         f"{seconds / group.steps * 1e6:.2f} us per message (step, ready, persisted, applied)"
     )
 
@@ -89,7 +90,7 @@ def ticks(count: int) -> None:
                 group.pump(raft)
         group.settle()
     seconds = time.process_time() - start
-    print(f"idle ticks: {seconds / count / len(NAMES) * 1e6:.2f} us per tick and node")
+    print(f"idle ticks: {seconds / count / len(NAMES) * 1e6:.2f} us per tick per node")
 
 
 if __name__ == "__main__":

@@ -1,11 +1,13 @@
-"""The report of a large run: how long it takes to write, how large it is, how soon a browser shows it.
+"""Measure the report of a large run: time to write, file size, and responsiveness in a browser.
 
     python benchmarks/report_million.py [--operations 1000000] [--keys 5000] [--keep report.html]
 
-The history is made here: many keys, three partitions with timeouts, one stale read.  Prints seconds,
-bytes, the most memory held, the time until the page has unpacked its operations in headless Chromium,
-and how long a frame takes while its timeline scrolls and its brush moves.  Without Chromium or
-playwright the last three are left out.
+The script generates a history with many keys, three partitions that cause timeouts, and one stale
+read. It prints the time to write the report, the report's size and the peak memory.
+
+If Chromium and playwright are installed, it also opens the report in headless Chromium. It then
+prints the time until all operations are unpacked, and the frame time while the timeline scrolls and
+while the brush moves.
 """
 
 from __future__ import annotations
@@ -32,11 +34,11 @@ WORKERS = 50
 RATE_HZ = 5_000
 TIMEOUT_NS = SECOND
 CUTS = ((0.2, 0.25), (0.5, 0.56), (0.8, 0.83))
-"""Where in the run a partition holds, as shares of its length."""
+"""The start and end of each partition, as fractions of the run's length."""
 
 
 def history_of(operations: int, keys: int) -> History:
-    """A register workload; of what happens while a node is cut off a part is never answered."""
+    """Generate a register history in which some requests to a partitioned node time out."""
     draw = np.random.default_rng(7)
     each = operations // WORKERS
     gap_ns = SECOND * WORKERS // RATE_HZ
@@ -92,15 +94,15 @@ def _events_of(
     for at, planned in enumerate(starts):
         start = max(planned, free_ns)
         f = "read" if reads[at] else "write"
-        share = start / length_ns
-        cut = node == "n3" and any(first <= share <= last for first, last in CUTS)
+        fraction = start / length_ns
+        cut = node == "n3" and any(first <= fraction <= last for first, last in CUTS)
         base = {"process": process, "f": f, "key": chosen[at], "node": node}
         events.append((start, at, Op(time_ns=start, type="invoke", **base)))
         if cut and (lost[at] or at % 40 == 0):
-            end, kind, error = start + TIMEOUT_NS, "info", "timeout: no answer within 1 s"
+            end, kind, error = start + TIMEOUT_NS, "info", "timeout: no response within 1 s"
             process += WORKERS
         elif cut and at % 9 == 0:
-            end, kind, error = start + took[at], "fail", "no-leader: n3 knows none"
+            end, kind, error = start + took[at], "fail", "no-leader: n3 has no known leader"
         else:
             end, kind, error = start + took[at], "ok", None
         events.append((end, at, Op(time_ns=end, type=kind, error=error, **base)))  # type: ignore[arg-type]
@@ -116,20 +118,20 @@ def _cut(number: int, start_ns: int, end_ns: int) -> list[tuple[int, int, Op]]:
     }  # fmt: skip
     done = {
         **value,
-        "proof": [{"target": "n3", "effective": True, "observed": "no byte passed"}],
+        "proof": [{"target": "n3", "effective": True, "observed": "no bytes were delivered"}],
     }
-    moments = [
+    events_at = [
         (start_ns, "start-partition", value), (start_ns + SECOND, "start-partition", done),
         (end_ns, "stop-partition", value), (end_ns + SECOND // 9, "stop-partition", value),
     ]  # fmt: skip
     return [
         (at, -1, Op(time_ns=at, process=NEMESIS, type="info", f=f, value=v))
-        for at, f, v in moments
+        for at, f, v in events_at
     ]
 
 
 def data_of(history: History) -> ReportData:
-    """The history with a stale read in its middle, as a checker would tell of it."""
+    """Build report data in which a stale read is reported in the middle of the history."""
     middle = len(history) // 2
     read = next(
         op for op in history[middle:]
@@ -152,19 +154,19 @@ def data_of(history: History) -> ReportData:
 
 
 def memory_mb() -> float:
-    """The most that this process has held, in megabytes."""
+    """Return the peak memory of this process, in megabytes."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
 
 
 def open_page(path: Path) -> None:
-    """Open it in headless Chromium; print how soon it is ready and how it scrolls."""
+    """Open the report in headless Chromium, and print its load time and frame times."""
     chromium = shutil.which("chromium") or shutil.which("chromium-browser")
     try:
         from playwright.sync_api import sync_playwright
     except ImportError:
         chromium = None
     if chromium is None:
-        print("no chromium or no playwright: the page was not opened")
+        print("browser measurements skipped: Chromium or playwright is not installed")
         return
     with sync_playwright() as play:
         browser = play.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
@@ -173,8 +175,8 @@ def open_page(path: Path) -> None:
         page.goto(path.as_uri())
         painted = time.perf_counter() - begun
         page.wait_for_selector("html.ready", timeout=60_000)
-        print(f"open              {painted:8.2f} s to the page, "
-              f"{time.perf_counter() - begun:.2f} s to all of its operations")  # fmt: skip
+        print(f"open              {painted:8.2f} s to load the page, "
+              f"{time.perf_counter() - begun:.2f} s to load all operations")  # fmt: skip
         for name, act in FRAMES.items():
             took = page.evaluate(f"async () => {{ {MEASURE} return await measure({act}); }}")
             print(
@@ -207,24 +209,24 @@ FRAMES = {
 
 
 def main() -> None:
-    """Print the figures."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--operations", type=int, default=1_000_000)
     parser.add_argument("--keys", type=int, default=5_000)
-    parser.add_argument("--keep", type=Path, help="leave the page here")
-    asked = parser.parse_args()
-    history = history_of(asked.operations, asked.keys)
+    parser.add_argument("--keep", type=Path, help="keep the report at this path")
+    arguments = parser.parse_args()
+    history = history_of(arguments.operations, arguments.keys)
     data = data_of(history)
     before = memory_mb()
-    print(f"history           {len(history):,} events, {before:,.0f} MB held")
+    print(f"history           {len(history):,} events, {before:,.0f} MB peak memory")
     with tempfile.TemporaryDirectory() as directory:
-        path = asked.keep.resolve() if asked.keep else Path(directory) / "report.html"
+        path = arguments.keep.resolve() if arguments.keep else Path(directory) / "report.html"
         begun = time.perf_counter()
         write_report(path, data)
         took_s, more_mb = time.perf_counter() - begun, memory_mb() - before
         size_mb = path.stat().st_size / 1e6
         print(
-            f"write             {took_s:8.2f} s, {size_mb:.2f} MB, {more_mb:,.0f} MB more held"
+            f"write             {took_s:8.2f} s, {size_mb:.2f} MB file, {more_mb:,.0f} MB "
+            "extra memory"
         )
         open_page(path)
 

@@ -1,8 +1,9 @@
-"""How fast the simulator is: callbacks, sleeps, messages between nodes, calls of clients.
+"""Measure the simulator's speed for callbacks, sleeps, messages between nodes and client calls.
 
     python benchmarks/simloop.py
 
-Prints events for each second of processor time, one core.  Nothing is asserted: machines differ.
+The script prints events per second of CPU time on one core. It asserts nothing, because the results
+depend on the machine.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ OPTIONS = {"sim-order": "time", "sim-delay-ms": 0.5, "sim-jitter-ms": 1.0, "sim-
 
 
 class Ball(msgspec.Struct, frozen=True):
-    """A message that is sent on for ever."""
+    """A message that is forwarded forever."""
 
     number: int
 
 
 class Player:
-    """Sends each message on to the next node; answers clients."""
+    """A node that forwards each message to the next node, and responds to clients."""
 
     def __init__(self, env: Env) -> None:
         self.env = env
@@ -40,34 +41,34 @@ class Player:
         self.received = 0
 
     def start(self) -> None:
-        """Throw some balls."""
+        """Send the initial messages."""
         for number in range(100):
             self.env.transport.send(self.next, Ball(number))
 
     def on_message(self, sender: str, message: Any) -> None:
-        """On it goes."""
+        """Forward a node's message, or echo a client's."""
         self.received += 1
         self.env.transport.send(self.next if sender[0] == "n" else sender, message)
 
     def status(self) -> Mapping[str, Any]:
-        """How many came."""
+        """Report the number of messages received."""
         return {"received": self.received}
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Nothing."""
+        """Reject all control requests."""
         raise ValueError(verb)
 
 
 class Ticker(Player):
-    """Arms a timer at each timer, syncs one byte at each hundredth."""
+    """A node that sets a new timer whenever one fires, and syncs one byte every 100 timers."""
 
     def start(self) -> None:
-        """Arm a hundred timers."""
+        """Set 100 timers."""
         for number in range(100):
             self.env.clock.call_at(self.env.clock.monotonic_ns() + number * 7919, self.tick)
 
     def tick(self) -> None:
-        """And again."""
+        """Count the timer, and set the next one."""
         self.received += 1
         if self.received % 100 == 0:
             self.env.disk.append("log", b"x")
@@ -76,12 +77,12 @@ class Ticker(Player):
 
 
 def show(what: str, count: int, seconds: float) -> None:
-    """One line."""
+    """Print one result row."""
     print(f"{what:<42}{count / seconds:>12,.0f} /s{seconds / count * 1e6:>9.2f} us each")
 
 
 def callbacks(count: int = 500_000) -> None:
-    """The bare loop."""
+    """Measure callbacks on the bare event loop."""
     for what, post in (("post_ns", False), ("call_later", True)):
         loop = SimLoop()
         done = loop.create_future()
@@ -102,11 +103,11 @@ def callbacks(count: int = 500_000) -> None:
             loop.post_ns(number + 1, tick, None)
         began = time.process_time()
         loop.run_until_complete(done)
-        show(f"callbacks by {what}", count, time.process_time() - began)
+        show(f"callbacks with {what}", count, time.process_time() - began)
 
 
 def sleeps(count: int = 100_000) -> None:
-    """Tasks that sleep."""
+    """Measure tasks that sleep repeatedly."""
 
     async def main() -> None:
         async def one() -> None:
@@ -117,17 +118,17 @@ def sleeps(count: int = 100_000) -> None:
 
     began = time.process_time()
     SimLoop().run(main)
-    show("sleeps of 10 tasks", count, time.process_time() - began)
+    show("sleeps in 10 tasks", count, time.process_time() - began)
 
 
 def on_testbed(what: str, build: Callable[[Env], Player], measure: Any) -> None:
-    """Run ``measure`` on five nodes; it returns how many events it counts."""
+    """Time ``measure`` on five nodes. It must return the number of events that occurred."""
     substrate = SimSubstrate()
 
     async def main() -> tuple[int, float]:
         spec = TestSpec(workload="none", options=OPTIONS, time_limit_s=3600)
         random = Random(1)
-        site = RunInfo(
+        run_info = RunInfo(
             spec=spec,
             directory=None,
             label="",
@@ -135,7 +136,7 @@ def on_testbed(what: str, build: Callable[[Env], Player], measure: Any) -> None:
             journal=NullJournal(),
             events=print,
         )
-        testbed = await substrate.open(site)
+        testbed = await substrate.open(run_info)
         for node in testbed.nodes.values():
             await node.start(Program(name="player", build=build))
         began = time.process_time()
@@ -148,14 +149,14 @@ def on_testbed(what: str, build: Callable[[Env], Player], measure: Any) -> None:
 
 
 async def received(testbed: SimTestbed) -> int:
-    """Two virtual seconds of whatever the nodes do."""
+    """Let the nodes run for two virtual seconds, and return the number of events they handled."""
     await asyncio.sleep(2)
-    told = [await node.control("status", {}) for node in testbed.nodes.values()]
-    return sum(each["received"] for each in told)
+    statuses = [await node.control("status", {}) for node in testbed.nodes.values()]
+    return sum(each["received"] for each in statuses)
 
 
 async def calls(testbed: SimTestbed) -> int:
-    """Clients that call one after the other."""
+    """Run ten clients that each make sequential calls."""
 
     async def client(number: int) -> None:
         caller = testbed.caller(str(number))
@@ -167,15 +168,15 @@ async def calls(testbed: SimTestbed) -> int:
 
 
 class Quiet(Player):
-    """Answers clients only."""
+    """A node that only responds to clients."""
 
     def start(self) -> None:
-        """Nothing."""
+        """Send no initial messages."""
 
 
 if __name__ == "__main__":
     callbacks()
     sleeps()
     on_testbed("messages between 5 nodes", Player, received)
-    on_testbed("node timers (and a sync at each hundredth)", Ticker, received)
-    on_testbed("client calls, there and back", Quiet, calls)
+    on_testbed("node timers (one sync per 100)", Ticker, received)
+    on_testbed("client round trips", Quiet, calls)

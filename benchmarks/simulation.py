@@ -1,11 +1,12 @@
-"""How many seconds of a five-node cluster at 100 operations a second one second of simulation holds.
+"""Measure simulated seconds per real second, for five nodes at 100 operations per second.
 
     python benchmarks/simulation.py [--seconds 60] [--seeds 3] [--profile]
 
-Target: at least 15 simulated seconds a second of wall time on one core.  The first two lines are the
-simulation alone (harness, clients, five stores, network, disks; the history kept in memory), without
-faults and under all of them; the third is a whole ``splitbrain run``: files, verdict and report too.
-``--profile`` prints the functions that took most time in the first.
+The target is at least 15 simulated seconds per wall-clock second on one core. The first two rows
+measure only the simulation (harness, clients, five stores, network and disks, with the history kept
+in memory), first without faults and then with all faults. The third row measures a complete
+``splitbrain run``, including its files, verdict and report. ``--profile`` prints the functions that
+take the most time in the first row.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ CATALOG = catalogs.builtin()
 
 
 def simulate(spec: TestSpec) -> int:
-    """Run it without files; the operations that were invoked."""
+    """Run a test without writing files, and return the number of operations invoked."""
     test = resolve(spec, CATALOG)
     recorder = InMemoryRecorder()
-    site = RunInfo(
+    run_info = RunInfo(
         spec=spec,
         directory=None,
         label="benchmark",
@@ -45,50 +46,51 @@ def simulate(spec: TestSpec) -> int:
         events=recorder.event,
         power="power" in spec.nemesis,
     )
-    return test.substrate.run(lambda: drive(test, site, recorder)).ops
+    return test.substrate.run(lambda: drive(test, run_info, recorder)).ops
 
 
-def whole(spec: TestSpec) -> int:
-    """``splitbrain run``; the operations that were invoked."""
+def full_run(spec: TestSpec) -> int:
+    """Run a test as ``splitbrain run`` does, and return the number of operations invoked."""
     with tempfile.TemporaryDirectory() as store:
         return run_test(spec, CATALOG, store=Path(store)).operations
 
 
 def show(what: str, specs: list[TestSpec], run: Callable[[TestSpec], int]) -> None:
-    """One line."""
+    """Run the specs, and print one result row."""
     wall, cpu = time.perf_counter(), time.process_time()
     operations = sum(run(spec) for spec in specs)
     wall, cpu = time.perf_counter() - wall, time.process_time() - cpu
     simulated = sum(spec.time_limit_s for spec in specs)
     print(
-        f"{what:<28}{simulated / wall:>8.1f} simulated s a second of wall time"
-        f"{simulated / cpu:>8.1f} of processor time{operations / cpu:>9,.0f} ops/s"
+        f"{what:<28}{simulated / wall:>8.1f} simulated s per wall-clock "
+        f"s{simulated / cpu:>8.1f} per CPU s{operations / cpu:>9,.0f} ops/s"
     )
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description="Speed of the simulation.")
+    parser = argparse.ArgumentParser(description="Measure the speed of the simulation.")
     parser.add_argument("--seconds", type=float, default=60.0)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--profile", action="store_true")
     given = parser.parse_args()
     print(f"load average before: {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
-    calm = [
+    without_faults = [
         TestSpec(workload="register", substrate="sim", seed=n, time_limit_s=given.seconds)
         for n in range(1, given.seeds + 1)
     ]
-    everything = inside_model(calm[0], CATALOG)
-    stormy = [msgspec.structs.replace(spec, nemesis=everything) for spec in calm]
-    simulate(msgspec.structs.replace(stormy[0], time_limit_s=5))  # imports
-    show("simulation, no faults", calm, simulate)
-    show("simulation, all faults", stormy, simulate)
-    show("run, check and report", stormy, whole)
+    everything = inside_model(without_faults[0], CATALOG)
+    with_faults = [msgspec.structs.replace(spec, nemesis=everything) for spec in without_faults]
+    # Keeps import time out of the results
+    simulate(msgspec.structs.replace(with_faults[0], time_limit_s=5))
+    show("simulation, no faults", without_faults, simulate)
+    show("simulation, all faults", with_faults, simulate)
+    show("run, check and report", with_faults, full_run)
     if given.profile:
         with cProfile.Profile() as profile:
-            simulate(calm[0])
+            simulate(without_faults[0])
         pstats.Stats(profile).sort_stats("tottime").print_stats(25)
     else:
-        print("--profile shows where the time goes")
+        print("add --profile to see where the time is spent")
 
 
 if __name__ == "__main__":

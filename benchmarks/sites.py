@@ -1,12 +1,14 @@
-"""What reads take in three sites, by who serves them; in simulated time.
+"""Measure read latency across three sites for each read mode, in simulated time.
 
     python benchmarks/sites.py [--delay-ms 20] [--seconds 20] [--seed 1]
 
-Six stores in three sites, three replicas of each region, one in each site; a message takes
-``--delay-ms`` longer from site to site.  Clients are beside each store.  Single keys are written, and
-read by ``versioned``: now, by the leader, by another replica, by the closest one; and as of an older
-timestamp, by the closest one, which asks nobody.  A read of now needs a timestamp of the placement
-driver first, wherever that leads.
+There are six stores in three sites, and each region has one replica per site. Messages between
+sites take an extra ``--delay-ms``. Clients are co-located with each store.
+
+The ``versioned`` workload writes and reads single keys. Current reads are served by the leader, a
+follower or the closest replica. They first need a timestamp from the placement driver's leader,
+which may be in any site. Stale reads use an older timestamp, so the closest replica serves them
+without contacting another node.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ MODES = ("leader", "follower", "closest", "stale")
 
 
 def taken_ms(options: argparse.Namespace, mode: str, f: str) -> list[float]:
-    """What each successful operation ``f`` took, ascending."""
+    """Return the sorted latencies of all successful ``f`` operations."""
     spec = TestSpec(
         workload="versioned",
         substrate="sim",
@@ -53,18 +55,18 @@ def taken_ms(options: argparse.Namespace, mode: str, f: str) -> list[float]:
 
 
 def main() -> None:
-    """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     parser.add_argument("--delay-ms", type=float, default=20.0)
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     print(
-        f"Reads of one key, three sites, {options.delay_ms:g} ms from site to site, in simulated ms"
+        f"Single-key read latency in simulated ms, with three sites {options.delay_ms:g} ms "
+        "apart"
     )
-    print("read-from    of        reads     p50     p90     p99")
+    print("read-from    version   reads     p50     p90     p99")
     for mode in MODES:
-        for f, word in (("read", "now"), ("read-at", "earlier")):
+        for f, word in (("read", "current"), ("read-at", "earlier")):
             ms = taken_ms(options, mode, f)
             at = [ms[min(len(ms) - 1, int(len(ms) * q))] for q in (0.5, 0.9, 0.99)]
             print(f"{mode:<12} {word:<8} {len(ms):>6} " + " ".join(f"{x:>7.1f}" for x in at))

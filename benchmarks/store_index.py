@@ -1,9 +1,10 @@
-"""A store of many runs: how soon its list, a search and a change show, and the memory that takes.
+"""Measure the time and memory needed to list, search and refresh a large results directory.
 
     python benchmarks/store_index.py [--runs 10000] [--store DIR]
 
-A few real runs are simulated and copied with other seeds and times; copies share their large files.
-Prints seconds, and in brackets those of the processor, which are the same on a busy machine.
+The script simulates a few runs, and copies them with different seeds and timestamps. The copies
+share their large files through hard links. It prints wall-clock seconds, followed in parentheses by
+CPU seconds, which do not depend on the machine's load.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ SEARCHES = (
 
 
 def make_store(store: Path, runs: int) -> None:
-    """Copies of a few real runs, one a minute."""
+    """Fill a results directory with copies of a few real runs, timestamped one minute apart."""
     with tempfile.TemporaryDirectory(dir=store.parent) as directory:
         originals = [
             run_test(spec, builtin(), store=Path(directory)).directory for spec in SPECS
@@ -67,15 +68,15 @@ def make_store(store: Path, runs: int) -> None:
 
 
 def timed(title: str, act: Callable[[], Any]) -> Any:
-    wall_s, processor_s = time.perf_counter(), time.process_time()
-    answer = act()
-    wall_s, processor_s = time.perf_counter() - wall_s, time.process_time() - processor_s
-    print(f"  {title:38}{wall_s:8.3f} s ({processor_s:.3f} s)")
-    return answer
+    wall_s, cpu_s = time.perf_counter(), time.process_time()
+    result = act()
+    wall_s, cpu_s = time.perf_counter() - wall_s, time.process_time() - cpu_s
+    print(f"  {title:38}{wall_s:8.3f} s ({cpu_s:.3f} s)")
+    return result
 
 
 def measure(store: Path, cache: Path) -> None:
-    """What a new process needs, as its user would see it."""
+    """Measure the delays that a user would see in a newly started process."""
     index = StoreIndex(store, cache=cache)
 
     def first_page() -> SearchPage:
@@ -83,10 +84,10 @@ def measure(store: Path, cache: Path) -> None:
         return index.search()
 
     page = timed("first page", first_page)
-    timed("again, nothing has changed", first_page)
+    timed("refresh, nothing changed", first_page)
     result = store / page.entries[0].path / "result.json"
     write_bytes(result, result.read_bytes())
-    timed("again, one run has changed", first_page)
+    timed("refresh, one run changed", first_page)
     for query in SEARCHES:
         timed(query, lambda query=query: index.search(query))
     peak_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
@@ -96,7 +97,9 @@ def measure(store: Path, cache: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--runs", type=int, default=10_000)
-    parser.add_argument("--store", type=Path, help="a store to be made, or one that is there")
+    parser.add_argument(
+        "--store", type=Path, help="results directory to use (created if missing)"
+    )
     parser.add_argument("--cache", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.cache is not None:
@@ -107,7 +110,7 @@ def main() -> None:
         if not store.exists():
             store.mkdir()
             make_store(store, options.runs)
-            time.sleep(2.1)  # what has just changed is read twice
+            time.sleep(2.1)  # the index rereads recently modified files
         for title in ("Without an index", "With an index, in a new process"):
             print(title, flush=True)
             again = [__file__, "--store", str(store), "--cache", str(Path(directory) / "cache")]

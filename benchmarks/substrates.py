@@ -1,18 +1,20 @@
-"""How long the acts of a substrate take, on each where they are possible.
+"""Measure how long each substrate operation takes, on every substrate that supports it.
 
     python benchmarks/substrates.py [sim] [local] [docker]
 
-Five nodes.  ``start`` is from nothing to five nodes of minitikv that answer (the image is built),
-``serves`` to the first acknowledged write, then a kill, a restart, a pause and a resume of one node,
-one probe of all twenty links, and the median of a put by one client after another.
+The cluster has five nodes. ``start`` is the time until five minitikv nodes respond, excluding the
+image build. ``serves`` is the time until the first write is acknowledged. The next columns are the
+times to kill, restart, pause and resume one node, the time to probe all twenty links, and the
+median latency of sequential puts from one client.
 
-``cut`` and ``healed`` are seen from outside, not by the call's return: on each node a small program
-sends something to every other one each 5 ms, datagrams where packets are cut, a TCP stream where a
-proxy holds bytes, and writes down when it arrives.  The cut into halves has taken effect with the last
-arrival over any of the twelve links, and is healed with the first one over the last of them.
+``cut`` and ``healed`` are measured from actual traffic, not from when the call returns. A small
+program on each node sends data to every other node every 5 ms, and records when data arrives. It
+uses datagrams if the substrate drops packets, and a TCP stream if a proxy holds back bytes. A
+partition into halves is effective after the last arrival on any of its twelve links. It is healed
+once data has arrived on all of them again.
 
-Wanted in containers, on an idle machine: start < 5 s, cut < 100 ms, healed < 200 ms.  In simulation
-nothing takes real time but this process's own work, so only that is shown.
+The targets for containers on an idle machine are: start < 5 s, cut < 100 ms, healed < 200 ms. For
+the simulator, the table shows only the real time that this process spends computing.
 """
 
 from __future__ import annotations
@@ -94,7 +96,7 @@ asyncio.run(main())
 """
 
 
-def site(spec: TestSpec, directory: str, part: str) -> RunInfo:
+def run_info(spec: TestSpec, directory: str, part: str) -> RunInfo:
     return RunInfo(
         spec=spec,
         directory=f"{directory}/{part}",
@@ -112,34 +114,34 @@ async def timed_ms(act: Any) -> float:
 
 
 async def cluster(substrate: Substrate, directory: str) -> Mapping[str, float]:
-    """What is seen of a cluster of minitikv."""
+    """Time the operations on a minitikv cluster."""
     spec = TestSpec(workload="register", substrate=substrate.name, nodes=NODES, seed=1)
     system = catalogs.make_system(spec, catalogs.builtin())
     began = time.perf_counter()
-    testbed = await substrate.open(site(spec, directory, "cluster"))
-    told: dict[str, float] = {}
+    testbed = await substrate.open(run_info(spec, directory, "cluster"))
+    timings: dict[str, float] = {}
     try:
         running = await system.start(spec, testbed, Random(1), LoopPacer(testbed))
-        told["start"] = (time.perf_counter() - began) * 1000
+        timings["start"] = (time.perf_counter() - began) * 1000
         await running.ready()
         session = await running.kv("n1")
         await session.put("first", 0)
-        told["serves"] = (time.perf_counter() - began) * 1000
+        timings["serves"] = (time.perf_counter() - began) * 1000
         puts = [await timed_ms(session.put(f"k{n % 10}", n)) for n in range(PUTS)]
         if substrate.name != "sim":
-            told["put p50"] = statistics.median(puts)
-        told["probes"] = await timed_ms(testbed.net.reach(LINKS))
+            timings["put p50"] = statistics.median(puts)
+        timings["probes"] = await timed_ms(testbed.net.reach(LINKS))
         node = testbed.node("n5")
         for act in ("kill", "restart", "pause", "resume"):
-            told[act] = await timed_ms(getattr(node, act)())
+            timings[act] = await timed_ms(getattr(node, act)())
         await running.stop()
     finally:
         await testbed.close()
-    return told
+    return timings
 
 
 def stream_program(testbed: Testbed, name: str, *, tcp: bool) -> Program:
-    def place(address: str) -> tuple[str, int]:
+    def parse_address(address: str) -> tuple[str, int]:
         host, _, port = address.rpartition(":")
         return host, int(port)
 
@@ -147,8 +149,8 @@ def stream_program(testbed: Testbed, name: str, *, tcp: bool) -> Program:
     config = {
         "node": name,
         "tcp": tcp,
-        "listen": place(node.address),
-        "peers": [place(links[peer]) for peer in NODES if peer != name],
+        "listen": parse_address(node.address),
+        "peers": [parse_address(links[peer]) for peer in NODES if peer != name],
         "seen": f"{node.data_dir}/seen",
     }
     return Program(
@@ -159,7 +161,7 @@ def stream_program(testbed: Testbed, name: str, *, tcp: bool) -> Program:
 
 
 async def arrivals(testbed: Testbed) -> Mapping[tuple[str, str], Sequence[int]]:
-    """For each link when something arrived, nanoseconds of this machine's monotonic clock."""
+    """Return the arrival times on each link, in nanoseconds of this machine's monotonic clock."""
     found: dict[tuple[str, str], list[int]] = {link: [] for link in LINKS}
     for name in NODES:
         data = await testbed.node(name).get(f"{testbed.node(name).data_dir}/seen")
@@ -170,10 +172,10 @@ async def arrivals(testbed: Testbed) -> Mapping[tuple[str, str], Sequence[int]]:
 
 
 async def cuts(substrate: Substrate, directory: str) -> Mapping[str, float]:
-    """When halves were apart, and together again, by what arrived."""
+    """Measure from the arrival times how long a partition takes to start and to heal."""
     spec = TestSpec(workload="register", substrate=substrate.name, nodes=NODES, seed=1)
-    testbed = await substrate.open(site(spec, directory, "cuts"))
-    moments: list[tuple[int, int, int]] = []
+    testbed = await substrate.open(run_info(spec, directory, "cuts"))
+    rounds: list[tuple[int, int, int]] = []
     try:
         tcp = substrate.name == "local"
         await asyncio.gather(
@@ -187,15 +189,16 @@ async def cuts(substrate: Substrate, directory: str) -> Mapping[str, float]:
             heal_ns = time.monotonic_ns()
             await testbed.net.heal(f"c{number}")
             await asyncio.sleep(1)
-            moments.append((cut_ns, heal_ns, time.monotonic_ns()))
-        seen = await arrivals(testbed)
+            rounds.append((cut_ns, heal_ns, time.monotonic_ns()))
+        arrived = await arrivals(testbed)
     finally:
         await testbed.close()
     cut_ms, healed_ms = [], []
-    for cut_ns, heal_ns, end_ns in moments:
-        last = [max((at for at in seen[link] if at < heal_ns), default=0) for link in HALVES]
+    for cut_ns, heal_ns, end_ns in rounds:
+        last = [max((at for at in arrived[link] if at < heal_ns), default=0) for link in HALVES]
         first = [
-            min((at for at in seen[link] if at >= heal_ns), default=end_ns) for link in HALVES
+            min((at for at in arrived[link] if at >= heal_ns), default=end_ns)
+            for link in HALVES
         ]
         cut_ms.append(max(0.0, (max(last) - cut_ns) / 1e6))
         healed_ms.append((max(first) - heal_ns) / 1e6)
@@ -210,26 +213,26 @@ def measure(name: str) -> Mapping[str, float]:
         from splitbrain.substrates.docker import image
 
         with contextlib.closing(image.connect()) as client:
-            image.ensure_image(client)  # the build is no part of a start
+            image.ensure_image(client)  # exclude the build from the start time
     with tempfile.TemporaryDirectory() as directory:
-        told = dict(substrate.run(lambda: cluster(substrate, directory)))
+        timings = dict(substrate.run(lambda: cluster(substrate, directory)))
         if name != "sim":
-            told |= substrate.run(lambda: cuts(substrate, directory))
-    return told
+            timings |= substrate.run(lambda: cuts(substrate, directory))
+    return timings
 
 
-def main(asked: Sequence[str]) -> None:
-    print(f"milliseconds; load {os.getloadavg()[0]:.1f}, {os.cpu_count()} cores")
+def main(names: Sequence[str]) -> None:
+    print(f"times in ms; load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} cores")
     print(f"{'':8}" + "".join(f"{column:>9}" for column in COLUMNS))
-    for name in asked or ("sim", "local", "docker"):
+    for name in names or ("sim", "local", "docker"):
         try:
-            told = measure(name)
+            timings = measure(name)
         except SplitbrainError as error:
             print(f"{name:8}   {error}")
             continue
-        cells = (f"{told[it]:9.1f}" if it in told else f"{'-':>9}" for it in COLUMNS)
+        cells = (f"{timings[it]:9.1f}" if it in timings else f"{'-':>9}" for it in COLUMNS)
         print(f"{name:8}" + "".join(cells), flush=True)
-    print(f"load at the end {os.getloadavg()[0]:.1f}")
+    print(f"load average at the end: {os.getloadavg()[0]:.1f}")
 
 
 if __name__ == "__main__":

@@ -1,16 +1,21 @@
-"""Figures of `check --txn`: processor time and peak memory of the whole command.
+"""Measure the CPU time and peak memory of the whole `check --txn` command.
 
     python benchmarks/transactions.py [--sizes 10000 100000 1000000] [--keep DIR]
 
-The histories are made by seed: ten clients, one to four micro-operations a transaction, ten keys at a
-time, each given up after 32 appends.  ``serial`` transactions take effect one after another;
-``snapshot`` ones read as of their begin, and the first of two that append to one key wins, so that
-there is write skew.  ``lagging`` ones lack the last appends to each key, so that nearly all of them lie
-in one strong component.
+The histories are generated from a seed. List histories have ten clients, one to four
+micro-operations per transaction, and ten active keys. A key is retired after 32 appends. There are
+three kinds:
 
-Registers: fifty clients and 10,000 keys; half of the micro-operations write.  For weak levels a
-transaction has one to eight of them.  Where an order of versions is looked for it has twenty, and there
-are a fiftieth and a tenth as many transactions.
+    serial     Transactions take effect one at a time.
+    snapshot   Transactions read a snapshot taken at their start. If two append to
+               the same key, the first to commit wins. This allows write skew.
+    lagging    Reads miss the latest appends to each key, so nearly all transactions
+               are in one strongly connected component.
+
+Register histories have fifty clients and 10,000 keys, and half of the micro-operations are writes.
+For weak isolation levels, a transaction has one to eight micro-operations. For levels that require
+a search for a version order, it has twenty, and the histories have 1/50 or 1/10 as many
+transactions.
 """
 
 import argparse
@@ -28,7 +33,7 @@ APPENDS = 32
 
 
 class Database:
-    """Lists by key, as they were after each commit."""
+    """An in-memory database of append-only lists."""
 
     clients = 10
 
@@ -39,7 +44,7 @@ class Database:
         self.active = list(range(KEYS))
         self.elements = 0
 
-    def ask(self):
+    def draw_transaction(self):
         micros = []
         for _ in range(self.random.randint(1, 4)):
             key = self.random.choice(self.active)
@@ -54,30 +59,30 @@ class Database:
         lag = 2 if self.kind == "lagging" else 0
         return {key: max(0, len(self.lists[key]) - lag) for _, key, _ in micros}
 
-    def commit(self, micros, seen):
-        """What was read, or None if another transaction had appended to one of its keys meanwhile."""
+    def commit(self, micros, snapshot):
+        """Commit and return the results, or None if a concurrent append conflicts."""
         if self.kind != "lagging" and any(
-            f == "append" and seen[key] != len(self.lists[key]) for f, key, _ in micros
+            f == "append" and snapshot[key] != len(self.lists[key]) for f, key, _ in micros
         ):
             return None
-        own, told = {}, []
+        own, results = {}, []
         for f, key, value in micros:
             if f == "append":
                 own.setdefault(key, []).append(value)
-                told.append([f, key, value])
+                results.append([f, key, value])
             else:
-                told.append([f, key, self.lists[key][: seen[key]] + own.get(key, [])])
+                results.append([f, key, self.lists[key][: snapshot[key]] + own.get(key, [])])
         for key, values in own.items():
             self.lists[key] += values
             if len(self.lists[key]) >= APPENDS and key in self.active:
                 new = len(self.lists)
                 self.lists[new] = []
                 self.active[self.active.index(key)] = new
-        return told
+        return results
 
 
 class Registers:
-    """Values by key."""
+    """An in-memory database of registers."""
 
     clients = 50
 
@@ -88,7 +93,7 @@ class Registers:
         self.values = {}
         self.written = 0
 
-    def ask(self):
+    def draw_transaction(self):
         micros = []
         for _ in range(self.random.randint(*self.length)):
             key = self.random.randrange(10_000)
@@ -102,20 +107,20 @@ class Registers:
     def begin(self, micros):
         return {key: self.values.get(key) for _, key, _ in micros}
 
-    def commit(self, micros, seen):
-        """What was read, or None if another transaction had written one of its keys meanwhile."""
-        if any(f == "w" and seen[key] != self.values.get(key) for f, key, _ in micros):
+    def commit(self, micros, snapshot):
+        """Commit and return the results, or None if a concurrent write conflicts."""
+        if any(f == "w" and snapshot[key] != self.values.get(key) for f, key, _ in micros):
             return None
-        state, told = dict(seen), []
+        state, results = dict(snapshot), []
         for f, key, value in micros:
             if f == "w":
                 state[key] = self.values[key] = value
-            told.append([f, key, state[key]])
-        return told
+            results.append([f, key, state[key]])
+        return results
 
 
 def write(path, count, database, *, edn):
-    """One line an event; each transaction begins and commits at moments between its two events."""
+    """Write one event per line. Each transaction begins and commits between its two events."""
     random, kind = database.random, database.kind
     events = [
         (random.random(), client, "invoke", None, None) for client in range(database.clients)
@@ -131,12 +136,12 @@ def write(path, count, database, *, edn):
                 heapq.heappush(events, (later, client, "commit", micros, extra))
                 continue
             if step == "commit":
-                told = database.commit(micros, extra)
+                results = database.commit(micros, extra)
                 event = (
                     now + random.random(),
                     client,
-                    "ok" if told else "fail",
-                    told or micros,
+                    "ok" if results else "fail",
+                    results or micros,
                     None,
                 )
                 heapq.heappush(events, event)
@@ -145,7 +150,7 @@ def write(path, count, database, *, edn):
                 if not left:
                     continue
                 left -= 1
-                micros = database.ask()
+                micros = database.draw_transaction()
                 heapq.heappush(events, (now + random.random(), client, "begin", micros, None))
             else:
                 heapq.heappush(
@@ -170,17 +175,17 @@ def line(index, time_ns, process, kind, micros, *, edn):
 
 
 def measure(path, model, level):
-    """Processor seconds, peak MB and the answer of the command."""
+    """Run the command, and return its CPU seconds, its peak memory in MB and its result."""
     command = [sys.executable, "-m", "splitbrain", "check", str(path), "--txn", model]
     command += ["--level", level, "--budget-seconds", "600", "--budget-mb", "8000", "--json"]
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
     ) as process:
-        told = process.stdout.read()
+        output = process.stdout.read()
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
-    answer = json.loads(told)
-    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024, answer
+    result = json.loads(output)
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024, result
 
 
 LISTS = [
@@ -205,26 +210,28 @@ REGISTERS = [
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--sizes", type=int, nargs="+", default=[10_000, 100_000])
-    parser.add_argument("--keep", type=Path, help="Leave the histories in this directory.")
+    parser.add_argument("--keep", type=Path, help="Keep the histories in this directory.")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         for size in given.sizes:
             for form, kind, level in LISTS:
                 path = (given.keep or Path(scratch)) / f"{kind}-{size}.{form}"
                 report(path, size, Database(Random(1), kind), "list-append", level)
-            for share, kind, level in REGISTERS:
-                path = (given.keep or Path(scratch)) / f"registers-{kind}-{size // share}.jsonl"
-                database = Registers(Random(1), kind, *((20, 20) if share > 1 else (1, 8)))
-                report(path, size // share, database, "rw-register", level)
+            for divisor, kind, level in REGISTERS:
+                path = (
+                    given.keep or Path(scratch)
+                ) / f"registers-{kind}-{size // divisor}.jsonl"
+                database = Registers(Random(1), kind, *((20, 20) if divisor > 1 else (1, 8)))
+                report(path, size // divisor, database, "rw-register", level)
 
 
 def report(path, size, database, model, level):
     form = path.suffix[1:]
     if not path.exists():
         write(path, size, database, edn=form == "edn")
-    seconds, megabytes, answer = measure(path, model, level)
+    seconds, megabytes, result = measure(path, model, level)
     print(
-        f"{size:9,} {database.kind:8} as {form:5} {model} {level:20} {answer['verdict']:7} "
+        f"{size:9,} {database.kind:8} as {form:5} {model} {level:20} {result['verdict']:7} "
         f"{seconds:6.1f} s {megabytes:6.0f} MB",
         flush=True,
     )

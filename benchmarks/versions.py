@@ -1,8 +1,9 @@
-"""What old versions cost those who read: one region of a store, without network and log.
+"""Measure how old versions slow down reads in one region, without a network or a log.
 
     python benchmarks/versions.py
 
-Ten keys have 1 to 10,000 versions each.  Prints processor time of a request; never asserts.
+Each of ten keys has 1 to 10,000 versions. The script prints the CPU time per request and asserts
+nothing.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ ROUNDS = 300
 
 
 def filled(versions: int) -> Columns:
-    """Each key was written at the timestamps 2, 4, 6 ..., by transactions that began just before."""
+    """Build a state in which each key was committed at timestamps 2, 4, 6 and so on."""
     state = Columns()
     for key in map(encode_key, KEYS):
         for at in range(2, 2 * versions + 1, 2):
@@ -37,7 +38,7 @@ def filled(versions: int) -> Columns:
 
 
 def micros(state: Columns, requests: Sequence[Get | Scan]) -> float:
-    """Of one request."""
+    """Return the mean CPU time per request, in microseconds."""
     mvcc, memory = Mvcc(), ConcurrencyManager()
     start = time.process_time()
     for _ in range(ROUNDS):

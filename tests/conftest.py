@@ -1,8 +1,8 @@
-"""Options of the whole suite.
+"""Configuration for the whole test suite.
 
-The suite is repeatable: the examples of property tests, and seeds that are not set, are derived from
-the test.  With ``--hypothesis-profile=explore`` both are random.  A failure then prints a line that
-repeats it when it is pasted above the test.
+The suite is deterministic: property test examples and unspecified seeds are derived from each test.
+With ``--hypothesis-profile=explore``, both are random. A failure then prints a line that you can
+paste above the test to reproduce it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="rewrite golden files with what was got; read the difference before committing it",
+        help="overwrite golden files with the actual output; review the diff before committing",
     )
 
 
@@ -46,14 +46,14 @@ def _is_exploring(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Fix the base seed of marked tests."""
+    """Use a fixed base seed for tests that have the splitbrain marker."""
     if config.option.splitbrain_base_seed is None and not _is_exploring(config):
         config.option.splitbrain_base_seed = 1
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Derive the seeds that runs draw from the test's name."""
+    """Derive the random seeds of runs from the test's name."""
     if _is_exploring(item.config):
         return (yield)
     real_randbelow, secrets.randbelow = secrets.randbelow, random.Random(item.nodeid).randrange
@@ -64,10 +64,10 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Build the image of nodes before the first test starts, if there are tests in containers.
+    """Build the node image before the first test starts, if any test uses containers.
 
-    The workers of one session wait for each other at the build's lock.  If something is missing, the
-    tests themselves report it when they are skipped.
+    The session's workers are serialized by the build lock. If a prerequisite is missing, the
+    affected tests report it when they are skipped.
     """
     if session.config.option.collectonly or not any(
         item.get_closest_marker("docker") for item in session.items
@@ -80,7 +80,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    """Remove and print the containers and volumes that tests of this process left behind."""
+    """Remove and list the containers and volumes that this process's tests left behind."""
     if not any(item.get_closest_marker("docker") for item in getattr(session, "items", ())):
         return
     from splitbrain.substrates.docker import image
@@ -97,4 +97,4 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         for label in sorted(labels):
             if label.startswith(f"test-{os.getpid()}-"):
                 removed, remaining = remove_labelled(label)
-                print(f"\nleft by a test: {', '.join((*removed, *remaining))}")
+                print(f"\nleft behind by a test: {', '.join((*removed, *remaining))}")

@@ -1,7 +1,7 @@
-"""Reports import cycles between the files of a package.  ``make check`` runs this.
+"""Report import cycles between the files of a package. ``make check`` runs this script.
 
-Imports inside functions and under ``TYPE_CHECKING`` count.  The exception is a package's
-``__init__`` that loads its public names lazily and lists them only for type checkers.
+Imports inside functions and under ``TYPE_CHECKING`` are included. The exception is a package's
+``__init__`` that loads its public names lazily and imports them only for type checkers.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ LAZY_PACKAGES = ("splitbrain", "splitbrain.cluster")
 
 
 def cycles(package: str) -> list[list[str]]:
-    """One cycle for each group of modules that import each other."""
+    """Return one cycle for each group of modules that import each other."""
     everything = grimp.build_graph(package, cache_dir=None)
     at_runtime = grimp.build_graph(package, exclude_type_checking_imports=True, cache_dir=None)
     graph = networkx.DiGraph()

@@ -1,4 +1,4 @@
-"""Runs for tests, which store nothing except what the test needs."""
+"""Helpers that run a test while storing as little as possible."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def run_stored(
 
 
 def run_info(spec: TestSpec, directory: object = None, **changes: Any) -> RunInfo:
-    """The information for a run; by default without directory and journal, and events are ignored."""
+    """Build a RunInfo. By default it has no directory or journal, and it ignores events."""
     defaults = {
         "directory": None if directory is None else str(directory),
         "label": f"test-{os.getpid()}",

@@ -1,10 +1,12 @@
-"""A pytest plugin with the rules of CI.  ``.ci/run`` loads it with ``-p tests.strict_ci``.
+"""A pytest plugin that enforces the CI rules. ``.ci/run`` loads it with ``-p tests.strict_ci``.
 
-CI installs everything that the tests need, so a test that skips for missing software fails.  The
-reason of such a skip must contain the word "install", as in "apt install etcd-server".
+CI installs everything that the tests need, so a test that is skipped because of missing software
+counts as a failure. The skip reason must contain the word "install", as in "apt install
+etcd-server".
 
-Tests that start real processes can lose a race on a busy machine.  If only such tests failed,
-``--retry-list FILE`` writes their IDs to that file.  Any other failure is a defect and is not retried.
+Tests that start real processes can lose a race on a busy machine. If only such tests failed,
+``--retry-list FILE`` writes their IDs to that file. Any other failure is a defect and is not
+retried.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ def pytest_runtest_makereport(item):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown():
-    """Release what a failed test left open now; otherwise the ResourceWarning fails a later test."""
+    """Release a failed test's resources now, so that a ResourceWarning cannot fail a later test."""
     if hasattr(sys, "last_value"):
         for name in ("last_type", "last_value", "last_traceback", "last_exc"):
             vars(sys).pop(name, None)

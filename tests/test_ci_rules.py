@@ -62,7 +62,7 @@ def test_only_failures_of_real_processes_are_retried(tmp_path, sources, passes, 
     assert retry_list.read_text().splitlines() == retried
 
 
-def test_an_import_inside_a_function_closes_a_cycle(tmp_path, monkeypatch):
+def test_import_cycle_through_a_function_is_detected(tmp_path, monkeypatch):
     package = tmp_path / "tangled"
     package.mkdir()
     (package / "__init__.py").touch()

@@ -1,4 +1,4 @@
-"""Every example in a docstring is executed."""
+"""Run every docstring example."""
 
 from __future__ import annotations
 
@@ -19,6 +19,6 @@ MODULES = [
 
 
 @pytest.mark.parametrize("name", MODULES)
-def test_examples(name: str) -> None:
+def test_docstring_examples_pass(name: str) -> None:
     failed, tried = doctest.testmod(importlib.import_module(name.removesuffix(".__init__")))
     assert (failed, tried > 0) == (0, True)

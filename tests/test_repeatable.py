@@ -1,4 +1,4 @@
-"""Two sessions of the suite use the same random values, so that failures can be repeated anywhere."""
+"""Every pytest session uses the same random values, so that failures are reproducible anywhere."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def test_seeds():
 """
 
 
-def test_two_sessions_draw_the_same(
+def test_two_sessions_draw_the_same_random_values(
     pytester: pytest.Pytester, request: pytest.FixtureRequest
 ) -> None:
     conftest = request.config.rootpath / "tests" / "conftest.py"

@@ -1,4 +1,4 @@
-"""The benchmark of puts gives a figure only where a majority synced before each acknowledgement."""
+"""The put benchmark reports a result only if a majority synced before each acknowledgment."""
 
 from __future__ import annotations
 
@@ -25,33 +25,33 @@ def bench() -> ModuleType:
     ("syncs", "early"),
     [
         ({"a": [(12, 18)], "b": [(13, 19)], "c": []}, False),
-        ({"a": [(10, 20)], "b": [(10, 20)], "c": []}, False),  # at both ends
+        ({"a": [(10, 20)], "b": [(10, 20)], "c": []}, False),  # the bounds are inclusive
         ({"a": [(12, 18)], "b": [], "c": []}, True),
         (
             {"a": [(12, 18)], "b": [(9, 15)], "c": []},
             True,
-        ),  # begun before the put was asked for
-        ({"a": [(12, 18)], "b": [(15, 21)], "c": []}, True),  # ended after the acknowledgement
+        ),  # started before the put was sent
+        ({"a": [(12, 18)], "b": [(15, 21)], "c": []}, True),  # ended after the acknowledgment
         ({"a": [(12, 18)], "b": [(2, 14), (11, 15), (12, 30)], "c": []}, False),
         (
             {"a": [(12, 18)], "b": [(11, 13), (5, 19)], "c": []},
             False,
-        ),  # an older one ended later
+        ),  # an earlier sync ended later
         ({"a": [(12, 18), (13, 19)], "b": [(2, 3)], "c": [(40, 50)]}, True),
     ],
 )
-def test_a_put_needs_syncs_between_asking_and_acknowledgement(
+def test_a_put_needs_syncs_between_request_and_acknowledgment(
     bench: ModuleType, syncs: dict[str, list[tuple[int, int]]], early: bool
 ) -> None:
-    put = bench.Put(asked_ns=10, acked_ns=20)
+    put = bench.Put(sent_ns=10, acked_ns=20)
     assert bench.unsynced([put], syncs, 2) == ([put] if early else [])
 
 
 @pytest.mark.skipif(
     shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"
 )
-def test_the_library_sees_each_sync_of_a_process(bench: ModuleType, tmp_path: Path) -> None:
-    library = bench.build_watch(tmp_path)
+def test_the_library_records_every_sync_of_a_process(bench: ModuleType, tmp_path: Path) -> None:
+    library = bench.build_library(tmp_path)
     program = (
         "import os, time\n"
         "file = os.open('data', os.O_WRONLY | os.O_CREAT)\n"
@@ -72,17 +72,15 @@ def test_the_library_sees_each_sync_of_a_process(bench: ModuleType, tmp_path: Pa
         check=True,
     )
     around = [int(line) for line in done.stdout.split()]
-    seen = bench.read_syncs(tmp_path / "n1")
-    assert len(seen) == 3
-    for number, (begin, end) in enumerate(seen):
+    observed = bench.read_syncs(tmp_path / "n1")
+    assert len(observed) == 3
+    for number, (begin, end) in enumerate(observed):
         assert around[2 * number] <= begin <= end <= around[2 * number + 1]
 
 
-def test_more_syncs_than_there_is_room_for_are_no_figure(
-    bench: ModuleType, tmp_path: Path
-) -> None:
+def test_overflow_of_the_sync_log_is_an_error(bench: ModuleType, tmp_path: Path) -> None:
     (tmp_path / "n1").write_bytes(struct.pack("<Q", bench.CAPACITY + 1))
-    with pytest.raises(SystemExit, match="room for"):
+    with pytest.raises(SystemExit, match="exceed the log's capacity"):
         bench.read_syncs(tmp_path / "n1")
 
 
@@ -92,9 +90,9 @@ def test_more_syncs_than_there_is_room_for_are_no_figure(
     shutil.which("cc") is None, reason="needs a C compiler: apt-get install gcc"
 )
 @pytest.mark.parametrize(
-    ("bugs", "code", "words"), [((), 0, "puts/s"), (("--bug", "ack-on-append"), 1, "NO FIGURE")]
+    ("bugs", "code", "words"), [((), 0, "puts/s"), (("--bug", "ack-on-append"), 1, "NO RESULT")]
 )
-def test_a_cluster_that_acknowledges_too_early_gets_no_figure(
+def test_early_acknowledgment_yields_no_result(
     bugs: tuple[str, ...], code: int, words: str
 ) -> None:
     done = subprocess.run(

@@ -23,10 +23,10 @@ PYTHON = shlex.quote(sys.executable)
         (["--peer", """sh -c 'test -s "$0" && echo invalid' {}"""], 0, "MB | invalid, "),
         (["--peer", "tail -f {}", "--seconds", "0.5"], 0, "MB | timeout, "),
         (["--peer", "echo {} ; echo valid"], 1, "did not print valid, invalid or unknown"),
-        (["--peer", "true"], 2, "needs {} for the path"),
+        (["--peer", "true"], 2, "must contain {} as a placeholder"),
     ],
 )
-def test_the_peer_is_a_ready_command(
+def test_the_peer_command_is_measured_without_a_shell(
     options: list[str], code: int, expected: str, tmp_path: Path
 ) -> None:
     scratch = tmp_path / "a b; $c"

@@ -1,4 +1,4 @@
-"""``splitbrain experiment``: mistakes are reported with their lines; a whole one in simulation."""
+"""Tests of ``splitbrain experiment``: errors with line numbers, and a complete simulated run."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, Ju
 from splitbrain.results.schema import load
 
 EXPERIMENT = """\
-question = "Who answers faster?"
+question = "Which timeout gives the lower latency?"
 measure = "p99-ms"
-claim = "Impatience costs answers."
+claim = "A short timeout causes failures."
 workload = "register"
 on = "sim"
 time-limit = 8
@@ -71,24 +71,24 @@ SECOND_ARM = EXPERIMENT[EXPERIMENT.index('[[arm]]\nname = "pat') : EXPERIMENT.in
 @pytest.mark.parametrize(
     ("old", "new", "line", "message"),
     [
-        (SECOND_ARM, "", 10, "varies nothing"),
-        ("op-timeout = 3", "op-timeout = 0.1", 14, "varies nothing: it is as arm 'hasty' at line 10"),
+        (SECOND_ARM, "", 10, "needs at least two arms"),
+        ("op-timeout = 3", "op-timeout = 0.1", 14, "same settings as arm 'hasty' at line 10"),
         ('of = "patient"', 'of = "patent"', 18, "unknown arm 'patent'; did you mean patient?"),
-        ('of = "patient"', 'of = "hasty"', 18, "'hasty' is held against itself"),
-        ("at-least = 2", "at-least = 2\nat-most = 1", 18, "at-least 2 contradicts at-most 1"),
-        ("at-least = 2", "", 18, "no limit; write at-most or at-least"),
+        ('of = "patient"', 'of = "hasty"', 18, "'hasty' is compared with itself"),
+        ("at-least = 2", "at-least = 2\nat-most = 1", 18, "at-least (2) is greater than at-most (1)"),
+        ("at-least = 2", "", 18, "the limit is missing; add at-most or at-least"),
         ("op-timeout = 3", "op-timeuot = 3", 16, "unknown option 'op-timeuot'"),
         ("op-timeout = 3", "op-timeout = -3", 16, "op-timeout"),
-        ("op-timeout = 3 }", "op-timeout = 3 }\nseeds = 3", 17, "seeds is the same for all"),
-        ("time-limit = 8", "time-limit = 5", 6, "time-limit 5, but its faults last until 5 s"),
+        ("op-timeout = 3 }", "op-timeout = 3 }\nseeds = 3", 17, "seeds must be the same for all"),
+        ("time-limit = 8", "time-limit = 5", 6, "is 5 s, but the fault schedule lasts until 5 s"),
         ('"p99-ms"', '"p98-ms"', 2, "unknown figure 'p98-ms'; did you mean p99-ms"),
         ('question =', 'qestion =', 1, "unknown key 'qestion'; did you mean question"),
-        ('claim = "Impatience costs answers."', "", 18, "claim and holds go together"),
-        ('on = "sim"', 'on = ["sim", "local"]', 5, "on: a list stands for many scenarios"),
-        ('name = "patient"', 'name = "hasty"', 14, "this name stands already at line 10"),
+        ('claim = "A short timeout causes failures."', "", 18, "claim and holds must be used together"),
+        ('on = "sim"', 'on = ["sim", "local"]', 5, "on: an arm takes a single value"),
+        ('name = "patient"', 'name = "hasty"', 14, "this name is already used on line 10"),
     ],
 )  # fmt: skip
-def test_a_mistake_is_told_with_its_line(old, new, line, message, write):
+def test_an_error_is_reported_with_its_line_number(old, new, line, message, write):
     path = write(EXPERIMENT.replace(old, new, 1))
     result = splitbrain("experiment", path)
     assert result.exit_code == 2, result.output
@@ -96,7 +96,7 @@ def test_a_mistake_is_told_with_its_line(old, new, line, message, write):
     assert message in result.stderr
 
 
-def test_arms_take_turns(write):
+def test_the_order_of_arms_rotates_with_each_seed(write):
     plan = plan_of(read_experiment(write(EXPERIMENT), Catalogs()))
     assert [(turn.seed, turn.scenario) for turn in plan.turns] == [
         (1, 0),
@@ -106,7 +106,7 @@ def test_arms_take_turns(write):
     ]
 
 
-def test_a_whole_experiment(write, tmp_path):
+def test_an_experiment_writes_its_record_page_and_claims(write, tmp_path):
     claims = tmp_path / "claims.md"
     words = ["--store", tmp_path / "store", "--claims", claims, "--json", "--jobs", 1]
     result = splitbrain("experiment", write(EXPERIMENT), *words)
@@ -126,25 +126,32 @@ def test_a_whole_experiment(write, tmp_path):
     assert record["judged"]["outcome"] == "holds"
     run = hasty["runs"][0]["directory"]
     assert splitbrain("check", run).exit_code == 0, (
-        "a run of an experiment is one like any other"
+        "an experiment's runs can be checked like any other run"
     )
     page = (directory / "index.html").read_text()
     assert Path(run).relative_to(directory).as_posix() + "/report.html" in page
     page = claims.read_text()
-    assert "| [Impatience costs answers.](#some) | *holds* | hasty: failed " in page
+    assert (
+        '| [A short timeout causes failures.](#some) | *holds* | failures of "hasty": ' in page
+    )
     assert "`splitbrain experiment " in page
 
 
 def record_of(name, claim, outcome="refuted"):
     limits = {"conditions": (("x", (1,)),), "found": ("| why",)}
-    judgement = Judged(claim=claim, outcome=outcome, words="| why", **limits)
+    evaluation = Judged(claim=claim, outcome=outcome, words="| why", **limits)
     arms = (ArmRecord(name="a|b", status="passed", figures={"tries": Spread(2, 1, 3)}),)
     return ExperimentRecord(
-        name=name, file=f"{name}.toml", finished=True, arms=arms, judged=judgement, seeds=(1, 2)
+        name=name,
+        file=f"{name}.toml",
+        finished=True,
+        arms=arms,
+        judged=evaluation,
+        seeds=(1, 2),
     )
 
 
-def test_one_claim_is_made_anew_and_the_others_stay(tmp_path):
+def test_updating_one_claim_keeps_the_others(tmp_path):
     page = tmp_path / "claims.md"
     nasty = "All](#two) | is <!-- splitbrain experiment x --> `so`"
     for record in (
@@ -165,16 +172,16 @@ def test_one_claim_is_made_anew_and_the_others_stay(tmp_path):
     assert "experiment one.toml two.toml three.toml --claims" in page.read_text()
 
 
-def test_a_file_of_somebody_else_is_not_overwritten(write, tmp_path):
+def test_an_unrelated_file_is_not_overwritten(write, tmp_path):
     notes = tmp_path / "notes.md"
     notes.write_text("# Claims of mine\n")
     result = splitbrain("experiment", write(EXPERIMENT), "--claims", notes)
     assert result.exit_code == 2
-    assert "was not made by splitbrain experiment" in result.stderr
+    assert "was not generated by splitbrain experiment" in result.stderr
     assert notes.read_text() == "# Claims of mine\n"
 
 
-def test_what_makes_figures_worthless_is_said_first():
+def test_an_unexpected_verdict_overrides_the_claim_in_the_headline():
     holds = Judged(claim="It is so.", outcome="holds", words="with all 2 seeds", conditions=())
 
     def arm(status, verdict):
@@ -193,7 +200,7 @@ def test_what_makes_figures_worthless_is_said_first():
 
 
 @pytest.mark.parametrize("name", shipped("experiments"))
-def test_shipped_experiments_can_be_run(name):
+def test_bundled_experiments_load_and_are_short(name):
     experiment = read_experiment(Path(name), Catalogs())
     assert plan_of(experiment).seconds < 180
     assert len(experiment.seeds) >= 5

@@ -1,4 +1,4 @@
-"""Figures of small runs with obvious results, and the comparison of arms by them."""
+"""Tests of the figures measured from small histories, and of how arms are compared."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def history(*events):
     return History(sorted(events, key=lambda op: op.time_ns))
 
 
-def ten_a_second(first_s, last_s):
-    """Ten operations a second: the first of each second takes 40 ms, the others 4 ms."""
+def ten_per_second(first_s, last_s):
+    """Generate ten operations per second. The first in each second takes 40 ms, the rest 4 ms."""
     return [
         op
         for number in range(round(first_s * 10), round(last_s * 10))
@@ -53,10 +53,10 @@ def ten_a_second(first_s, last_s):
     ]
 
 
-def test_a_run_with_an_outage():
-    """The main phase lasts from 1 s to 11 s; in it a node is dead from 4 s to 6 s; it serves at 7 s."""
+def test_figures_of_a_run_with_an_outage():
+    """In a main phase of 10 s, a node is down from 4 s to 6 s, and service resumes at 7 s."""
     events = [phase("main", 1), phase("heal", 11), *kill("start", 5), *kill("stop", 7)]
-    events += ten_a_second(0, 4) + ten_a_second(7, 10)
+    events += ten_per_second(0, 4) + ten_per_second(7, 10)
     events += [
         *call(900, 5.5, 100, "fail"),
         *call(901, 5.6, 100, "info"),
@@ -84,8 +84,8 @@ def test_a_run_with_an_outage():
     }
 
 
-def test_what_was_not_measured_is_left_out():
-    quiet = history(phase("main", 0), *ten_a_second(0, 2), phase("heal", 4))
+def test_unmeasured_figures_are_omitted():
+    quiet = history(phase("main", 0), *ten_per_second(0, 2), phase("heal", 4))
     assert (
         not {"tries", "peak-load", "recovery-s", "halved-s", "kept"}
         & figures_of(measure(quiet)).keys()
@@ -95,14 +95,14 @@ def test_what_was_not_measured_is_left_out():
     assert figures_of(measure(History())) == {"failed": 0, "unknown": 0}
 
 
-def test_requests_after_the_main_phase_are_no_load_of_it():
+def test_requests_after_the_main_phase_do_not_count_as_load():
     load = {"kind": "load", "bucket_ms": 100, "counts": [*[2] * 40, 500, 500]}
-    ended = history(phase("main", 0), *ten_a_second(0, 4), phase("heal", 4.05))
+    ended = history(phase("main", 0), *ten_per_second(0, 4), phase("heal", 4.05))
     assert figures_of(measure(ended, [load]))["peak-load"] == 20.0
 
 
 @pytest.mark.parametrize("step_ms", [20, 100, 250])
-def test_a_steady_load_is_drawn_level_whatever_the_steps(step_ms):
+def test_a_steady_load_is_a_flat_curve_for_any_step_size(step_ms):
     events = [phase("main", 0), phase("heal", 1)]
     measured = measure(
         history(*events), [{"kind": "load", "bucket_ms": 100, "counts": [40] * 10}]
@@ -111,17 +111,22 @@ def test_a_steady_load_is_drawn_level_whatever_the_steps(step_ms):
     assert curve == pytest.approx([400.0] * len(curve))
 
 
-def test_what_is_kept_under_faults():
-    """The rate is 10/s without faults, 5/s in the first fault of 2 s, and 0 in the second of 1 s."""
+def test_fraction_of_throughput_kept_under_faults():
+    """The rate is 10/s without faults, 5/s during a 2 s fault, and 0 during a 1 s fault."""
     events = [phase("main", 1), phase("heal", 11), *kill("start", 5), *kill("stop", 7)]
-    events += [*kill("start", 9), *kill("stop", 10), *ten_a_second(0, 4), *ten_a_second(6, 8)]
+    events += [
+        *kill("start", 9),
+        *kill("stop", 10),
+        *ten_per_second(0, 4),
+        *ten_per_second(6, 8),
+    ]
     events += [op for number in range(10) for op in call(800 + number, 5.01 + number / 5, 4)]
     assert figures_of(measure(history(*events)))["kept"] == pytest.approx(1 / 3, abs=1e-4)
 
 
-def test_service_that_never_comes_back_counts_until_the_end():
+def test_recovery_lasts_until_the_end_if_service_never_resumes():
     events = [phase("main", 1), phase("heal", 11), *kill("start", 5), *kill("stop", 7)]
-    figures = figures_of(measure(history(*events, *ten_a_second(0, 4))))
+    figures = figures_of(measure(history(*events, *ten_per_second(0, 4))))
     assert figures["recovery-s"] == pytest.approx(4.0)
 
 
@@ -141,17 +146,17 @@ def test_figures_do_not_depend_on_when_the_test_began(calls, later_s):
 
 
 def arms(figure, **values):
-    """Arm -> its values of one figure, with the seeds 1, 2 ..."""
+    """Build figures by arm and seed from one list of values per arm. Seeds start at 1."""
     return {
         arm: {seed: {figure: value} for seed, value in enumerate(series, 1)}
         for arm, series in values.items()
     }
 
 
-def test_arms_rank_by_their_medians_and_seeds_agree_or_not():
+def test_arms_are_ranked_by_median_and_agreeing_seeds_are_listed():
     by_arm = arms("throughput", slow=[10, 11, 12], quick=[90, 95, 9], other=[92, 94, 99])
     ranking = rank(by_arm, "throughput", larger=True)
-    assert ranking.order == (("other", "quick"), ("slow",)), "those within 5 % stand together"
+    assert ranking.order == (("other", "quick"), ("slow",)), "arms within 5% are tied"
     assert (ranking.agree, ranking.seeds) == ((1, 2), (1, 2, 3))
     assert rank(by_arm, "throughput", larger=False).order[0] == ("slow",)
     assert rank({**by_arm, "broken": {}}, "throughput", larger=True) is None
@@ -166,22 +171,26 @@ def limit(**fields):
 @pytest.mark.parametrize(
     ("jitter", "limits", "outcome", "words"),
     [
-        ([40, 50], [limit()], "holds", "true with all 2 seeds"),
-        ([40, 60], [limit()], "holds if", "the seed is 1 (1 of 2)"),
-        ([60, 60], [limit()], "refuted", "jitter: peak load 0.6 times that of fixed, not at most 0.5"),
+        ([40, 50], [limit()], "holds", "confirmed with all 2 seeds"),
+        ([40, 60], [limit()], "holds if", "the seed is 1 (1 of 2 seeds)"),
+        ([60, 60], [limit()], "refuted",
+         '"jitter" had 0.6 times the peak load of "fixed", but the claim requires at most 0.5'),
         ([60, 60], [limit(when="many"), limit(at_most=0.7, when="few")], "holds if", "few"),
-        ([60, 60], [limit(figure="tries")], "undecided", "no seed has all of its figures"),
-        ([60, 60], [limit(of="", at_most=60, at_least=60)], "holds", "true with all 2 seeds"),
+        ([60, 60], [limit(figure="tries")], "undecided",
+         "no seed produced all the figures that the claim needs"),
+        ([60, 60], [limit(of="", at_most=60, at_least=60)], "holds", "confirmed with all 2 seeds"),
     ],
 )  # fmt: skip
-def test_a_claim_is_judged_seed_by_seed(jitter, limits, outcome, words):
-    judgement = judge("Half.", limits, arms("peak-load", jitter=jitter, fixed=[100, 100]))
-    assert (judgement.outcome, judgement.words) == (outcome, words)
+def test_a_claim_is_evaluated_for_each_seed(jitter, limits, outcome, words):
+    evaluation = judge("Half.", limits, arms("peak-load", jitter=jitter, fixed=[100, 100]))
+    assert (evaluation.outcome, evaluation.words) == (outcome, words)
 
 
-def test_what_was_found_is_told_also_where_the_other_arm_has_none():
+def test_the_measured_value_is_reported_when_the_baseline_is_zero():
     failed = arms("failed", hasty=[114, 120, 107], patient=[0, 0, 0])
     more_failures = limit(arm="hasty", figure="failed", of="patient")
-    assert judge("x", [more_failures], failed).found == ("hasty: failed 114 (patient has 0)",)
+    assert judge("x", [more_failures], failed).found == (
+        'failures of "hasty": 114 ("patient" had 0)',
+    )
     few_failures = limit(arm="patient", figure="failed", of="", at_most=1)
-    assert judge("x", [few_failures], failed).found == ("patient: failed 0",)
+    assert judge("x", [few_failures], failed).found == ('failures of "patient": 0',)

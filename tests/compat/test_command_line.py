@@ -1,4 +1,4 @@
-"""Programs that import parts of the command line by their released names."""
+"""Parts of the command line can still be imported by their released names."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ def test_old_click_objects_are_the_current_commands() -> None:
 
 
 @pytest.mark.parametrize("name", ["export", "replay"])
-def test_a_command_does_not_hide_the_function_of_its_name(name: str) -> None:
+def test_a_command_does_not_shadow_the_function_with_the_same_name(name: str) -> None:
     assert inspect.isfunction(getattr(import_module(f"splitbrain.commands.{name}"), name))
 
 
-def test_no_command_module_hides_a_name_that_has_moved() -> None:
+def test_no_command_module_shadows_a_moved_name() -> None:
     for info in pkgutil.iter_modules(splitbrain.commands.__path__):
         module = f"commands.{info.name}"
         if home := table("modules").get(module):
@@ -60,3 +60,4 @@ def test_the_old_group_loads_a_command_by_its_name(
     group = Group("tool", modules={"greet": "own_commands"})
     assert group.list_commands(click.Context(group)) == ["greet"]
     assert CliRunner().invoke(group, ["greet"]).stdout == "hello\n"
+    assert "greet" in CliRunner().invoke(group, ["--help"]).stdout

@@ -1,10 +1,10 @@
-"""The released functions for the Docker image still accept ``operator`` and ``told``."""
+"""The released Docker image functions still accept ``operator`` and ``told``."""
 
 from splitbrain.commands.image import build_image
 from splitbrain.substrates.docker import image
 
 
-def test_old_parameters_reach_the_current_functions(monkeypatch) -> None:
+def test_old_parameters_are_forwarded_to_the_current_functions(monkeypatch) -> None:
     assert image.default_tag().startswith("splitbrain-node:")
     assert image.default_tag(operator=True).startswith("splitbrain-operator:")
     for name in ("build_image", "ensure_image", "timed_build"):

@@ -1,4 +1,4 @@
-"""Released names of minitikv that only ``_compat`` provides."""
+"""Released minitikv names that only ``_compat`` provides."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from splitbrain.systems.minitikv import OPTIONS, SYSTEMS, Minitikv
 from splitbrain.systems.minitikv.places import PLACE_OPTIONS
 
 
-def test_tables_of_the_system() -> None:
+def test_old_system_and_option_tables_exist() -> None:
     assert {"minitikv": Minitikv} == SYSTEMS
     assert {"pd", "spares"} == PLACE_OPTIONS.keys()
     assert {"slow-disks", "replicas", "retry", "gc-life-s"} <= OPTIONS.keys()
 
 
-def test_replicas_of() -> None:
+def test_replicas_of_uses_the_option_or_defaults_to_three() -> None:
     assert replicas_of(TestSpec(workload="append"), 4) == 3
     assert replicas_of(TestSpec(workload="append", options={"replicas": 2}), 4) == 2
 

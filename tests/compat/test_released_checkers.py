@@ -1,4 +1,4 @@
-"""Released functions of the checkers and of histories return what they used to."""
+"""Released checker and history functions still return the same results."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ STALE = History(
 )
 
 
-def test_a_stale_read_in_parts() -> None:
+def test_old_linearizability_helpers_detect_a_stale_read() -> None:
     (stale,) = stale_reads(None, STALE, STALE)
     assert (stale.invoke.index, stale.newer.index, stale.since.index) == (4, 2, 3)
 
@@ -48,15 +48,15 @@ def test_a_stale_read_in_parts() -> None:
     calls = calls_of(STALE, model)
     assert set(real_time_order(calls).edges) == {(0, 1), (0, 2), (1, 2)}
     assert is_linearization(calls[:2], (0, 1), model)
-    assert not is_linearization(calls[:2], (1, 0), model), "against real time"
+    assert not is_linearization(calls[:2], (1, 0), model), "the order violates real time"
     assert not is_linearization(calls[:2], (0,), model), "a completed call is missing"
-    assert not is_linearization(calls, (0, 1, 2), model), "the model refuses it"
+    assert not is_linearization(calls, (0, 1, 2), model), "the model rejects the order"
     assert check_jit(calls, model, Budget()).states == (2,)
     possible = possible_states(calls, model, Budget())
     assert [(each.state, each.order) for each in possible.states] == [(2, (0, 1))]
 
 
-def test_elements_of_a_set() -> None:
+def test_look_up_indexes_the_elements_of_a_set() -> None:
     history = History(
         [
             *operation(0, "add", 7),
@@ -82,7 +82,7 @@ def test_minimal_vectors_can_be_listed() -> None:
     assert sorted(antichains) == [("a", one), ("a", other)]
 
 
-def test_invariants_by_name() -> None:
+def test_invariant_violations_are_listed_by_name() -> None:
     part = Part(fresh=True, writes=(WriteRecord("a", 5, 9, "put", 1),))
     dump = Dump(node="n1", parts=(part,)).plain()
     history = History(
@@ -104,12 +104,12 @@ def test_invariants_by_name() -> None:
     assert broken == [("I2", "a", (5,)), ("I8", None, (0, 1, 2, 3))]
 
 
-def test_histories_in_other_forms(tmp_path: Path) -> None:
+def test_old_history_readers_still_work(tmp_path: Path) -> None:
     data = b"".join(encode_op(op) + b"\n" for op in STALE)
     assert decode_history(data, "x")[0] == STALE
     history, notes = decode_history(data[:-9], "x")
     assert len(history) == 5
-    assert "x:6: the last line" in notes[0]
+    assert "x:6: ignored an incomplete last line" in notes[0]
 
     (value,) = Reader.of("{:process 0, :type :ok, :f :read, :value [7 3]}").values()
     op = op_of_value(value, 0, 1, independent=True)

@@ -24,12 +24,12 @@ REMOVED = table("removed")
 
 
 def full(name: str) -> str:
-    """The absolute form of a module or a ``module:name`` in the tables."""
+    """Return the absolute form of a module or ``module:name`` from the tables."""
     return f"splitbrain.{name}".replace(".:", ":").rstrip(".")
 
 
 def released() -> Mapping[str, set[str]]:
-    """The names of exports.txt and released_names.txt, by module relative to ``splitbrain``."""
+    """Return the names in exports.txt and released_names.txt, keyed by relative module name."""
     names = {module: set(line.split()) for module, line in table("exports").items()}
     for line in (Path(__file__).parents[1] / "released_names.txt").read_text().splitlines():
         module, _, listed = line.removeprefix("splitbrain").removeprefix(".").partition(": ")
@@ -43,14 +43,14 @@ def is_current(module: str) -> bool:
 
 
 def from_import(module: str, name: str) -> dict[str, Any]:
-    """The names that ``from module import name`` binds."""
+    """Return the names that ``from module import name`` binds."""
     bound: dict[str, Any] = {}
     exec(f"from {full(module)} import {name}", {}, bound)
     return bound
 
 
 def python(*arguments: str, cwd: Path | None = None) -> str:
-    """The output of a new interpreter, in which warnings are errors."""
+    """Run a new interpreter with warnings as errors, and return its output."""
     command = [sys.executable, "-W", "error", *arguments]
     process = subprocess.run(command, capture_output=True, text=True, cwd=cwd, check=False)
     assert process.returncode == 0, process.stdout + process.stderr
@@ -82,10 +82,10 @@ def test_removed_names_raise_an_import_error_with_advice() -> None:
     assert not problems
 
 
-def test_advice_names_only_current_names_and_commands() -> None:
+def test_advice_mentions_only_current_names_and_commands() -> None:
     text = " ".join(REMOVED.values())
     names = sorted(set(re.findall(r"\bsplitbrain(?:\.\w+)+", text)))
-    # An old name would resolve too, but only by loading _compat.
+    # Block _compat, because old names would otherwise resolve through it.
     program = f"""
 import pkgutil, sys
 import splitbrain
@@ -104,7 +104,7 @@ for name in {names}:
         assert set(re.findall(r"--[a-z-]+", flags)) <= {*known_flags, "--help"}
 
 
-def test_star_imports_give_the_old_names() -> None:
+def test_star_imports_bind_the_old_names() -> None:
     missing = {}
     for module, line in table("exports").items():
         expected = {name for name in line.split() if f"{module}:{name}" not in REMOVED}
@@ -113,7 +113,7 @@ def test_star_imports_give_the_old_names() -> None:
     assert not missing
 
 
-def test_tables_lead_to_current_modules_and_names() -> None:
+def test_tables_point_to_current_modules_and_names() -> None:
     assert [old for old, new in table("modules").items() if not is_current(new)] == []
     problems = []
     for old, new in table("names").items():
@@ -124,7 +124,7 @@ def test_tables_lead_to_current_modules_and_names() -> None:
         if not is_current(module) or not (is_defined or is_current(f"{module}.{name}")):
             problems.append(f"{new} does not exist")
         elif resolve_name(full(old)) is not getattr(home, name):
-            problems.append(f"{old} is hidden by a current name")
+            problems.append(f"{old} is shadowed by a current name")
     assert not problems
     assert not table("names").keys() & REMOVED.keys()
 
@@ -173,7 +173,7 @@ for module in sorted(_old_modules() - {""}):
     assert python("-c", program).split() == []
 
 
-def test_names_that_never_existed_are_missing() -> None:
+def test_names_that_never_existed_fail_to_import() -> None:
     with pytest.raises(ModuleNotFoundError):
         import_module("splitbrain.results.nonexistent")
     for module in ("results.sentence", "results.runs"):
@@ -210,9 +210,9 @@ def test_old_module_names_can_be_run() -> None:
 @pytest.mark.parametrize(
     "old",
     [
-        "results.sentence:headline",  # of a module that was renamed
+        "results.sentence:headline",  # in a module that was renamed
         "results.bands:short",  # renamed in a module that still exists
-        "results.report.axis:ms",  # of a module that was dissolved
+        "results.report.axis:ms",  # in a module that was split up
     ],
 )
 def test_patching_an_old_name_affects_the_current_code(
@@ -295,4 +295,4 @@ def test_ordinary_commands_never_load_old_names(
     assert not log.read_text()
 
     python("-c", "from splitbrain.results.runs import Run")
-    assert log.read_text(), "the recorder works"
+    assert log.read_text(), "the recorder did not detect an import of _compat"

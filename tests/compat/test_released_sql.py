@@ -1,4 +1,4 @@
-"""The SQL functions of the first release, called as its programs call them."""
+"""The SQL functions of the first release, called as programs for that release call them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def tree(sql: str) -> Any:
     return sqlglot.parse_one(sql, dialect="mysql")
 
 
-def test_expressions_and_columns() -> None:
+def test_old_expression_and_column_functions_still_work() -> None:
     row = with_inserted({"a": 7, "key": "x"}, {"a": 2})
     expected = {
         "t.A / VALUES(a)": 3.5,
@@ -76,7 +76,7 @@ def test_expressions_and_columns() -> None:
         refuse_others(where.parent, "expressions", "from_")
 
 
-def test_statements_and_sessions(memory: Any) -> None:
+def test_old_statement_and_session_functions_still_work(memory: Any) -> None:
     session = Session(memory, "ann", 1)
 
     async def statements(tables: Tables) -> None:
@@ -120,7 +120,7 @@ def test_statements_and_sessions(memory: Any) -> None:
     assert filtered(tree("SHOW STATUS WHERE n > 9"), ["n"], [(9,), (10,)]).rows == [(10,)]
 
 
-def test_packets() -> None:
+def test_old_packet_functions_still_work() -> None:
     values = [True, None, "é", 2.0]
     kinds = [FIELD_TYPE.SHORT, *(packets.type_of([value]) for value in values[1:])]
     assert packets.row(values, kinds=kinds, binary=False) == b"\x011\xfb\x02\xc3\xa9\x032.0"
@@ -137,7 +137,7 @@ def test_packets() -> None:
     assert statement.values(packet) == [255, None, "ab", "long"]
 
 
-def test_results_that_were_wrong_are_corrected(memory: Any) -> None:
+def test_not_like_and_rollback_and_chain_follow_mariadb(memory: Any) -> None:
     assert evaluate(tree("v NOT LIKE 'a%'"), {"v": "ab"}) is False
     session = Session(memory, "ann", 1)
     asyncio.run(session.run(parsed("ROLLBACK AND CHAIN")))

@@ -1,4 +1,4 @@
-"""Released helpers of workloads accept options as dictionaries, and old clients keep working."""
+"""Released workload helpers accept options as dictionaries, and old clients keep working."""
 
 import asyncio
 from types import SimpleNamespace
@@ -24,12 +24,12 @@ def test_options_of_takes_a_dictionary():
     assert (how.mode, how.path, how.isolation) == ("pessimistic", "async", "serializable")
 
 
-def test_the_level_in_a_dictionary_decides_about_lost_updates():
+def test_the_level_option_determines_whether_lost_updates_are_allowed():
     assert lawful_losses({"level": "read-committed"})
     assert lawful_losses({"txn-mode": "pessimistic", "locking-reads": False})
     assert not lawful_losses({"level": "serializable"})
     promised("bank", {"level": "serializable"})
-    with pytest.raises(RequestError, match="bank: read-committed allows lost updates"):
+    with pytest.raises(RequestError, match="bank workload cannot run at read-committed"):
         promised("bank", {"level": "read-committed"})
 
 
@@ -45,7 +45,7 @@ class WithOwnInit(KvClient):
 
 
 @pytest.mark.parametrize("client_type", [Reopening, WithOwnInit])
-def test_subclasses_of_kv_client_may_use_its_opener(client_type):
+def test_subclasses_of_kv_client_can_use_its_opener(client_type):
     async def open_kv(node):
         return SimpleNamespace(get=lambda key: asyncio.sleep(0, f"{key} on {node}"))
 

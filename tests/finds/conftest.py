@@ -1,12 +1,13 @@
-"""Runs seeded bugs by the commands that ``splitbrain list bugs`` prints.
+"""Fixtures that test seeded bugs with the commands that ``splitbrain list bugs`` prints.
 
-``hunt`` makes a bug's TestSpec from ``BUGS``, runs it in simulation without files, and judges it.
+``hunt`` builds a bug's TestSpec from ``BUGS``, simulates it without writing files, and checks the
+history.
 
-    hunt("ack-on-append", 3)                        the finding command, seed 3
-    hunt("ack-on-append", 3, with_bug=False)        its control
-    hunt("ack-on-append", 3, nemesis=())            without faults, which must be valid ...
-    hunt("ack-on-append", 3, nemesis=("clock",))    ... and with one that should not reveal the bug
-    hunt("no-conflict-check", 3, alone=True)        with a single client, which must be valid
+    hunt("ack-on-append", 3)                       the bug's command, with seed 3
+    hunt("ack-on-append", 3, with_bug=False)       the control run
+    hunt("ack-on-append", 3, nemesis=())           no faults; must be valid
+    hunt("ack-on-append", 3, nemesis=("clock",))   a harmless fault; must be valid
+    hunt("no-conflict-check", 3, alone=True)       a single client; must be valid
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ CATALOG = catalogs.builtin()
 
 
 class FindingRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A run with its verdict.
+    """A run and its verdict.
 
     Attributes:
-        probe: how often the code that the bug changes ran.
+        probe: the number of times that the buggy code ran.
     """
 
     spec: TestSpec
@@ -45,24 +46,24 @@ class FindingRun(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def verdict(self) -> str:
-        """valid, invalid or unknown."""
+        """The verdict: valid, invalid or unknown."""
         return self.result.verdict
 
     @property
     def kinds(self) -> frozenset[str]:
-        """The kinds of its anomalies."""
+        """The kinds of anomalies found."""
         parts = self.result.checkers.values()
         return frozenset(anomaly.kind for part in parts for anomaly in part.anomalies)
 
-    def rejudge(self, **options: Any) -> FindingRun:
-        """The same history, judged with other options."""
+    def recheck(self, **options: Any) -> FindingRun:
+        """Check the same history again with different options."""
         spec = msgspec.structs.replace(self.spec, options={**self.spec.options, **options})
         result = evaluate_run(catalogs.parts_of(spec, CATALOG), self.history)
         return msgspec.structs.replace(self, spec=spec, result=result)
 
 
 class Hunt(Protocol):
-    """The fixture ``hunt``, see the module."""
+    """The type of the ``hunt`` fixture. See the module docstring."""
 
     def __call__(
         self,
@@ -78,7 +79,7 @@ class Hunt(Protocol):
 def finding_spec(
     bug: Bug, seed: int, *, with_bug: bool = True, nemesis: Sequence[str] | None = None
 ) -> TestSpec:
-    """The spec of the bug's command; ``nemesis`` replaces its faults and its schedule."""
+    """Return the spec of the bug's command. ``nemesis`` replaces its faults and its schedule."""
     schedule: tuple[ScheduledFault, ...] = ()
     if bug.schedule and nemesis is None:
         schedule = tuple(SCHEDULES[bug.schedule])
@@ -96,13 +97,13 @@ def finding_spec(
 
 
 def with_one_client(spec: TestSpec) -> TestSpec:
-    """The same with one worker, which leaves no locks, and whose locks have a long TTL."""
+    """Change a spec to use one worker, which never abandons locks and gives them a long TTL."""
     options = {"commit-path": "2pc", "lock-ttl-ms": 3000, "answered-share": 0.5}
     return msgspec.structs.replace(spec, concurrency=1, options={**spec.options, **options})
 
 
 def run_spec(spec: TestSpec, bug: str) -> FindingRun:
-    """Run ``spec`` without files, and judge it."""
+    """Run ``spec`` without writing files, and check its history."""
     test = resolve(spec, CATALOG)
     history = record_run(test).history()
     result = evaluate_run(catalogs.parts_of(test.spec, CATALOG), history)
@@ -114,7 +115,7 @@ def run_spec(spec: TestSpec, bug: str) -> FindingRun:
 
 @pytest.fixture
 def hunt() -> Hunt:
-    """Run a bug's command, its control, or a run that must stay quiet."""
+    """Run a bug's command, its control, or a variant that must not trigger the bug."""
 
     def run(
         bug: str,
@@ -131,18 +132,18 @@ def hunt() -> Hunt:
 
 
 @pytest.fixture
-def as_clients_see(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Disable the invariants of nodes, which detect most bugs before a client can."""
+def without_node_invariants(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Disable node invariants, which detect most bugs before a client can."""
     monkeypatch.setattr(Visits, "violate", lambda visits, violation: None)
 
 
 @pytest.fixture
 def trial() -> Callable[[TestSpec, str], FindingRun]:
-    """``run_spec``: run any spec without files, and judge it; ``probe`` counts for the given bug."""
+    """Provide ``run_spec``, which runs and checks any spec and counts the given bug's probe."""
     return run_spec
 
 
 @pytest.fixture
 def finding() -> Callable[..., TestSpec]:
-    """``finding_spec``: the spec of a bug's command."""
+    """Provide ``finding_spec``, which returns the spec of a bug's command."""
     return finding_spec

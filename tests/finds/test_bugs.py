@@ -1,6 +1,7 @@
-"""Each seeded bug is found by its command; runs without the bug, or without what reveals it, are valid.
+"""Each seeded bug is found by its command, and runs without the bug or its trigger are valid.
 
-``make test`` tries some, ``make deep`` all, and counts how many seeds find each: ``Bug.share``.
+``make test`` covers some of the bugs. ``make deep`` covers all of them, and counts how many seeds
+find each one (see ``Bug.share``).
 """
 
 from __future__ import annotations
@@ -22,18 +23,18 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.bugs import BUGS
 
 Hunt = Callable[..., Any]
-"""The fixture ``hunt``."""
+"""The type of the ``hunt`` fixture."""
 
 SEEDS = range(1, 21)
 DIRECTED = {name for name, bug in BUGS.items() if bug.schedule}
 LONG = {"gc-before-resolve", "truncate-on-match"}
-"""Always tried by tests/cluster/client/test_gc.py, tests/cluster/raft/test_bugs.py."""
+"""Slow bugs, already covered by tests/cluster/client/test_gc.py and tests/cluster/raft/test_bugs.py."""
 ALWAYS = {"long-value-cut", "tells-later-ts"}
-"""Found even with a single client and without faults."""
+"""Bugs that are found even with a single client and no faults."""
 
 
 def each(*, quick: Collection[str]) -> pytest.MarkDecorator:
-    """All bugs; a run takes seconds, so those that are not ``quick`` are left to ``make deep``."""
+    """Parametrize over all bugs. Runs take seconds, so bugs not in ``quick`` are marked deep."""
     parameters = [
         pytest.param(bug, id=name, marks=[] if name in quick else [pytest.mark.deep])
         for name, bug in BUGS.items()
@@ -42,7 +43,7 @@ def each(*, quick: Collection[str]) -> pytest.MarkDecorator:
 
 
 @each(quick=BUGS)
-def test_the_printed_command_is_the_run_that_finds_it(
+def test_the_printed_command_matches_the_spec_that_finds_the_bug(
     bug: Bug, finding: Callable[..., TestSpec]
 ) -> None:
     words = bug_command(bug, seed=7).removeprefix("splitbrain ").split()
@@ -52,17 +53,17 @@ def test_the_printed_command_is_the_run_that_finds_it(
         resolve(finding(bug, 7), builtin()).spec,
     )
     changes: dict[str, Any] = {
-        "options": {**expected_spec.options, "check": "replicas"},  # as usual
+        "options": {**expected_spec.options, "check": "replicas"},  # the command's default
         "schedule": tuple(sorted(expected_spec.schedule, key=lambda fault: fault.time_ns)),
     }
     assert spec == msgspec.structs.replace(expected_spec, **changes)
 
 
 @each(quick={"append-no-fsync", "secondary-first", *DIRECTED} - LONG)
-def test_it_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
+def test_the_bug_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
     runs = (hunt(bug.name, seed) for seed in SEEDS)
     finding_run = next((run for run in runs if run.kinds & set(bug.anomalies)), None)
-    assert finding_run is not None, f"none of the seeds {SEEDS} shows its anomalies"
+    assert finding_run is not None, f"none of the seeds {SEEDS} produces the bug's anomalies"
     assert finding_run.verdict == "invalid"
     assert finding_run.probe > 0 or "node-crash" in finding_run.kinds
     control = hunt(bug.name, finding_run.spec.seed, with_bug=False)
@@ -73,7 +74,7 @@ def test_it_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
 @pytest.mark.parametrize(
     ("name", "seeds"),
     [
-        # A kill keeps written bytes, and loss of power does not.
+        # Unsynced data survives a kill, but not a power loss.
         ("append-no-fsync", range(1, 2)),
         *(
             pytest.param(name, range(1, 11), marks=pytest.mark.deep)
@@ -82,9 +83,11 @@ def test_it_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
         ),
     ],
 )
-@pytest.mark.usefixtures("as_clients_see")
-def test_it_is_quiet_without_what_reveals_it(name: str, seeds: range, hunt: Hunt) -> None:
-    """Without faults and with harmless ones; if contention reveals the bug, with a single client."""
+@pytest.mark.usefixtures("without_node_invariants")
+def test_the_run_is_valid_without_the_trigger_of_the_bug(
+    name: str, seeds: range, hunt: Hunt
+) -> None:
+    """Run with no faults and with harmless ones, or with one client if contention is the trigger."""
     bug = BUGS[name]
     by_fault = bool(bug.nemesis or bug.schedule)
     variants: list[dict[str, Any]] = [{"alone": True}]
@@ -98,22 +101,24 @@ def test_it_is_quiet_without_what_reveals_it(name: str, seeds: range, hunt: Hunt
 
 
 @each(quick=())
-def test_enough_seeds_find_it(bug: Bug, hunt: Hunt, capsys: pytest.CaptureFixture[str]) -> None:
-    """A schedule finds it with nearly all seeds: sometimes no request comes at the critical time."""
+def test_enough_seeds_find_the_bug(
+    bug: Bug, hunt: Hunt, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A fixed schedule can miss with a few seeds, if no request arrives at the critical time."""
     finding_runs = [one for seed in SEEDS if (one := hunt(bug.name, seed)).verdict == "invalid"]
     with capsys.disabled():
         print(
-            f"\n{bug.name}: found by {len(finding_runs)} of 20 seeds; its file says {bug.share}"
+            f"\n{bug.name}: found by {len(finding_runs)} of 20 seeds; Bug.share is {bug.share}"
         )
     assert len(finding_runs) >= (18 if bug.schedule else 3)
     for run in finding_runs:
-        # The invariants of nodes often show a bug before it does harm to a client.
+        # Node invariants often detect a bug before it affects a client.
         is_caught_early = NODE_INVARIANTS in run.result.checkers
         assert is_caught_early or run.kinds & set(bug.anomalies), (run.spec.seed, run.kinds)
     found_kinds = {kind for run in finding_runs for kind in run.kinds}
     if bug.schedule:
         found_kinds.discard("node-crash")
-    assert found_kinds & set(bug.anomalies), "clients saw nothing of it"
+    assert found_kinds & set(bug.anomalies), "no client observed the bug"
 
 
 @each(quick=())

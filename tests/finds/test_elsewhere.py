@@ -1,10 +1,10 @@
-"""Bugs that simulation finds are found on real nodes, too: by random faults and by recorded ones.
+"""Bugs found in simulation are also found on real nodes, with random and with recorded faults.
 
-``schedules/BUG.jsonl`` is the faults.jsonl of an invalid run in simulation, by the command that
-``splitbrain list bugs`` prints and seed 14.  It names the nodes that were cut off.
+``schedules/BUG.jsonl`` is the faults.jsonl of an invalid simulated run, recorded with seed 14 and
+the command that ``splitbrain list bugs`` prints. It names the nodes that were partitioned.
 
-Runs on real nodes are not repeatable, so each bug has several seeds, one of which must find it.
-Without the bug all runs are valid.
+Runs on real nodes are not deterministic, so each bug is tried with several seeds, and at least one
+must find it. All runs without the bug must be valid.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ BY_RANDOM_FAULTS: dict[str, dict[str, Any]] = {
         "options": {"op-timeout": 0.5, "read-share": 0.7},
     },
 }
-"""Bug -> further fields of the spec that finds it."""
+"""For each bug, the additional spec fields that find it."""
 
 Run = Callable[[int, bool], RunResult]
-"""Makes a run with a seed, with the bug or without it."""
+"""A function that runs a test, given a seed and whether to enable the bug."""
 
 
 def random_faults(bug: str, store: Path) -> Run:
@@ -68,7 +68,7 @@ def random_faults(bug: str, store: Path) -> Run:
 
 
 def replay(bug: str, substrate: str, store: Path, finding: Callable[..., TestSpec]) -> Run:
-    """The run that finds the bug, with recorded faults instead of random ones."""
+    """Return a function that runs the bug's command with recorded faults instead of random ones."""
     schedule = find_schedule(str(SCHEDULES / f"{bug}.jsonl"), Minitikv()).faults
 
     def run(seed: int, with_bug: bool) -> RunResult:
@@ -80,13 +80,13 @@ def replay(bug: str, substrate: str, store: Path, finding: Callable[..., TestSpe
 
 
 def find_bug(bug: str, run: Run) -> RunResult:
-    """Try seeds until one finds the bug; returns the valid run with that seed without the bug."""
+    """Try seeds until one finds the bug. Return the valid control run for that seed."""
     for seed in SEEDS:
         finished = run(seed, True)
         if finished.verdict == "invalid":
             break
     else:
-        pytest.fail(f"{bug}: none of the seeds {SEEDS} finds it")
+        pytest.fail(f"none of the seeds {SEEDS} finds {bug}")
     assert kinds(finished) & set(BUGS[bug].anomalies), finished.sentence
     control = run(seed, False)
     assert control.verdict == "valid", control.sentence
@@ -99,7 +99,7 @@ def kinds(finished: RunResult) -> set[str]:
 
 
 def missing_reason(substrate: str) -> str:
-    """Why partitions are not possible there on this machine; empty if they are."""
+    """Return why this machine cannot inject partitions on the substrate, or an empty string."""
     if substrate == "docker":
         from splitbrain.substrates.docker import image
 
@@ -124,14 +124,14 @@ def test_the_demo_finds_its_bug(tmp_path: Path) -> None:
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize("bug", BY_RANDOM_FAULTS)
-def test_by_random_faults_on_processes(bug: str, tmp_path: Path) -> None:
+def test_random_faults_find_the_bug_on_processes(bug: str, tmp_path: Path) -> None:
     find_bug(bug, random_faults(bug, tmp_path))
 
 
 @pytest.mark.parametrize(
     "bug", ["local-leader-read", pytest.param("ack-on-append", marks=pytest.mark.deep)]
 )
-def test_by_recorded_faults_and_other_seeds_of_the_simulation(
+def test_recorded_faults_find_the_bug_with_other_simulation_seeds(
     bug: str, tmp_path: Path, finding: Callable[..., TestSpec]
 ) -> None:
     control = find_bug(bug, replay(bug, "sim", tmp_path, finding))
@@ -151,7 +151,7 @@ def test_by_recorded_faults_and_other_seeds_of_the_simulation(
     ],
 )
 @pytest.mark.parametrize("bug", ["local-leader-read", "ack-on-append"])
-def test_by_recorded_faults_on_real_nodes(
+def test_recorded_faults_find_the_bug_on_real_nodes(
     bug: str, substrate: str, tmp_path: Path, finding: Callable[..., TestSpec]
 ) -> None:
     if why := missing_reason(substrate):

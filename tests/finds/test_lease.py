@@ -1,9 +1,9 @@
-"""Lease reads are linearizable within the documented bound on clock drift, and not beyond it.
+"""Lease reads are linearizable within the documented bound on clock drift, but not beyond it.
 
-A leader serves reads without its followers for ``lease`` after it has sent a heartbeat that a majority
-answers; these elect nobody for T - tick after they have received it.  So the leader's clock may be
-slower than theirs by a factor of (T - tick) / lease = 1.45, of which 1.1 is kept in reserve: 13.7 %
-each way.
+After sending a heartbeat that a majority acknowledges, a leader serves reads locally for the
+duration ``lease``. The followers do not elect another leader for T - tick after receiving that
+heartbeat. The leader's clock may therefore be slower than theirs by a factor of (T - tick) / lease
+= 1.45. With a safety factor of 1.1, this allows a drift of 13.7% in each direction.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ CATALOG = catalogs.builtin()
 BOUND = StoreConfig(node="n1", nodes=("n1",)).lease_drift_bound
 
 Trial = Callable[[TestSpec, str], Any]
-"""The fixture ``trial``."""
+"""The type of the ``trial`` fixture."""
 
 
 def with_seeds(usual: int, deep: int) -> pytest.MarkDecorator:
-    """Parametrize with seeds from 1: the first ``usual`` always, all ``deep`` by ``make deep``."""
+    """Parametrize over seeds 1 to ``deep``. Seeds after the first ``usual`` are marked deep."""
     numbers = [
         pytest.param(seed, marks=[] if seed <= usual else [pytest.mark.deep])
         for seed in range(1, deep + 1)
@@ -37,8 +37,8 @@ def with_seeds(usual: int, deep: int) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("seed", numbers)
 
 
-def cut_off(seed: int, *, slow: float, fast: float, lease: bool = True) -> TestSpec:
-    """A leader with a slow clock is cut off from followers with fast clocks."""
+def partitioned_leader(seed: int, *, slow: float, fast: float, lease: bool = True) -> TestSpec:
+    """Return a spec that partitions a leader with a slow clock from followers with fast clocks."""
     rates = {("n1",): slow, ("n2", "n3"): fast}
     schedule = [
         msgspec.structs.replace(fault, parameters={"rate": rates[tuple(fault.targets)]})
@@ -64,21 +64,21 @@ def cut_off(seed: int, *, slow: float, fast: float, lease: bool = True) -> TestS
     )
 
 
-def test_the_bound_is_the_factor_of_both_times_less_a_tenth() -> None:
+def test_the_drift_bound_includes_a_safety_margin_of_ten_percent() -> None:
     tick = 1 / 30
     factor = (1 + BOUND) / (1 - BOUND)
     assert factor * 1.1 == pytest.approx((1 - tick) / (2 / 3))
 
 
 @with_seeds(1, 20)
-def test_clocks_at_the_bound_never_make_a_lease_read_stale(seed: int, trial: Trial) -> None:
-    run = trial(cut_off(seed, slow=-BOUND, fast=BOUND), "")
+def test_drift_at_the_bound_causes_no_stale_reads(seed: int, trial: Trial) -> None:
+    run = trial(partitioned_leader(seed, slow=-BOUND, fast=BOUND), "")
     assert run.verdict == "valid", run.result.summary
 
 
 @with_seeds(1, 10)
-def test_clocks_beyond_the_bound_do(seed: int, trial: Trial) -> None:
-    spec = cut_off(seed, slow=-0.6, fast=0.2)
+def test_drift_beyond_the_bound_causes_stale_reads(seed: int, trial: Trial) -> None:
+    spec = partitioned_leader(seed, slow=-0.6, fast=0.2)
     assert resolve(spec, CATALOG).outside == {Fault.CLOCK_DRIFT}
     run = trial(spec, "")
     assert run.verdict == "invalid"
@@ -86,15 +86,17 @@ def test_clocks_beyond_the_bound_do(seed: int, trial: Trial) -> None:
 
 
 @with_seeds(0, 10)
-def test_without_leases_no_clock_does(seed: int, trial: Trial) -> None:
-    run = trial(cut_off(seed, slow=-0.6, fast=0.2, lease=False), "")
+def test_drift_is_harmless_without_leases(seed: int, trial: Trial) -> None:
+    run = trial(partitioned_leader(seed, slow=-0.6, fast=0.2, lease=False), "")
     assert run.verdict == "valid", run.result.summary
 
 
 @pytest.mark.parametrize("workload", ["register", pytest.param("bank", marks=pytest.mark.deep)])
 @with_seeds(1, 20)
-def test_lease_reads_are_right_under_all_faults(workload: str, seed: int, trial: Trial) -> None:
-    """Partitions, losses of power, pauses, and clocks that drift as far as the bound allows."""
+def test_lease_reads_are_linearizable_under_all_faults(
+    workload: str, seed: int, trial: Trial
+) -> None:
+    """The faults include partitions, power losses, pauses, and the maximum allowed clock drift."""
     plain = TestSpec(
         workload=workload,
         substrate="sim",
@@ -108,7 +110,7 @@ def test_lease_reads_are_right_under_all_faults(workload: str, seed: int, trial:
     assert run.verdict == "valid", run.result.summary
 
 
-def test_a_larger_drift_that_is_asked_for_is_told_to_be_outside() -> None:
+def test_drift_beyond_the_bound_is_reported_as_outside_the_fault_model() -> None:
     spec = TestSpec(workload="register", substrate="sim", nemesis=("clock",))
     for drift, outside in ((0.1, set()), (0.5, {Fault.CLOCK_DRIFT})):
         drifting_spec = msgspec.structs.replace(spec, options={"drift": drift})

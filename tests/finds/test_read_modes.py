@@ -1,4 +1,4 @@
-"""Each read mode has its own consistency, and no stronger one, under the same partitions."""
+"""Under the same partitions, each read mode provides its guarantee but no stronger one."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from splitbrain.runner.resolve import inside_model
 
 CATALOG = catalogs.builtin()
 Trial = Callable[[TestSpec, str], Any]
-"""The fixture ``trial``."""
+"""The type of the ``trial`` fixture."""
 
 MODES = [
     ({"read-from": "follower"}, "valid"),
@@ -27,7 +27,9 @@ def spec_of(workload: str, seed: int, options: dict[str, Any], **fields: Any) ->
 
 
 @pytest.mark.parametrize(("options", "verdict"), MODES, ids=str)
-def test_raw_reads(trial: Trial, options: dict[str, Any], verdict: str) -> None:
+def test_raw_reads_have_the_guarantee_of_their_mode(
+    trial: Trial, options: dict[str, Any], verdict: str
+) -> None:
     spec = spec_of("register", 5, options, nemesis=("partition",), time_limit_s=20.0)
     run = trial(spec, "")
     assert run.verdict == verdict, run.result.summary
@@ -38,7 +40,7 @@ def test_raw_reads(trial: Trial, options: dict[str, Any], verdict: str) -> None:
         assert convergence["compared"] == convergence["keys"] > 5
 
 
-def test_stale_reads_under_partitions(trial: Trial) -> None:
+def test_stale_reads_are_valid_under_partitions(trial: Trial) -> None:
     options = {"read-from": "stale"}
     spec = spec_of("versioned", 2, options, nemesis=("partition",), time_limit_s=15.0)
     run = trial(spec, "")
@@ -48,7 +50,7 @@ def test_stale_reads_under_partitions(trial: Trial) -> None:
     assert set(stats["nodes"]) == set(spec.nodes)
 
 
-def test_what_moves_on_seldom_is_beyond_the_bound(trial: Trial) -> None:
+def test_infrequent_safe_timestamp_updates_exceed_the_staleness_bound(trial: Trial) -> None:
     options = {"read-from": "stale", "safe-ts-s": 15, "staleness-bound": 2}
     run = trial(spec_of("snapshot-reads", 1, options, time_limit_s=10.0), "")
     assert run.verdict == "invalid", run.result.summary
@@ -58,7 +60,9 @@ def test_what_moves_on_seldom_is_beyond_the_bound(trial: Trial) -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(1, 21))
 @pytest.mark.parametrize("workload", ["snapshot-reads", "versioned"])
-def test_stale_reads_under_all_faults(trial: Trial, workload: str, seed: int) -> None:
+def test_stale_reads_are_never_invalid_under_all_faults(
+    trial: Trial, workload: str, seed: int
+) -> None:
     spec = spec_of(workload, seed, {"read-from": "stale"})
     faults = inside_model(spec, CATALOG)
     run = trial(spec_of(workload, seed, {"read-from": "stale"}, nemesis=faults), "")

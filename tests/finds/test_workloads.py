@@ -1,7 +1,10 @@
-"""set, unique-ids, kv and weaker consistency: valid on the correct cluster, invalid with seeded bugs.
+"""Tests of the set, unique-ids and kv workloads, and of weaker consistency guarantees.
 
-Elements are added by compare-and-swap, which a leader decides when it applies the entry.  So a bug that
-acknowledges too early (ack-on-append) is visible only in plain writes: in kv, and not in set.
+Each is valid on the correct cluster and invalid with seeded bugs.
+
+Set elements are added by compare-and-swap, whose result the leader determines only when it applies
+the entry. Early acknowledgment (ack-on-append) therefore affects only plain writes, and is visible
+in kv but not in set.
 """
 
 from __future__ import annotations
@@ -19,11 +22,11 @@ from splitbrain.systems.minitikv.bugs import BUGS
 
 CATALOG = catalogs.builtin()
 Trial = Callable[[TestSpec, str], Any]
-"""The fixture ``trial``."""
+"""The type of the ``trial`` fixture."""
 
 
 def spec_of(workload: str, seed: int, bug: str = "", **changes: Any) -> TestSpec:
-    """A spec with the bug's own faults and options, or with all faults."""
+    """Return a spec with the bug's faults and options, or with all faults if there is no bug."""
     fields: dict[str, Any] = {"workload": workload, "substrate": "sim", "seed": seed}
     if bug:
         seeded_bug = BUGS[bug]
@@ -80,32 +83,32 @@ def test_a_bug_is_found_and_its_control_is_valid(
 
 
 WEAKER = {"promise": "bounded-staleness"}
-"""Such runs end with reads of all keys by all clients."""
+"""With this guarantee, every client reads every key at the end of the run."""
 
 
-def test_a_linearizable_cluster_keeps_weaker_promises(trial: Trial) -> None:
+def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> None:
     run = trial(spec_of("register", 3, options=WEAKER, time_limit_s=40.0), "")
     for promise in ("bounded-staleness", "eventual"):
-        rejudged = run.rejudge(promise=promise)
-        assert rejudged.verdict == "valid", rejudged.result.summary
-        assert rejudged.result.checkers["staleness"].stats["stale"] == 0
-        convergence = rejudged.result.checkers["convergence"].stats
+        rechecked = run.recheck(promise=promise)
+        assert rechecked.verdict == "valid", rechecked.result.summary
+        assert rechecked.result.checkers["staleness"].stats["stale"] == 0
+        convergence = rechecked.result.checkers["convergence"].stats
         assert convergence["compared"] == convergence["keys"] > 5
-        assert rejudged.result.stats["lost"] == 0
+        assert rechecked.result.stats["lost"] == 0
 
 
 @pytest.mark.parametrize(
     ("bug", "seed", "stale_s"),
     [("local-leader-read", 2, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],
 )
-@pytest.mark.usefixtures("as_clients_see")
-def test_stale_reads_are_judged_by_the_bound(
+@pytest.mark.usefixtures("without_node_invariants")
+def test_stale_reads_are_checked_against_the_bound(
     bug: str, seed: int, stale_s: tuple[float, float], trial: Trial
 ) -> None:
-    """The reads are staler than the first bound, and not staler than the second."""
+    """The staleness of the reads exceeds the first bound, but not the second."""
     run = trial(spec_of("register", seed, bug, options=WEAKER, time_limit_s=30.0), bug)
     for bound_s, kinds in zip(stale_s, ({"stale-beyond-bound"}, set()), strict=True):
-        rejudged = run.rejudge(**{"staleness-bound": bound_s})
-        assert rejudged.verdict == ("invalid" if kinds else "valid"), rejudged.result.summary
-        assert rejudged.kinds == kinds
-        assert rejudged.result.checkers["staleness"].stats["stale"] > 0
+        rechecked = run.recheck(**{"staleness-bound": bound_s})
+        assert rechecked.verdict == ("invalid" if kinds else "valid"), rechecked.result.summary
+        assert rechecked.kinds == kinds
+        assert rechecked.result.checkers["staleness"].stats["stale"] > 0

@@ -1,11 +1,13 @@
-"""Makes runs in simulation in a separate process, and prints a line of JSON for each.
+"""Run simulated tests in a separate process, and print one line of JSON per run.
 
-    python campaign.py '{"store": "/tmp/x", "megabytes": 17, "workload": "register", "seeds": [1, 2]}'
+    python campaign.py '{"store": "/tmp/x", "megabytes": 17, "workload": "register", "seeds": [1,
+        2]}'
 
-Each run is made like ``splitbrain run`` does: spec, run directory, verdict by its files, report.  The
-line has its results and the SHA-256 of the three files that must be the same in each repetition.
+Each run follows the same steps as ``splitbrain run``: it builds a spec, writes a run directory,
+checks the files and writes a report. The output line contains the results, and the SHA-256 hashes
+of the three files that must be identical whenever the run is repeated.
 
-As a module it starts such processes, and compares the results of two of them.
+When imported, this module provides functions that start such processes and compare their results.
 """
 
 from __future__ import annotations
@@ -25,12 +27,12 @@ ELECTING = ("pre_candidate", "candidate", "leader")
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """The runs of one process.
+    """The runs that one process performs.
 
     Attributes:
-        megabytes: of small objects, which are made before splitbrain is imported, and half of which are
-            freed again: so no two processes have the same heap.
-        nemesis: package names; ``("all",)`` as in ``--nemesis all``.
+        megabytes: the total size of the small objects to allocate before importing splitbrain. Half
+            of them are then freed, which gives each process a different heap layout.
+        nemesis: the names of fault packages. ``("all",)`` means ``--nemesis all``.
     """
 
     store: str
@@ -49,15 +51,16 @@ class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
     """The results of one run.
 
     Attributes:
-        healed: how many operations succeeded that were invoked after the last fault.
-        hashes: file name -> SHA-256.
-        elected: the times in ns of won elections.
-        disturbed: (node, kind, time_ns) of each step towards a further election after the first.
+        healed: the number of successful operations invoked after the last fault.
+        hashes: the SHA-256 hash of each file, by name.
+        elected: the times at which elections were won, in ns.
+        disturbed: the (node, kind, time_ns) of each election event after the first election.
     """
 
     workload: str
     seed: int
     verdict: str
+    reason: str | None
     summary: str
     succeeded: int
     healed: int
@@ -79,7 +82,7 @@ def start(request: Request, hash_seed: str) -> subprocess.Popen[str]:
 
 
 def wait_for(process: subprocess.Popen[str], timeout_s: float = 3000) -> dict[int, RunSummary]:
-    """Wait for the end of a process; returns its results by seed."""
+    """Wait for a process to exit, and return its results by seed."""
     try:
         out, err = process.communicate(timeout=timeout_s)
     finally:
@@ -90,10 +93,10 @@ def wait_for(process: subprocess.Popen[str], timeout_s: float = 3000) -> dict[in
 
 
 def run_twice(request: Request) -> tuple[dict[int, RunSummary], dict[int, RunSummary]]:
-    """Make the same runs in two processes that differ as much as possible.
+    """Perform the same runs in two processes that differ as much as possible.
 
-    The second process has another hash seed and heap, and uses the seeds in the opposite order: a run
-    must not depend on what earlier runs have left in the process.
+    The second process has a different hash seed and heap layout. It also runs the seeds in reverse
+    order, because a run must not depend on state left by earlier runs.
     """
     first = wait_for(start(request, "1"))
     second_request = msgspec.structs.replace(
@@ -106,7 +109,7 @@ def run_twice(request: Request) -> tuple[dict[int, RunSummary], dict[int, RunSum
 
 
 def differences(first: dict[int, RunSummary], second: dict[int, RunSummary]) -> list[str]:
-    """The files that differ, by seed."""
+    """List the files that differ, for each seed."""
     assert sorted(first) == sorted(second)
     return [
         f"seed {seed}: {name} differs"
@@ -117,9 +120,10 @@ def differences(first: dict[int, RunSummary], second: dict[int, RunSummary]) -> 
 
 
 def check(request: Request) -> None:
-    """Check that no run is invalid; a few may be unknown, as faults may leave too much unanswered.
+    """Assert that no run is invalid. A few may be unknown, if faults caused too many failed requests.
 
-    Slow stores (50 ms to apply) commit only some 250 pessimistic transactions a minute.
+    The minimum number of successes is low because slow stores (50 ms to apply an entry) commit only
+    about 250 pessimistic transactions per minute.
     """
     runs = wait_for(start(request, "7"))
     assert sorted(runs) == sorted(request.seeds)
@@ -127,16 +131,15 @@ def check(request: Request) -> None:
         (run.seed, run.summary) for run in runs.values() if run.verdict == "invalid"
     ]
     assert invalid_runs == []
-    unknown_summaries = [run.summary for run in runs.values() if run.verdict == "unknown"]
-    assert all(text.startswith(("refused:", "no effect:")) for text in unknown_summaries), (
-        unknown_summaries
-    )
-    assert len(unknown_summaries) * 5 <= len(runs)
+    unknown_runs = [run for run in runs.values() if run.verdict == "unknown"]
+    for run in unknown_runs:
+        assert run.reason in ("refused", "no-effect"), run.summary
+    assert len(unknown_runs) * 5 <= len(runs)
     assert all(run.succeeded > 200 and run.healed > 0 for run in runs.values())
 
 
 def _ballast(megabytes: int) -> list[Any]:
-    """Small objects, every second of which is freed again."""
+    """Allocate small objects, and free every other one."""
     objects: list[Any] = [[str(number)] for number in range(megabytes * 8_000)]
     for number in range(0, len(objects), 2):
         objects[number] = None
@@ -181,6 +184,7 @@ def _run(spec: Any, catalog: Any, store: Path) -> RunSummary:
         workload=spec.workload,
         seed=spec.seed,
         verdict=finished.verdict,
+        reason=finished.reason,
         summary=finished.sentence,
         succeeded=sum(1 for op in run.history if op.type == "ok"),
         healed=_successes_after_faults(run.history, run.faults),
@@ -192,7 +196,7 @@ def _run(spec: Any, catalog: Any, store: Path) -> RunSummary:
 
 
 def _successes_after_faults(history: Sequence[Any], faults: Sequence[Any]) -> int:
-    """How many operations succeeded that were invoked after the end of the last fault."""
+    """Count the successful operations that were invoked after the last fault ended."""
     last_fault_ns = max((fault.time_ns for fault in faults), default=0)
     invoked_ns: dict[Any, int] = {}
     succeeded = 0
@@ -207,7 +211,7 @@ def _successes_after_faults(history: Sequence[Any], faults: Sequence[Any]) -> in
 def _further_elections(
     events: Sequence[Any], elected: Sequence[int]
 ) -> Sequence[tuple[str, str, int]]:
-    """Steps towards an election after the first won one."""
+    """Return the election events that follow the first successful election."""
     if not elected:
         return ()
     return [

@@ -1,6 +1,6 @@
-"""The correct cluster under all faults, with many seeds: valid, never vacuous, each run repeatable.
+"""Runs of the correct cluster under all faults are valid, non-vacuous and reproducible.
 
-``make test`` runs one of the two hundred, ``make deep`` all of them.
+``make test`` performs one of the 200 runs, and ``make deep`` performs all of them.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from campaign import Request, RunSummary, differences, run_twice, start, wait_for
 
-pytestmark = pytest.mark.timeout(1200)  # minutes of simulation; a busy machine needs its time
+pytestmark = pytest.mark.timeout(1200)  # the simulations take minutes on a busy machine
 
 WORKLOADS = ("register", "cas-register")
-SHARES = [tuple(range(first, first + 5)) for first in range(1, 101, 5)]
-"""A hundred seeds, five for each test."""
+SEED_BATCHES = [tuple(range(first, first + 5)) for first in range(1, 101, 5)]
+"""100 seeds, in batches of five per test."""
 
 
 def make_request(tmp_path: Path, seeds: tuple[int, ...], **changes: Any) -> Request:
@@ -24,15 +24,15 @@ def make_request(tmp_path: Path, seeds: tuple[int, ...], **changes: Any) -> Requ
 
 
 def check_faulty(runs: Iterable[RunSummary], min_succeeded: int) -> None:
-    """Valid, and not vacuous: most of the 100 requests per second are answered under faults."""
+    """Assert that each run is valid, had faults, and completed enough operations to be meaningful."""
     for run in runs:
         assert run.verdict == "valid", run.summary
         assert run.succeeded > min_succeeded, run.summary
         assert run.faults >= 4, run.summary
 
 
-def test_all_faults(tmp_path: Path) -> None:
-    """There are further elections, which the runs without faults below do not have."""
+def test_a_run_with_all_faults_is_valid(tmp_path: Path) -> None:
+    """The faults cause additional elections, unlike in the fault-free runs below."""
     (run,) = wait_for(start(make_request(tmp_path, (1,), time_limit_s=45), "7")).values()
     check_faulty([run], 1000)
     assert len(run.elected) > 1
@@ -40,9 +40,9 @@ def test_all_faults(tmp_path: Path) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seeds", SHARES, ids=str)
+@pytest.mark.parametrize("seeds", SEED_BATCHES, ids=str)
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_all_faults_by_every_seed(
+def test_runs_with_all_faults_are_valid_and_reproducible(
     tmp_path: Path, workload: str, seeds: tuple[int, ...]
 ) -> None:
     request = make_request(tmp_path, seeds, workload=workload, megabytes=seeds[0] % 64 + 1)
@@ -60,13 +60,13 @@ def check_quiet(tmp_path: Path, seeds: tuple[int, ...], time_limit_s: float) -> 
         assert run.disturbed == (), run.seed
 
 
-def test_without_faults_nobody_stands_for_election_again(tmp_path: Path) -> None:
+def test_there_is_only_one_election_without_faults(tmp_path: Path) -> None:
     check_quiet(tmp_path, (1, 2), 15)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("decade", range(10))
-def test_without_faults_nobody_stands_for_election_again_by_every_seed(
+def test_there_is_only_one_election_without_faults_for_many_seeds(
     tmp_path: Path, decade: int
 ) -> None:
     check_quiet(tmp_path, tuple(range(10 * decade + 1, 10 * decade + 11)), 60)

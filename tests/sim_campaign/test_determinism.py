@@ -1,4 +1,4 @@
-"""A run in simulation depends only on its spec: it has the same bytes in any process, on any heap."""
+"""A simulated run depends only on its spec, and writes identical files in any process."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import campaign
 import pytest
 from campaign import Request, RunSummary, differences, run_twice
 
-SINFUL = str(Path(__file__).parent / "sinful.py")
+PLUGIN = str(Path(__file__).parent / "nondeterministic.py")
 
 PROGRAM = """
 import sys
@@ -23,8 +23,8 @@ main(sys.argv[1:])
 COMMAND = "run append --on sim --nemesis all --time-limit 8 --seed 2 --option txn-mode=both"
 
 
-def by_command(store: Path, objects: int, hash_seed: str) -> dict[str, str]:
-    """``splitbrain run``, as a user types it."""
+def run_command(store: Path, objects: int, hash_seed: str) -> dict[str, str]:
+    """Run ``splitbrain run`` from the command line, and return the hashes of its files."""
     completed = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(objects), *COMMAND.split(), "--store", str(store)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
@@ -40,8 +40,8 @@ def by_command(store: Path, objects: int, hash_seed: str) -> dict[str, str]:
 
 
 def test_the_command_repeats_a_run_byte_for_byte(tmp_path: Path) -> None:
-    first = by_command(tmp_path / "a", 8_000, "0")
-    assert by_command(tmp_path / "b", 8_000 * 64, "random") == first
+    first = run_command(tmp_path / "a", 8_000, "0")
+    assert run_command(tmp_path / "b", 8_000 * 64, "random") == first
     assert all((tmp_path / "a" / "latest" / name).stat().st_size for name in campaign.FILES)
 
 
@@ -55,25 +55,25 @@ def run_plugin_twice(
             seeds=(1, 2),
             nemesis=("partition",),
             time_limit_s=4,
-            load=(SINFUL,),
+            load=(PLUGIN,),
         )
     )
 
 
 @pytest.mark.parametrize(
-    "sin",
+    "workload",
     [
         "by-id",
         *(pytest.param(one, marks=pytest.mark.deep) for one in ("by-set-order", "by-clock")),
     ],
 )
-def test_the_comparison_sees_a_plug_in_that_breaks_determinism(
-    tmp_path: Path, sin: str
+def test_the_comparison_detects_a_nondeterministic_plugin(
+    tmp_path: Path, workload: str
 ) -> None:
-    assert differences(*run_plugin_twice(tmp_path, sin))
+    assert differences(*run_plugin_twice(tmp_path, workload))
 
 
-def test_the_same_plug_in_without_the_sin_differs_by_seed_alone(tmp_path: Path) -> None:
-    first, second = run_plugin_twice(tmp_path, "innocent")
+def test_runs_of_a_deterministic_plugin_depend_only_on_the_seed(tmp_path: Path) -> None:
+    first, second = run_plugin_twice(tmp_path, "deterministic")
     assert differences(first, second) == []
     assert all(first[1].hashes[name] != first[2].hashes[name] for name in campaign.FILES)

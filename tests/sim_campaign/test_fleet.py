@@ -1,6 +1,7 @@
-"""The placement driver on nodes of its own, stores that are added and removed: valid, equal replicas.
+"""Tests with a separate placement driver, and with stores that are added and removed.
 
-``make test`` runs one seed, ``make deep`` ten of each.
+Runs must be valid, and replicas must be equal. ``make test`` runs one seed, and ``make deep`` runs
+five for each case.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ BOTH_ROLES = {
     "targets": "leader,store,stores,pd-leader,pd,pds,one,minority",
     "shapes": "isolate-pds,isolate-pd-leader,isolate-leader,random-halves,majorities-ring",
 }
-COMING_AND_GOING = {
+MEMBERSHIP_OPTIONS = {
     "pd": "apart",
     "spares": 2,
     "replicas": 3,
@@ -41,20 +42,24 @@ def apart(
     )
 
 
-def test_all_faults_on_both_roles(tmp_path: Path) -> None:
+def test_valid_under_faults_on_stores_and_placement_driver(tmp_path: Path) -> None:
     check(apart(tmp_path, "monotonic", (2,), 40))
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", ["monotonic", "bank", "wr"])
-def test_all_faults_on_both_roles_by_many_seeds(tmp_path: Path, workload: str) -> None:
+def test_valid_under_faults_on_stores_and_placement_driver_for_many_seeds(
+    tmp_path: Path, workload: str
+) -> None:
     check(apart(tmp_path, workload, tuple(range(1, 6)), 60))
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("more", [(), ("partition", "kill", "pause")], ids=str)
 @pytest.mark.parametrize("workload", ["append", "bank"])
-def test_stores_come_and_go(tmp_path: Path, workload: str, more: tuple[str, ...]) -> None:
+def test_valid_while_stores_are_added_and_removed(
+    tmp_path: Path, workload: str, more: tuple[str, ...]
+) -> None:
     check(
         Request(
             store=str(tmp_path / "runs"),
@@ -63,6 +68,6 @@ def test_stores_come_and_go(tmp_path: Path, workload: str, more: tuple[str, ...]
             time_limit_s=60,
             nemesis=(*FAULTS, *more),
             nodes=("n1", "n2", "n3", "n4", "n5", "n6", *MEMBERS),
-            options=dict(COMING_AND_GOING),
+            options=dict(MEMBERSHIP_OPTIONS),
         )
     )

@@ -1,6 +1,6 @@
-"""Raw workloads on many regions that split, merge and move: linearizable, with equal replicas.
+"""Raw workloads stay linearizable, and replicas stay equal, while regions split, merge and move.
 
-``make test`` has a short run of them in ``tests/cluster/store/test_under_faults.py``.
+``make test`` includes a short version, in ``tests/cluster/store/test_under_faults.py``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from campaign import Request, check, start, wait_for
 pytestmark = [pytest.mark.deep, pytest.mark.timeout(1800)]
 
 REGIONS = {"pd": "beside", "replicas": 3, "split-keys": 10, "check": "replicas"}
-"""Growing regions are split, too, and there are more stores than replicas."""
+"""Regions also split as they grow, and there are more stores than replicas."""
 RESHAPING = ("split", "merge", "move-peer", "transfer")
 
 
@@ -37,20 +37,22 @@ def test_a_write_in_the_wrong_region_is_found(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("workload", ["register", "cas-register", "kv", "set", "unique-ids"])
-def test_while_regions_change_by_many_seeds(tmp_path: Path, workload: str) -> None:
+def test_valid_while_regions_change(tmp_path: Path, workload: str) -> None:
     check(make_request(tmp_path, workload, tuple(range(1, 6))))
 
 
 @pytest.mark.parametrize("workload", ["register", "cas-register"])
-def test_leases_while_regions_change_hands(tmp_path: Path, workload: str) -> None:
-    """Reads involve only the leader, and the region may have another one a moment later."""
+def test_lease_reads_are_valid_while_region_leaders_change(
+    tmp_path: Path, workload: str
+) -> None:
+    """Lease reads involve only the leader, which can change at any time."""
     faults = (*RESHAPING, "shuffle-leaders", "pause", "partition", "clock")
     options = {**REGIONS, "lease-reads": True, "slow-apply-ms": 50}
     seeds = tuple(range(1, 6))
     check(make_request(tmp_path, workload, seeds, nemesis=faults, options=options))
 
 
-def test_while_stores_and_the_driver_come_and_go(tmp_path: Path) -> None:
+def test_valid_while_stores_and_the_placement_driver_leader_change(tmp_path: Path) -> None:
     members = ("pd1", "pd2", "pd3")
     check(
         make_request(

@@ -1,6 +1,6 @@
-"""Transactions on the correct cluster under all faults, with many seeds: valid.
+"""Transactions on the correct cluster are valid under all faults, for many seeds.
 
-``make test`` runs one of the two hundred, ``make deep`` all of them.
+``make test`` performs one of the 200 runs, and ``make deep`` performs all of them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ MODES = (
 
 
 GARBAGE = {"gc-life-s": 3, "check": "replicas"}
-"""Old versions are collected during the run."""
+"""Options that garbage-collect old versions during the run."""
 
 
 def check(
@@ -47,40 +47,44 @@ def check(
     )
 
 
-def test_transactions_under_all_faults(tmp_path: Path) -> None:
+def test_transactions_are_valid_under_all_faults(tmp_path: Path) -> None:
     check(tmp_path, "bank", (3,), {}, time_limit_s=45.0)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("tens", range(4))
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_two_hundred_seeds(tmp_path: Path, workload: str, tens: int) -> None:
+def test_main_workloads_are_valid_for_many_seeds(
+    tmp_path: Path, workload: str, tens: int
+) -> None:
     check(tmp_path, workload, tuple(range(10 * tens + 1, 10 * tens + 11)), {})
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", OTHERS)
-def test_the_other_workloads(tmp_path: Path, workload: str) -> None:
+def test_other_workloads_are_valid(tmp_path: Path, workload: str) -> None:
     check(tmp_path, workload, tuple(range(1, 7)), {})
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("options", MODES, ids=str)
 @pytest.mark.parametrize("workload", ["append", "bank", "txn-kv"])
-def test_other_kinds_of_transactions(tmp_path: Path, workload: str, options: dict) -> None:
+def test_other_transaction_modes_are_valid(
+    tmp_path: Path, workload: str, options: dict
+) -> None:
     check(tmp_path, workload, tuple(range(41, 47)), options)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", ["versioned", "append", "bank", "txn-kv", "txn-set"])
-def test_while_garbage_is_collected(tmp_path: Path, workload: str) -> None:
+def test_valid_during_garbage_collection(tmp_path: Path, workload: str) -> None:
     check(tmp_path, workload, tuple(range(61, 66)), GARBAGE)
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("path", ["parallel", "group"])
 @pytest.mark.parametrize("workload", ["write-skew", "txn-kv"])
-def test_serializable_ones_see_neither_skew_nor_phantoms(
+def test_serializable_transactions_have_no_write_skew_or_phantoms(
     tmp_path: Path, workload: str, path: str
 ) -> None:
     options = {"isolation": "serializable", "commit-path": path}
@@ -99,8 +103,8 @@ def test_serializable_ones_see_neither_skew_nor_phantoms(
     ids=str,
 )
 @pytest.mark.parametrize("workload", ["append", "bank", "versioned"])
-def test_while_regions_merge(tmp_path: Path, workload: str, options: dict) -> None:
-    """The cluster is balanced at the same time: there are more stores than replicas."""
+def test_valid_while_regions_merge(tmp_path: Path, workload: str, options: dict) -> None:
+    """There are more stores than replicas, so the cluster also rebalances during the run."""
     faults = ("split", "merge", "partition", "kill")
     check(tmp_path, workload, tuple(range(1, 5)), {"replicas": 3, **options}, *faults)
 
@@ -114,9 +118,11 @@ def test_while_regions_merge(tmp_path: Path, workload: str, options: dict) -> No
     ],
 )
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_faults_of_the_system_beside_others(tmp_path: Path, workload: str, faults: str) -> None:
+def test_valid_when_system_specific_and_generic_faults_are_combined(
+    tmp_path: Path, workload: str, faults: str
+) -> None:
     options = {"replicas": 3, "pd": "beside"}
     names = faults.split(",")
-    if workload == "register":  # raw keys: no client is between two steps of a transaction
+    if workload == "register":  # client faults interrupt transactions, and raw keys have none
         names = [name for name in names if not name.startswith("client-")]
     check(tmp_path, workload, tuple(range(1, 6)), options, *names)

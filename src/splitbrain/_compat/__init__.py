@@ -1,16 +1,17 @@
-"""Keeps the names of earlier releases working.  This package is loaded only on demand.
+"""Backward compatibility for names from earlier releases. This package is loaded only on demand.
 
-Current code loads an adapter from here when a plugin uses an old form of fault or an old attribute of
-``TestSpec``.  ``splitbrain/__init__.py`` loads it when a program requests a module or an attribute that
-does not exist.  Four tables, with module names relative to ``splitbrain``, decide the result:
+Current code imports an adapter from this package when a plugin defines a fault in an old form or
+uses an old attribute of ``TestSpec``. ``splitbrain/__init__.py`` imports the package when a program
+requests a module or an attribute that does not exist. Four tables resolve such requests. Their
+module names are relative to ``splitbrain``:
 
-    exports.txt   MODULE NAME...                 what the module's ``__all__`` listed
-    modules.txt   MODULE MODULE                  the module that has most of its names now
-    names.txt     MODULE:NAME MODULE:NAME        a name that was renamed, or moved on its own
-    removed.txt   MODULE:NAME ADVICE             a name without an equivalent; it raises ImportError
+    exports.txt   MODULE NAME...            the old module's ``__all__``
+    modules.txt   MODULE MODULE             the module that now has most of its names
+    names.txt     MODULE:NAME MODULE:NAME   a name that was renamed or moved individually
+    removed.txt   MODULE:NAME ADVICE        a name with no equivalent; raises ImportError
 
-The modules of this package are adapters for released functions and classes whose successors have
-another signature.  ``names.txt`` refers to them.
+The modules in this package are adapters for released functions and classes whose replacements have
+a different signature. ``names.txt`` maps the old names to these adapters.
 """
 
 from __future__ import annotations
@@ -27,19 +28,19 @@ from typing import Any
 _PREFIX = "splitbrain."
 
 _replaced: dict[tuple[str, str], list[Any]] = {}
-"""The values that assignments to old names have replaced, by module and name, the latest last."""
+"""For each module and old name, a stack of the values that assignments have overwritten."""
 
 
 @cache
 def table(name: str) -> dict[str, str]:
-    """The first word of each line of a table, mapped to the rest of the line."""
+    """Read a table, mapping the first word of each line to the rest of the line."""
     text = resources.files(__name__).joinpath(f"{name}.txt").read_text(encoding="utf-8")
     return dict(line.partition(" ")[::2] for line in text.splitlines())
 
 
 @cache
 def _old_modules() -> frozenset[str]:
-    """All modules in the tables, and the packages that contain them."""
+    """Return all modules in the tables, along with their parent packages."""
     keys = (*table("modules"), *table("names"), *table("removed"))
     paths = [key.partition(":")[0].split(".") for key in keys]
     return frozenset(".".join(path[: end + 1]) for path in paths for end in range(len(path)))
@@ -50,7 +51,7 @@ def _relative(full_name: str) -> str:
 
 
 def _location(module: str, name: str) -> tuple[ModuleType, str] | None:
-    """The current module and name of an old name, according to the tables."""
+    """Look up an old name in the tables, and return its current module and name."""
     key = f"{module}:{name}"
     if advice := table("removed").get(key):
         raise ImportError(
@@ -65,7 +66,7 @@ def _location(module: str, name: str) -> tuple[ModuleType, str] | None:
 
 
 def attribute(full_name: str, name: str) -> Any:
-    """The value that ``name`` had in a module.  Raises AttributeError if it never had one."""
+    """Resolve an old name of a module. Raise AttributeError if the name never existed."""
     module = _relative(full_name)
     if name == "__all__" and module in table("exports"):
         exported = table("exports")[module].split()
@@ -80,12 +81,13 @@ def attribute(full_name: str, name: str) -> Any:
 
 
 def assign(module: ModuleType, name: str, value: Any) -> bool:
-    """Forward an assignment to an old name, so that patching it affects the current code.
+    """Forward an assignment from an old name to the current one, so that patching still works.
 
-    Returns False if the assignment is an ordinary one, which the caller has to perform.
+    Returns False for an ordinary assignment, which the caller must perform itself.
     """
     if isinstance(value, ModuleType) and value.__name__ == f"{module.__name__}.{name}":
-        # Python binds each imported module to its package.  An old one must not replace a current name.
+        # Python binds each imported module as an attribute of its package. An old module must not
+        # overwrite a current name.
         return isinstance(value, _OldModule) and name in vars(module)
     if name.startswith("__") or name in vars(module):
         return False
@@ -98,9 +100,10 @@ def assign(module: ModuleType, name: str, value: Any) -> bool:
 
 
 def undo_assignment(module: ModuleType, name: str) -> bool:
-    """Undo the last forwarded assignment; False if there is none.
+    """Undo the last forwarded assignment. Return False if there is none.
 
-    ``mock`` ends a patch by deleting the attribute, because it was not in the module's ``__dict__``.
+    ``mock`` undoes such a patch by deleting the attribute, because the attribute was not in the
+    module's ``__dict__``.
     """
     values = _replaced.get((module.__name__, name))
     if not values or not (location := _location(_relative(module.__name__), name)):
@@ -110,7 +113,7 @@ def undo_assignment(module: ModuleType, name: str) -> bool:
 
 
 class _OldModule(ModuleType):
-    """Stands in for a module that no longer exists."""
+    """A placeholder for a module that no longer exists."""
 
     def __getattr__(self, name: str) -> Any:
         return attribute(self.__name__, name)
@@ -138,14 +141,14 @@ class _OldModuleLoader(Loader):
         """Do nothing: each name is imported when it is first used."""
 
     def get_code(self, full_name: str) -> CodeType | None:
-        """The code of the module's successor, for ``python -m OLD_NAME``."""
+        """Return the code of the replacement module, so that ``python -m OLD_NAME`` works."""
         home = table("modules").get(full_name.removeprefix(_PREFIX))
         spec = find_current_spec(_PREFIX + home) if home else None
         return spec.loader.get_code(spec.name) if spec else None  # type: ignore[union-attr]
 
 
 def find_spec(fullname: str) -> ModuleSpec | None:
-    """The import spec of a module that no longer exists, or None if it never existed."""
+    """Return the import spec for a module that no longer exists, or None if it never existed."""
     module = fullname.removeprefix(_PREFIX)
     if module not in _old_modules():
         return None

@@ -1,4 +1,4 @@
-"""Released names of checkers that the checkers no longer use."""
+"""Released names from the checker modules that the checkers no longer use."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ if TYPE_CHECKING:
     import networkx as nx
 
 READS = ("get", "lock", "scan")
-"""The kinds of steps of a transaction that read."""
+"""The kinds of transaction steps that read."""
 
 
 def stale_reads(key: Any, part: History, history: History) -> Sequence[StaleRead]:
-    """The stale reads of one key's part of a history, by invocation."""
+    """Return the stale reads in one key's subhistory, in invocation order."""
     reads = ReadAges()
     reads.add_key(key, part)
     return reads.stale
 
 
 def who(txn: Transaction) -> str:
-    """The name of a transaction in messages."""
+    """Return the name that messages use for a transaction."""
     return txn.name
 
 
 def real_time_order(calls: Calls) -> nx.DiGraph[int]:
-    """The real-time order: an edge from each call to those that began after its end, by number."""
-    import networkx as nx  # which takes long to load
+    """Return a graph of call numbers, with an edge from A to B if A ended before B began."""
+    import networkx as nx  # slow to import
 
     graph: nx.DiGraph[int] = nx.DiGraph()
     graph.add_nodes_from(call.number for call in calls)

@@ -1,4 +1,4 @@
-"""Released names of ``contracts`` and ``env`` that splitbrain itself no longer uses."""
+"""Released names from ``contracts`` and ``env`` that splitbrain itself no longer uses."""
 
 from __future__ import annotations
 
@@ -21,26 +21,26 @@ TOPOLOGY_OPTIONS = {
 
 
 def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[str, Any]:
-    """The given options, with the defaults of the declared options that are not given."""
+    """Return the given options, filling in the defaults of the declared options."""
     return {name: option.default for name, option in declared.items()} | dict(given)
 
 
 def unreached(
     places: Mapping[str, CoveragePoint], reached: Collection[str]
 ) -> Sequence[CoveragePoint]:
-    """The places that are not among ``reached``, without those that are prevented."""
+    """Return the coverage points that are neither in ``reached`` nor marked as prevented."""
     return [
         place for name, place in places.items() if name not in reached and not place.prevented
     ]
 
 
 def driven(spec: TestSpec) -> bool:
-    """``TestSpec.driven``: whether minitikv has a placement driver in this test."""
+    """Implement ``TestSpec.driven``: whether minitikv has a placement driver in this test."""
     return spec.vocabulary == "txn" or "pd" in spec.options
 
 
 def per_node(spec: TestSpec) -> Callable[[str], Mapping[str, float]]:
-    """``TestSpec.per_node``: parses an option such as ``slow-disks=n1=20,n3=5``."""
+    """Implement ``TestSpec.per_node``, which parses options such as ``slow-disks=n1=20,n3=5``."""
     return lambda option: milliseconds_by_node(
         option, str(spec.options.get(option, "")), spec.nodes
     )

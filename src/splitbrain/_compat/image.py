@@ -1,4 +1,4 @@
-"""The released functions for the Docker image, with their parameters ``operator`` and ``told``."""
+"""The released Docker image functions, which accept the parameters ``operator`` and ``told``."""
 
 from __future__ import annotations
 

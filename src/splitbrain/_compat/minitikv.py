@@ -1,4 +1,4 @@
-"""Released names of minitikv that the current code does not need."""
+"""Released minitikv names that the current code no longer uses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Released functions of the MongoDB front end, which now compiles pipelines and updates first."""
+"""Released MongoDB front-end functions that compile and run a pipeline or update in one call."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from splitbrain.cluster.frontends.mql.values import Document
 
 
 def aggregated(documents: Iterable[Document], pipeline: Sequence[Document]) -> list[Document]:
-    """The result of an aggregation over one collection."""
+    """Run an aggregation pipeline over one collection."""
     return compile_pipeline(pipeline)([*documents])
 
 
 def changed(
     document: Document | None, query: Document, update: Any, array_filters: Any = None
 ) -> Document:
-    """The document after an update or a replacement; for None, the one that an upsert inserts.
+    """Apply an update or replacement. If ``document`` is None, return what an upsert would insert.
 
     >>> changed({"_id": 1, "a": 5}, {"a": 5}, {"$inc": {"a": 2}})
     {'_id': 1, 'a': 7}

@@ -1,4 +1,4 @@
-"""The tables of moved modules and names, in the form in which they were released."""
+"""The tables of moved modules and names, in their released format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Released readers of Porcupine's test data; ``history.formats.read`` recognizes these files."""
+"""Released readers for Porcupine's test data, superseded by ``history.formats.read``."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def read_kv_text(path: str | os.PathLike[str]) -> History:
 def history_of_lines(
     path: str | os.PathLike[str], text: str, parse: Callable[[str], Op]
 ) -> History:
-    """A history with one event a line; ``parse`` raises ValueError if a line is no event."""
+    """Parse a history with one event per line. ``parse`` must raise ValueError for a bad line."""
     ops: list[Op] = []
     lines: list[int] = []
     for number, line in enumerate(text.splitlines(), start=1):

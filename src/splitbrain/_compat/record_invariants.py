@@ -1,4 +1,4 @@
-"""Released functions that listed the results of Percolator's invariants one by one."""
+"""Released functions that return a separate result for each of Percolator's invariants."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ TIME_INVARIANTS = ("I6", "I7", "I8")
 
 
 class Breach(msgspec.Struct, frozen=True):
-    """A violation of an invariant, with its key and the operations that show it."""
+    """An invariant violation, with its key and the operations that are evidence of it."""
 
     text: str
     key: str | None = None
@@ -22,7 +22,7 @@ class Breach(msgspec.Struct, frozen=True):
 
 
 InvariantResult = tuple[str, int, Iterable[Breach]]
-"""An invariant, how many things were checked, and its violations."""
+"""An invariant's name, the number of items checked, and the violations found."""
 
 
 class _Breaches(Seen):
@@ -35,14 +35,14 @@ class _Breaches(Seen):
 
 
 def invariant_results(seen: Seen, history: History) -> Iterator[InvariantResult]:
-    """Every invariant."""
+    """Check all invariants."""
     inspection = _Breaches(seen)
     inspection.inspect(history)
     return ((name, inspection.checked[name], inspection.breaches[name]) for name in NAMES)
 
 
 def invariants(seen: Seen) -> Iterator[InvariantResult]:
-    """I1 to I5 and I9 to I11."""
+    """Check invariants I1 to I5 and I9 to I11."""
     return (
         entry
         for entry in invariant_results(seen, History(()))
@@ -51,5 +51,5 @@ def invariants(seen: Seen) -> Iterator[InvariantResult]:
 
 
 def time_invariants(seen: Seen, history: History) -> Iterator[InvariantResult]:
-    """I6 to I8."""
+    """Check invariants I6 to I8."""
     return (entry for entry in invariant_results(seen, history) if entry[0] in TIME_INVARIANTS)

@@ -1,4 +1,4 @@
-"""Released functions and classes for running a test, as adapters of ``runner.run.run``."""
+"""Released functions and classes for running a test, implemented on top of ``runner.run.run``."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def run_spec(
 
 
 class MemoryRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields of a ``RunResult`` that ``run_in_memory`` returned."""
+    """The subset of ``RunResult`` that ``run_in_memory`` returns."""
 
     spec: TestSpec
     history: History
@@ -72,7 +72,7 @@ def run_in_memory(spec: TestSpec, catalog: Catalog, budget: Budget | None = None
 
 
 class TrialResult(ABC):  # noqa: B024 - abstract only so that the plugin's results are instances
-    """Wraps a result like a ``WatchedResult``."""
+    """A wrapper that gives a result the interface of ``WatchedResult``."""
 
     def __init__(self, finished: RunResult, *, command: str | None) -> None:
         self.finished = finished
@@ -97,7 +97,7 @@ TrialResult.register(WatchedResult)
 
 
 class MemoryRecorder:
-    """Keeps operations as objects; ``flushed`` is the number of them that would be on disk."""
+    """A recorder that keeps operations as objects. ``flushed`` counts those that would be on disk."""
 
     def __init__(self) -> None:
         self.ops: list[Op] = []
@@ -119,7 +119,7 @@ class MemoryRecorder:
 
 
 class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """How a test ended; ``status`` is ``finished`` or ``interrupted``."""
+    """The outcome of a test. ``status`` is ``finished`` or ``interrupted``."""
 
     status: str
     seconds: float

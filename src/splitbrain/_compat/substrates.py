@@ -1,4 +1,4 @@
-"""The released forms of the substrates' options.  The testbeds accept them like the current ones."""
+"""The released option classes of the substrates. Testbeds accept them as well as the current ones."""
 
 from __future__ import annotations
 
@@ -20,12 +20,14 @@ KNOBS = {name: declared.words for name, declared in KnobOptions.declarations().i
 
 
 def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
-    """An option that is true or false; RequestError if it is neither."""
+    """Return the value of a boolean option. Raise RequestError if it is not a boolean."""
     value = spec.options.get(name, default)
     try:
         return msgspec.convert(value, bool, strict=False)
     except msgspec.ValidationError as error:
-        raise RequestError(f"option {name}={value!r}: choose true or false") from error
+        raise RequestError(
+            f"invalid value {value!r} for option {name}: expected true or false"
+        ) from error
 
 
 def _attributes(options: Options) -> dict[str, Any]:
@@ -95,6 +97,6 @@ class SshSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def abilities(options: SshSettings) -> object:
-    from splitbrain.substrates.ssh.access import limitations  # needs paramiko
+    from splitbrain.substrates.ssh.access import limitations  # requires paramiko
 
     return await limitations(options.hosts)

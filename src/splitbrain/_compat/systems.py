@@ -1,3 +1,3 @@
-"""Released names of the bundled systems that have no current equivalent."""
+"""Released names from the bundled systems that have no current equivalent."""
 
 CLIENT_PROGRAM_OPTION = "client-program"

@@ -1,4 +1,4 @@
-"""Released helpers of workloads that took their options as a dictionary."""
+"""Released workload helpers that take their options as a dictionary."""
 
 from __future__ import annotations
 

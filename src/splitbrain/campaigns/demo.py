@@ -1,8 +1,9 @@
-"""The runs of ``splitbrain demo``: two tests of minitikv, one correct and one with a seeded bug.
+"""The two minitikv tests that ``splitbrain demo`` runs.
 
-The first run is a correct minitikv under partitions and kills: valid.  The second acknowledges a write
-as soon as the leader has logged it; the leader is isolated again and again, so acknowledged writes are
-lost: invalid.
+The first tests a correct cluster under network partitions and node kills, and should be valid. The
+second enables a seeded bug that acknowledges a write as soon as the leader has logged it. The
+leader is repeatedly partitioned from the other nodes, so acknowledged writes are lost and the test
+should be invalid.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from splitbrain.runner.run import run
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
-    """One run of the demo and the verdict that it should give."""
+    """One run of the demo and its expected verdict."""
 
     title: str
     spec: TestSpec
@@ -31,7 +32,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def demo_parts(*, seconds: float = 20.0, seed: int = 1, on: str = "local") -> tuple[Part, Part]:
-    """The two runs, on the substrate of that name."""
+    """Return the two runs. ``on`` is the name of the substrate."""
     correct = TestSpec(
         workload="register",
         substrate=on,
@@ -50,10 +51,14 @@ def demo_parts(*, seconds: float = 20.0, seed: int = 1, on: str = "local") -> tu
     )
     return (
         Part(
-            title="minitikv as it is, under partitions and kills", spec=correct, expect="valid"
+            title="Test 1 of 2: a correct minitikv cluster (should be VALID)\nThe test partitions "
+            "the network and kills nodes while clients read and write.",
+            spec=correct,
+            expect="valid",
         ),
         Part(
-            title="minitikv that acknowledges a write before a majority has it, its leader cut off",
+            title="Test 2 of 2: minitikv with a deliberate bug (should be INVALID)\nThe leader "
+            "acknowledges writes before replicating them, so partitions lose data.",
             spec=broken,
             expect="invalid",
         ),
@@ -61,7 +66,7 @@ def demo_parts(*, seconds: float = 20.0, seed: int = 1, on: str = "local") -> tu
 
 
 def _isolate_leader(seconds: float) -> Iterator[ScheduledFault]:
-    """Isolate the leader for 3 s, every 6 s."""
+    """Partition the leader from the other nodes for 3 s out of every 6 s."""
     begin, number = 3.0, 1
     while begin + 3.0 < seconds:
         id_ = f"partition-{number}"
@@ -84,11 +89,11 @@ def run_demo(
     on_end: Callable[[Part, RunResult], None],
     own_process: bool = False,
 ) -> int:
-    """Run the parts one after the other; ``on_start`` may return a callback for a part's progress.
+    """Run the parts in order. ``on_start`` may return a progress callback for the part.
 
     Returns:
-        0 when each gave the verdict expected of it; 1 when one expected valid is invalid, or one
-        expected invalid is valid; 3 when one was left unknown, or a signal ended it.
+        The exit code. It is 0 if every part had its expected verdict, 1 if a part had the opposite
+            verdict, and 3 if a verdict was unknown or a signal interrupted the demo.
     """
     codes, signals = [], Signals(own_process=own_process)
     for part in parts:

@@ -1,13 +1,13 @@
-"""``splitbrain experiment FILE.toml``: compares arms that differ in one setting.
+"""``splitbrain experiment FILE.toml``: compare variants of a test, called arms.
 
-The file has a question, what all arms share, and the arms:
+The file contains a question, the settings that all arms share, and the arms:
 
-    question = "What does it cost to read from whom?"
-    measure = "p99-ms"                   # arms rank by it; default: throughput
+    question = "Which replica should serve reads?"
+    measure = "p99-ms"                   # ranks the arms; default: throughput
     claim = "Reading from any replica halves the latency."
     holds = { arm = "follower", figure = "p99-ms", at-most = 0.5, of = "leader" }
 
-    workload = "register"                # the keys of a drill's scenario, for all arms
+    workload = "register"                # shared settings, as in a drill scenario
     on = "sim"
     faults = "leader-lost.jsonl"
     seeds = "1..5"
@@ -19,13 +19,14 @@ The file has a question, what all arms share, and the arms:
     name = "follower"
     options = { read-from = "follower" }
 
-Seeds, faults, substrate and duration are the same for all arms, so that runs can be compared.  Each
-mistake is reported with its line before anything runs.  The file is read by the reader of drills.
+All arms use the same seeds, faults, substrate and duration, so that their runs are comparable. The
+file is parsed like a drill file, and every error is reported with its line number before anything
+runs.
 
-An arm runs as a scenario of a drill, once with each seed.  All outputs are written after each run:
+Each arm runs as a drill scenario, once per seed. All outputs are updated after every run:
 
     store/experiments/<name>/<time>/          index.html, experiment.json
-    store/experiments/<name>/<time>/runs/     its run directories, as in any store
+    store/experiments/<name>/<time>/runs/     run directories, in the usual layout
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ from splitbrain.campaigns.drill.plan import Plan, Turn
 from splitbrain.campaigns.drill.runner import DrillSettings
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.contracts.documents import TomlPath, line_of
+from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.settings import convert
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -89,17 +91,17 @@ from splitbrain.results.runs import ci_job, read_run, write_bytes
 from splitbrain.results.text import plural
 
 SEEDS = "1..5"
-"""The seeds of a file that names none."""
+"""The default seeds."""
 _SHARED_KEYS = (
     "seeds", "on", "time-limit", "faults", "nemesis", "nemesis-interval", "skip-unsupported",
 )  # fmt: skip
 """Keys that must be the same for all arms."""
 _SINGLE_VALUE_KEYS = ("workload", "on", "nemesis")
-"""Keys whose lists expand to several scenarios in a drill; an arm takes one value."""
+"""Keys for which a drill accepts a list of alternatives, but an arm accepts only one value."""
 
 
 class Question(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys of the experiment itself: those that are no settings of its arms."""
+    """The top-level keys that describe the experiment itself rather than its arms."""
 
     question: str = ""
     measure: str = "throughput"
@@ -116,17 +118,17 @@ class Question(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MalformedExperiment(MalformedDrill):
-    """An experiment's file that cannot be run; nothing was started."""
+    """An error in an experiment file, detected before any run started."""
 
     noun = "arm"
 
 
 class Experiment(msgspec.Struct, frozen=True, kw_only=True):
-    """An experiment that can be run.
+    """A validated experiment.
 
     Attributes:
-        given_path: the path or name of its file, as the user gave it.
-        drill: holds a scenario for each arm.
+        given_path: the path or name of the file, as the user typed it.
+        drill: a drill with one scenario per arm.
     """
 
     given_path: Path
@@ -139,7 +141,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def differs(self) -> tuple[Mapping[str, str], ...]:
-        """For each arm, the settings that not all arms share."""
+        """For each arm, the settings that differ between arms."""
         return differences([arm.spec for arm in self.drill.scenarios])
 
 
@@ -147,12 +149,12 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_experiment(asked: Path, catalogs: Catalogs) -> Experiment:
-    """Read an experiment's file, given by its path or by the name of one that comes with splitbrain.
+    """Read an experiment file, given its path or the name of a bundled experiment.
 
     Raises:
-        RequestError: there is no such file.
-        MalformedFile: it cannot be read.
-        MalformedDrill: it has mistakes; the error lists all of them.
+        RequestError: the file does not exist.
+        MalformedFile: the file cannot be read.
+        MalformedDrill: the file contains errors. The exception lists all of them.
     """
     path = find_file(asked, EXPERIMENTS)
     raw, lines = read_toml(path)
@@ -213,9 +215,9 @@ def _read_question(
 
 
 def _arm_problems(arms: Sequence[Any], lines: Mapping[TomlPath, int]) -> Iterator[Problem]:
-    """Too few arms, and arms that set what must be the same for all."""
+    """Report a lone arm, and arms that override a setting that all arms must share."""
     if len(arms) == 1:
-        text = "varies nothing: one [[arm]] alone; write another one"
+        text = "an experiment needs at least two arms to compare; add another [[arm]]"
         yield Problem(line=line_of(lines, ("arm", 0)), text=text)
     for arm_index, arm in enumerate(arms):
         for key in _SHARED_KEYS:
@@ -223,14 +225,14 @@ def _arm_problems(arms: Sequence[Any], lines: Mapping[TomlPath, int]) -> Iterato
                 yield Problem(
                     line=line_of(lines, ("arm", arm_index, key)),
                     scenario=str(arm.get("name", arm_index + 1)),
-                    text=f"{key} is the same for all arms; write it above the first [[arm]]",
+                    text=f"{key} must be the same for all arms; move it above the first [[arm]]",
                 )
 
 
 def _list_problems(arms: Sequence[ScenarioForm]) -> Iterator[Problem]:
     for arm, key in product(arms, _SINGLE_VALUE_KEYS):
         if len(getattr(arm, key)) > 1:
-            text = f"{key}: a list stands for many scenarios; an arm is one"
+            text = f"{key}: an arm takes a single value, not a list"
             yield Problem(line=arm.key_lines[key], scenario=arm.name, text=text)
 
 
@@ -238,58 +240,72 @@ def _duplicate_arms(arms: Sequence[Scenario]) -> Iterator[Problem]:
     for arm_index, arm in enumerate(arms):
         for other in arms[:arm_index]:
             if arm.spec == other.spec:
-                text = f"varies nothing: it is as arm {other.name!r} at line {other.line}"
+                text = (
+                    f"this arm has the same settings as arm {other.name!r} at line "
+                    f"{other.line}; change or remove one of them"
+                )
                 yield Problem(line=arm.line, scenario=arm.name, text=text)
                 break
 
 
 def _late_faults(arm: Scenario, form: ScenarioForm) -> Iterator[Problem]:
-    """Faults that begin or end after the end of the run."""
+    """Report a fault schedule that extends to or beyond the end of the run."""
     last_s = max((fault.time_ns for fault in arm.spec.schedule), default=0) / 1e9
     if last_s >= arm.spec.time_limit_s:
         line = form.key_lines.get("time-limit", form.key_lines.get("faults", form.line))
-        text = f"time-limit {arm.spec.time_limit_s:g}, but its faults last until {last_s:g} s"
+        text = (
+            f"time-limit is {arm.spec.time_limit_s:g} s, but the fault schedule lasts until "
+            f"{last_s:g} s; increase time-limit"
+        )
         yield Problem(line=line, text=text)
 
 
 def _claim_problems(
     question: Question, arms: Sequence[str], lines: Mapping[TomlPath, int]
 ) -> Iterator[Problem]:
-    """Unknown names, and limits that are missing or contradict each other."""
+    """Report unknown names, and limits that are missing or contradictory."""
     if bool(question.claim) != bool(question.holds):
-        text = "claim and holds go together: the words, and the limits by which they are judged"
+        text = (
+            "claim and holds must be used together: claim states the hypothesis, and holds "
+            "sets the limits that test it"
+        )
         yield Problem(line=line_of(lines, ("claim" if question.claim else "holds",)), text=text)
     if mistake := _figure_problem(question.measure):
         yield Problem(line=line_of(lines, ("measure",)), text=f"measure: {mistake}")
     for limit_index, limit in enumerate(question.holds):
         unknown_arms = [name for name in (limit.arm, limit.of) if name and name not in arms]
-        mistakes = [str(UnknownName("arm", name, arms)) for name in unknown_arms]
+        mistakes = [str(UnknownName("arm", name, dict.fromkeys(arms))) for name in unknown_arms]
         if mistake := _figure_problem(limit.figure):
             mistakes.append(mistake)
         if limit.arm == limit.of:
-            mistakes.append(f"{limit.arm!r} is held against itself")
+            mistakes.append(
+                f"arm {limit.arm!r} is compared with itself; set 'of' to another arm"
+            )
         low, high = limit.at_least, limit.at_most
         if low is None and high is None:
-            mistakes.append("no limit; write at-most or at-least")
+            mistakes.append("the limit is missing; add at-most or at-least")
         elif low is not None and high is not None and low > high:
-            mistakes.append(f"at-least {low:g} contradicts at-most {high:g}")
+            mistakes.append(f"at-least ({low:g}) is greater than at-most ({high:g})")
         for text in mistakes:
             yield Problem(line=line_of(lines, ("holds", limit_index)), text=f"holds: {text}")
 
 
 def _figure_problem(name: str) -> str:
-    """What is wrong with the name of a figure."""
+    """Return an error message if the figure's name is unknown, or else an empty string."""
     if name in FIGURES or name.startswith(GAUGE):
         return ""
-    return f"{UnknownName('figure', name, FIGURES)}; one of the system's own is {GAUGE}NAME"
+    return (
+        f"{UnknownName('figure', name, FIGURES)} (for a gauge that the system reports, use "
+        f"{GAUGE}NAME)"
+    )
 
 
 def differences(specs: Sequence[TestSpec]) -> tuple[Mapping[str, str], ...]:
-    """The settings of each spec that not all share, by their names in a file.
+    """Return each spec's settings that differ between the specs, named as in an experiment file.
 
     >>> specs = [TestSpec(workload="kv", options={"tries": n, "keys": 3}) for n in (1, 5)]
     >>> differences([*specs, TestSpec(workload="kv", rate_hz=7, options={"keys": 3})])
-    ({'rate': '100', 'tries': '1'}, {'rate': '100', 'tries': '5'}, {'rate': '7'})
+    ({'rate': '100', 'attempts': '1'}, {'rate': '100', 'attempts': '5'}, {'rate': '7'})
     """
     settings = [_settings(spec) for spec in specs]
     names = dict.fromkeys(name for arm in settings for name in arm)
@@ -306,7 +322,7 @@ def _settings(spec: TestSpec) -> Mapping[str, str]:
         "rate": f"{spec.rate_hz:g}",
         "bugs": ", ".join(spec.bugs),
         "load": ", ".join(spec.load),
-        **spec.options,
+        **standard_options(spec),
     }
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)
@@ -319,7 +335,7 @@ def _settings(spec: TestSpec) -> Mapping[str, str]:
 
 
 def plan_of(experiment: Experiment) -> Plan:
-    """The arms in turn; each seed starts with another arm, so none always has a warmed-up machine."""
+    """Interleave the arms, rotating their order for each seed so that warm-up favors none of them."""
     arm_count = len(experiment.drill.scenarios)
     turns = [
         Turn((arm_index + seed_index) % arm_count, seed)
@@ -337,13 +353,15 @@ def perform(
     *,
     jobs: int = 1,
 ) -> ExperimentRecord:
-    """Run an experiment, ``jobs`` simulated runs at once; a signal ends them and skips all others.
+    """Run an experiment, with up to ``jobs`` simulated runs in parallel.
+
+    A signal stops the active runs and skips the remaining ones.
 
     Raises:
-        HostError: no directory can be made for it; nothing was started.
+        HostError: the experiment's directory cannot be created, so no run was started.
     """
     setting = DrillSettings(
-        directory=new_directory(store / EXPERIMENTS / experiment.drill.name, "an experiment's"),
+        directory=new_directory(store / EXPERIMENTS / experiment.drill.name, "an experiment"),
         command=shlex.join(["splitbrain", "experiment", str(experiment.given_path)]),
         ci=ci_job(os.environ),
     )
@@ -361,7 +379,7 @@ def perform(
 
 
 class Outputs:
-    """Makes an experiment's record and page from its drill's record; each run is read once."""
+    """Builds an experiment's record and page from its drill record, reading each run only once."""
 
     def __init__(self, experiment: Experiment) -> None:
         self._experiment = experiment
@@ -371,7 +389,7 @@ class Outputs:
         """Write experiment.json and index.html.
 
         Raises:
-            HostError: one of them cannot be written.
+            HostError: a file cannot be written.
         """
         record = self.record(drill_record)
         runs_by_arm = {
@@ -381,11 +399,12 @@ class Outputs:
         try:
             write_bytes(directory / "index.html", page(record, runs_by_arm).encode())
         finally:
-            # Written last: once it says that the runs are finished, another process may remove them.
+            # Write the record last. Once it marks the runs as finished, another process may delete
+            # them.
             write_bytes(directory / "experiment.json", record_json(record))
 
     def record(self, drill_record: DrillRecord) -> ExperimentRecord:
-        """The experiment's results so far."""
+        """Return the experiment's results so far."""
         experiment = self._experiment
         question = experiment.question
         pairs = zip(drill_record.scenarios, experiment.differs, strict=True)
@@ -429,7 +448,7 @@ class Outputs:
         )
 
     def _with_figures(self, run: RunRecord) -> RunRecord:
-        """The run with its measured figures; one that broke or was cut short has none."""
+        """Add the measured figures to a run. A run that hit an error or was interrupted gets none."""
         if run.verdict == "error" or run.reason == "unfinished":
             return msgspec.structs.replace(run, figures={})
         if run.directory not in self._measurements:
@@ -441,7 +460,7 @@ class Outputs:
 
 
 def setting_text(experiment: Experiment) -> str:
-    """The settings that all arms share, as text."""
+    """Describe the settings that all arms share."""
     arm = experiment.drill.scenarios[0]
     spec, differs = arm.spec, experiment.differs[0]
     shared = {
@@ -449,13 +468,15 @@ def setting_text(experiment: Experiment) -> str:
         "system": spec.system,
         "nodes": plural(len(spec.nodes), "node"),
         "concurrency": plural(spec.concurrency, "client"),
-        "rate": f"{spec.rate_hz:g} operations a second"
-        if spec.rate_hz
-        else "as fast as they can",
+        "rate": f"{spec.rate_hz:g} operations per second" if spec.rate_hz else "no rate limit",
     }
     descriptions = [text for name, text in shared.items() if name not in differs]
-    omitted = {*differs, *RunOptions.named(check=None)}  # the checks are set by default
-    options = [f"{name}={value}" for name, value in spec.options.items() if name not in omitted]
+    omitted = {*differs, *RunOptions.named(check=None)}  # set by default, so not worth showing
+    options = [
+        f"{name}={value}"
+        for name, value in standard_options(spec).items()
+        if name not in omitted
+    ]
     faults = ", ".join(arm.faults) or "no faults"
     simulated = spec.substrate == "sim"
     substrate = "in simulation" if simulated else f"on {spec.substrate}, {os.cpu_count()} cores"

@@ -1,5 +1,6 @@
-"""The first release's SQL functions, as adapters over ``sql``.  The servers do not use them.
+"""The SQL functions of the first release, as adapters over ``sql``. The servers do not use them.
 
-``names.txt`` gives them their old module names.  They take sqlglot's trees, turn these back into SQL,
-and pass that to the engine, which gives MariaDB's result or rejects it.
+``names.txt`` makes them available under their old module names. They accept sqlglot trees, convert
+the trees back to SQL text, and pass the text to the engine. The engine either returns the same
+result as MariaDB or rejects the statement.
 """

@@ -1,4 +1,4 @@
-"""Expressions over one row, and the keys that a condition needs."""
+"""Evaluation of expressions on one row, and computation of the keys that a condition can match."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _INSERTED: Final = "values("
 
 
 def _unqualified(node: exp.Expr) -> exp.Expr:
-    """A column, or VALUES(column), by its name in the row."""
+    """Rewrite a column or VALUES(column) as the name that it has in the row."""
     if (
         isinstance(node, exp.Anonymous)
         and node.name.upper() == "VALUES"
@@ -38,7 +38,7 @@ def _reparsed(node: exp.Expr) -> tuple[exp.Expr, Context]:
 
 
 def plain(type_: Type, value: Any) -> Any:
-    """A value as the first release returned it, where a DECIMAL was an int or a float."""
+    """Convert a value to the first release's format, in which a DECIMAL is an int or a float."""
     if not isinstance(value, Decimal):
         return value
     if type_.kind == "decimal":
@@ -47,7 +47,10 @@ def plain(type_: Type, value: Any) -> Any:
 
 
 def check(node: exp.Expr, columns: Collection[str]) -> None:
-    """Raise SqlError unless an expression is valid over these lower-case columns; empty: any."""
+    """Raise SqlError if an expression is invalid.
+
+    ``columns`` lists the known columns in lower case. If it is empty, any column is accepted.
+    """
     if node.is_star:
         return
     tree, context = _reparsed(node.unalias())
@@ -61,7 +64,7 @@ def check(node: exp.Expr, columns: Collection[str]) -> None:
 
 
 def evaluate(node: exp.Expr, row: Row) -> Any:
-    """The value of an expression; columns are looked up in ``row`` by their lower-case names."""
+    """Evaluate an expression, looking up columns in ``row`` by their lower-case names."""
     tree, context = _reparsed(node)
     names = {column.name.lower() for column in tree.find_all(exp.Column)}
     values = {name: row[name] for name in names if name in row}
@@ -73,7 +76,7 @@ def evaluate(node: exp.Expr, row: Row) -> Any:
 
 
 def literal(node: exp.Expr | None) -> bool:
-    """Whether an expression has the same value for every row."""
+    """Return whether an expression has the same value for every row."""
     return node is not None and not node.find(exp.Column, exp.Anonymous, exp.Subquery)
 
 
@@ -82,15 +85,15 @@ def as_bytes(value: Any) -> bytes:
 
 
 def with_inserted(row: Row, inserted: Row) -> Row:
-    """A row for ``ON DUPLICATE KEY UPDATE``, in which VALUES(column) is that of the new row."""
+    """Extend a row for ``ON DUPLICATE KEY UPDATE``, so that VALUES(column) refers to the new row."""
     return {**row, **{_INSERTED + name: value for name, value in inserted.items()}}
 
 
 def reads_of(table: Table, where: exp.Expr | None) -> conditions.Reads:
-    """The keys of all rows of the table that may meet the condition."""
+    """Return the keys of all rows in the table that could satisfy the condition."""
     condition = where.this if isinstance(where, exp.Where) else where
     try:
         tree, context = _reparsed(condition or exp.true())
         return conditions.reads_of(table, tree, Scope.of(context, table))
-    except SqlError:  # any row may meet a condition that is not supported
+    except SqlError:  # an unsupported condition could match any row
         return reads_of(table, None)

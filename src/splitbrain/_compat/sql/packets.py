@@ -1,4 +1,4 @@
-"""MySQL's packets, with the types of columns given as PyMySQL's ``FIELD_TYPE``."""
+"""MySQL packets, with column types given as PyMySQL ``FIELD_TYPE`` constants."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from splitbrain.cluster.frontends.sql.values import ANY, DOUBLE, Type
 
 
 def type_of(values: Sequence[Any]) -> int:
-    """The type of a result column that has these values."""
+    """Infer the type of a result column from its values."""
     return mysql_packets.field_type_of(mysql_packets.resolved(ANY, values))
 
 
 def column(name: str, kind: int) -> bytes:
-    """The definition of a column of a result."""
+    """Encode the definition of a result column."""
     type_ = {FIELD_TYPE.VAR_STRING: ANY, FIELD_TYPE.DOUBLE: DOUBLE}.get(kind, Type("bytes"))
     return mysql_packets.column(name, type_, kind)
 
 
 def row(values: Sequence[Any], kinds: Sequence[int], *, binary: bool) -> bytes:
-    """One row: as text, or for a prepared statement in binary form."""
+    """Encode one row, either as text or in the binary format of prepared statements."""
     plain = [int(value) if isinstance(value, bool) else value for value in values]
     if not binary:
         texts = [None if value is None else as_bytes(value) for value in plain]
@@ -41,12 +41,12 @@ def row(values: Sequence[Any], kinds: Sequence[int], *, binary: bool) -> bytes:
 
 
 def prepared(number: int, count: int) -> bytes:
-    """The first packet of the response to COM_STMT_PREPARE, for ``count`` parameters."""
+    """Encode the first packet of a COM_STMT_PREPARE response, for ``count`` parameters."""
     return mysql_packets.prepared(number, 0, count)
 
 
 class Statement(msgspec.Struct, kw_only=True):
-    """A prepared statement with ``count`` parameters, their last types, and their long data."""
+    """A prepared statement with ``count`` parameters, their most recent types and their long data."""
 
     parsed: Any
     count: int
@@ -54,12 +54,12 @@ class Statement(msgspec.Struct, kw_only=True):
     long_data: dict[int, bytes] = {}
 
     def values(self, packet: mysql_packets.Reader) -> list[Any]:
-        """The parameters of one execution: None, integers, floats and text."""
+        """Decode the parameters of one execution as None, integers, floats or text."""
         nulls = packet.number((self.count + 7) // 8)
         if self.count and packet.number(1):
             self.types = [packet.number(2) for _ in range(self.count)]
         if len(self.types) != self.count:
-            raise SqlError(ER.WRONG_ARGUMENTS, "The types of the parameters are missing")
+            raise SqlError(ER.WRONG_ARGUMENTS, "The parameter types are missing")
         values = []
         for index, kind in enumerate(self.types):
             value: Any = self.long_data.pop(index, None)

@@ -1,4 +1,4 @@
-"""A session that runs sqlglot's trees, and variables that change in place."""
+"""A session that executes sqlglot trees, and its mutable variables."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ class Variables:
         self.current = self.current.changed(name, value)
 
     def rows(self) -> list[tuple[str, str]]:
-        """All variables, as SHOW VARIABLES returns them."""
+        """Return all variables in the format of SHOW VARIABLES."""
         return self.current.rows()
 
     def assign(self, item: exp.SetItem) -> None:
-        """Execute one part of a SET, except for SET TRANSACTION."""
+        """Execute one assignment of a SET statement. SET TRANSACTION is not supported."""
         context = context_of(f"SET {sql_of(item)}", "", "set")
         context.variables, (part,) = self.current, context.statement.root.parts
         if part.label == "names":
@@ -58,7 +58,7 @@ class Variables:
 
 
 class Session:
-    """One session; it runs one statement at a time."""
+    """A session, which executes one statement at a time."""
 
     def __init__(self, client: Client, user: str, number: int) -> None:
         self._session = sessions.Session(client, user, number)
@@ -66,7 +66,7 @@ class Session:
         self.variables, self.transactions = Variables(), self._session.transactions
 
     async def run(self, node: exp.Expr) -> Result:
-        """Execute one statement; the errors are those of ``sql.sessions.Session.run``."""
+        """Execute one statement. This raises the same errors as ``sql.sessions.Session.run``."""
         session = self._session
         session.user, session.database = self.user, self.database
         session.variables, session.transactions = self.variables.current, self.transactions
@@ -79,6 +79,6 @@ class Session:
             self.database, self.variables.current = session.database, session.variables
 
     async def use(self, database: str) -> None:
-        """Select a database; SqlError if it does not exist."""
+        """Select a database. Raise SqlError if it does not exist."""
         await self._session.use(database)
         self.database = database

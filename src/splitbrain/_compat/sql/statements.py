@@ -1,4 +1,4 @@
-"""Statements over the tables of one transaction.  Each function raises SqlError if it fails."""
+"""Execution of statements within one transaction. Every function raises SqlError on failure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from splitbrain.cluster.frontends.tables import Column, Table, Tables
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a statement; ``columns`` is None if it returns no rows."""
+    """The result of a statement. ``columns`` is None if the statement has no result set."""
 
     columns: tuple[str, ...] | None = None
     rows: Sequence[Sequence[Any]] = ()
@@ -38,7 +38,7 @@ def result_of(result: scope.Result, node: exp.Expr) -> Result:
 
 
 async def execute(node: exp.Expr, tables: Tables, database: str) -> Result:
-    """Execute a SELECT, INSERT, UPDATE or DELETE; its writes are buffered in ``tables``."""
+    """Execute a SELECT, INSERT, UPDATE or DELETE, buffering its writes in ``tables``."""
     context = context_of(sql_of(node), database, "rows")
     tree = context.statement.tree
     if tree is None or (target := tree.find(exp.Table)) is None:
@@ -48,7 +48,7 @@ async def execute(node: exp.Expr, tables: Tables, database: str) -> Result:
 
 
 def select_values(node: exp.Expr) -> Result:
-    """Execute a SELECT without FROM."""
+    """Execute a SELECT that has no FROM clause."""
     context = context_of(sql_of(node), "", "rows")
     tree = context.statement.tree
     if tree is None or tree.find(exp.Table):
@@ -57,14 +57,14 @@ def select_values(node: exp.Expr) -> Result:
 
 
 def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
-    """The primary key and the columns of a CREATE TABLE."""
+    """Return the primary key and the columns of a CREATE TABLE statement."""
     context = context_of(sql_of(create), "", "create_table")
     key, columns = schema.columns_of(context, database_pads=False)
     return tuple(key), tuple(columns)
 
 
 async def define(node: exp.Create | exp.Drop, tables: Tables, database: str) -> Sequence[Table]:
-    """Execute a CREATE or DROP, and return the dropped tables, whose rows can be removed."""
+    """Execute a CREATE or DROP. Return the dropped tables, so that their rows can be removed."""
     labels = ("create_table", "create_database", "drop_table", "drop_database")
     context = context_of(sql_of(node), database, *labels)
     schema.check(context)
@@ -85,7 +85,7 @@ async def show(node: exp.Expr, tables: Tables, database: str) -> Result:
 def filtered(
     node: exp.Expr, columns: Sequence[str], rows: Sequence[Sequence[object]]
 ) -> Result:
-    """The rows that meet the LIKE (of the first column) or the WHERE of a SHOW."""
+    """Filter rows by the WHERE clause of a SHOW, or by its LIKE pattern for the first column."""
     refuse_others(node, "this", "db", "target", "like", "where", "full", "global_", "kind")
     args = node.copy().args
     status = exp.Show(this="STATUS", like=args.get("like"), where=args.get("where"))

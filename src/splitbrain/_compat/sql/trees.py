@@ -1,4 +1,4 @@
-"""Trees of sqlglot, and their way back to statements of the engine."""
+"""Parsing of SQL into sqlglot trees, and conversion of the trees to the engine's statements."""
 
 from __future__ import annotations
 
@@ -15,23 +15,24 @@ from splitbrain.cluster.frontends.tables import Name
 
 
 def parsed(sql: str) -> exp.Expr | None:
-    """The only statement in a text; None if it has only comments."""
+    """Parse a single statement. Return None if the text contains only comments."""
     try:
         nodes = [node for node in sqlglot.parse(sql, dialect="mysql") if node is not None]
     except (sqlglot.errors.SqlglotError, RecursionError):
-        syntax.parsed(sql)  # its error has the position
+        syntax.parsed(sql)  # raises an error that includes the position
         raise SqlError(ER.PARSE_ERROR, f"This SQL cannot be parsed; {SUPPORTED}") from None
     if len(nodes) > 1:
-        raise unsupported("more than one statement at a time", "send them one by one")
+        raise unsupported("more than one statement at a time", "send each statement separately")
     if not nodes:
         return None
-    # Trees omit words such as AND CHAIN, so the text is used unless the caller changes the tree.
+    # Trees omit some keywords, such as AND CHAIN. Keep the source text, and use it unless the
+    # caller modifies the tree.
     nodes[0].meta["source"] = (sql, nodes[0].copy())
     return nodes[0]
 
 
 def numbered(sql: str) -> tuple[str, int]:
-    """A statement with :v0, :v1 and so on for its question marks, and their number."""
+    """Replace question marks with :v0, :v1 and so on. Return the statement and their count."""
     try:
         tokens = sqlglot.tokenize(sql, read="mysql")
     except sqlglot.errors.SqlglotError:
@@ -43,16 +44,16 @@ def numbered(sql: str) -> tuple[str, int]:
 
 
 def table_name(node: exp.Expr, database: str) -> Name:
-    """The name of a table; SqlError if no database is selected."""
+    """Return a table's qualified name. Raise SqlError if no database is selected."""
     if not isinstance(node, exp.Table) or node.catalog or node.args.get("joins"):
-        raise unsupported(f"{node.sql('mysql')!r:.60}", "give the name of one table")
+        raise unsupported(f"{node.sql('mysql')!r:.60}", "name a single table")
     if not (node.db or database):
         raise SqlError(ER.NO_DB_ERROR, "No database selected; select one with USE")
     return node.db or database, node.name
 
 
 def refuse_others(node: exp.Expr, *clauses: str) -> None:
-    """Reject all clauses of a node except these."""
+    """Reject any clause of the node that is not listed in ``clauses``."""
     for name, value in node.args.items():
         if value and name not in clauses:
             raise unsupported(f"{name.strip('_').upper()} in {node.key.upper()}")
@@ -65,9 +66,12 @@ def sql_of(node: exp.Expr) -> str:
     if isinstance(node, exp.Transaction):
         return f"START TRANSACTION {', '.join(node.args.get('modes') or ())}"
     if any(item.text("kind") == "TRANSACTION" for item in node.find_all(exp.SetItem)):
-        raise unsupported("this tree of SET TRANSACTION", "it has no scope; use parsed()")
+        raise unsupported(
+            "SET TRANSACTION as a sqlglot tree", "the tree omits the scope, so use parsed()"
+        )
     node = node.copy()
-    for part in list(node.find_all(exp.Not)):  # ``a NOT IN (1) = b`` is written with NOT first
+    # Sqlglot prints ``a NOT IN (1) = b`` with NOT first
+    for part in list(node.find_all(exp.Not)):
         if isinstance(part.parent, exp.Predicate):
             part.replace(exp.paren(part))
     try:
@@ -84,11 +88,14 @@ def sql_of(node: exp.Expr) -> str:
 
 class _NoFunctions(dict[str, Expression]):
     def __missing__(self, name: str) -> Expression:
-        raise unsupported("a function of the session", "use Session.run")
+        raise unsupported("a session function", "use Session.run")
 
 
 def context_of(sql: str, database: str = "", *labels: str) -> Context:
-    """The context of a statement outside a session.  If labels are given, it must have one of them."""
+    """Build the context for a statement outside a session.
+
+    If ``labels`` are given, the statement must have one of them.
+    """
     statement = syntax.parsed(sql)
     if not statement or statement.parameters or (labels and statement.root.label not in labels):
         raise unsupported(f"{sql!r:.60} in this function")

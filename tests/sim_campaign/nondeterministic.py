@@ -1,6 +1,6 @@
-"""A plug-in with workloads that are not deterministic, which the comparison must detect.
+"""A plugin with nondeterministic workloads, which the comparison of runs must detect.
 
-``innocent`` is the control: the same workload, but deterministic.
+``deterministic`` is a control: the same workload without any source of nondeterminism.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from splitbrain.workloads.register import register
 FUNCTIONS = ("read", "write", "look", "set", "get", "put", "cas", "delete")
 
 
-def _innocent() -> int:
+def _constant() -> int:
     return 7
 
 
@@ -37,7 +37,7 @@ def _by_clock() -> int:
 
 
 def _workload(salt: Callable[[], int]) -> Callable[[TestSpec], Workload]:
-    """``register`` with a salt in each written value."""
+    """Return the ``register`` workload with a salt added to each written value."""
 
     def make(spec: TestSpec) -> Workload:
         def draw(stream: Stream, unique: int) -> tuple[str, Any]:
@@ -51,7 +51,7 @@ def _workload(salt: Callable[[], int]) -> Callable[[TestSpec], Workload]:
 
 
 WORKLOADS = {
-    "innocent": _workload(_innocent),
+    "deterministic": _workload(_constant),
     "by-id": _workload(_by_id),
     "by-set-order": _workload(_by_set_order),
     "by-clock": _workload(_by_clock),
