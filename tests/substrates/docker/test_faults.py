@@ -295,4 +295,4 @@ def test_faults_that_are_not_injected_are_reported_as_ineffective(
         await asyncio.sleep(2)
         assert set(effects(await stand.stop("cpu"))) == {False}
 
-    docker(body, deaf=True)
+    docker(body, inert=True)

@@ -256,8 +256,8 @@ def test_a_run_directory_that_cannot_be_created_is_reported(single_case) -> None
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"cut-mode": "melt"}, "hold, reset"),
-        ({"proxies": "perhaps"}, "one of true, false"),
+        ({"cut-mode": "melt"}, "mixed, hold or reset"),
+        ({"proxies": "perhaps"}, "expected true or false"),
         ({"proxies": False, "clients": "cut"}, "cannot be used together"),
     ],
 )

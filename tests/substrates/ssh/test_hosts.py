@@ -101,10 +101,10 @@ def test_duplicate_hosts_and_names_are_rejected(hosts: str, message: str) -> Non
         (["--on", "ssh", "--node", "10.0.0.1"], "--yes-i-own-these-hosts"),
         (["--on", "ssh", "-o", "hosts=10.0.0.1"], "--yes-i-own-these-hosts"),
         (["--node", "10.0.0.1"], "require --on ssh"),
-        (["--on", "ssh", "--hosts", "/nowhere"], "cannot be read"),
+        (["--on", "ssh", "--hosts", "/nowhere"], "cannot read the file"),
         (
             ["--on", "ssh", "--node", "h", "--yes-i-own-these-hosts", "--nodes", "3"],
-            "--nodes 3, but 1 hosts",
+            "--nodes 3 does not match the number of hosts (1)",
         ),
         (
             ["--on", "ssh", "-o", "hosts=h own=yes", "-o", "port=0"],
