@@ -96,7 +96,10 @@ def test_missing_python_package_is_reported(
     message = "docker, which is not installed. Run: pip install 'splitbrain[docker]'"
     statuses = rows(call(tmp_path, "doctor", "--details", tool=WITHOUT_PACKAGES))
     assert_docker_unavailable(statuses, message)
-    missing = "the Python package psycopg is missing: pip install 'splitbrain[postgres]'"
+    missing = (
+        "the Python package psycopg is not installed. Install it with: "
+        "pip install 'splitbrain[postgres]'"
+    )
     assert statuses["--system postgres"] == ("no", missing)
     assert statuses["--system minitikv"] == ("yes", "")
     assert_run_is_rejected(tmp_path, message, tool=WITHOUT_PACKAGES)

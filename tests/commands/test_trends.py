@@ -29,7 +29,7 @@ def test_first_bad_run_and_its_commit_are_shown(invoke, store: Path):
     result = invoke("trends", "register", "--results-dir", store)
     assert result.exit_code == 0, result.stderr
     assert (
-        "register on minitikv, local, kill, 5 nodes, 10 workers, 100/s, 60 s: 3 runs"
+        "register on minitikv, local, kill, 5 nodes, 10 workers, 100 ops/s, 60 s: 3 runs"
         in result.stdout
     )
     assert "Failing since 3f2a1c07d2" in result.stdout

@@ -18,7 +18,7 @@ from splitbrain.commands.output import exit_with
 def command() -> None:
     """Undo the faults and other changes that killed runs left on this machine.
 
-    Only changes that are recorded in a run's journal are undone. Nothing else is touched.
+    Tests that are still running, and anything that splitbrain did not change, are left alone.
     """
     from splitbrain.substrates.heal import heal
 

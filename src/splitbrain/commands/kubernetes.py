@@ -36,7 +36,8 @@ def command(image: str, namespace: str) -> None:
         import yaml
     except ImportError:
         raise NotInstalled(
-            "the Python package pyyaml is missing; run pip install 'splitbrain[kubernetes]'"
+            "the Python package pyyaml is not installed. Install it with: "
+            "pip install 'splitbrain[kubernetes]'"
         ) from None
     from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 
