@@ -37,6 +37,7 @@ from splitbrain.commands.output import (
     pruned_text,
 )
 from splitbrain.contracts.settings import duration_s, duration_text, shard_of
+from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.execution import DrillResult
@@ -185,7 +186,7 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
             click.echo(f"{prefix}  skipped: {row['missing']}")
             continue
         repeated = ", ".join(map(str, row["repeated"]))
-        repeated_text = f", after repeating {repeated}" if repeated else ""
+        repeated_text = f", previously failing seeds {repeated}" if repeated else ""
         click.echo(
             f"{prefix}  {row['workload']} on {row['on']}, faults: "
             f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
@@ -197,8 +198,9 @@ def plan_text(
     plan: Plan, jobs: int = 1, *, noun: str = "drill", parts: str = "scenarios"
 ) -> str:
     shard = f" (shard {plan.shard})" if plan.shard else ""
+    members = plural(len(plan.members), parts.removesuffix("s"))
     return (
-        f"{noun} {plan.drill.name}{shard}: {len(plan.members)} {parts}, {len(plan.turns)} runs, "
+        f"{noun} {plan.drill.name}{shard}: {members}, {plural(len(plan.turns), 'run')}, "
         f"about {duration_text(plan.wall_s(jobs))}"
     )
 
