@@ -8,7 +8,7 @@ PYTEST_OPTIONS :=
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: env demo demo-docker test deep check bench clean
+.PHONY: env demo demo-docker test deep check bench docs reference screenshots clean
 
 env: $(STAMP)
 
@@ -28,7 +28,7 @@ demo-docker: $(VENV)/.installed-docker
 	@$(BIN)/splitbrain image build
 	@$(BIN)/splitbrain demo --on docker
 
-# The same tests with the same examples and seeds each time; `deep` draws new ones, too.
+# `test` always uses the same examples and seeds.  `deep` also generates new ones.
 test: $(STAMP)
 	$(BIN)/pytest -n 3 -m "not deep" $(PYTEST_OPTIONS)
 
@@ -45,5 +45,17 @@ check: $(STAMP)
 bench: $(STAMP)
 	@for file in benchmarks/*.py; do echo "== $$file"; $(BIN)/python $$file || exit 1; done
 
+docs: $(VENV)/.installed-docs
+	rm -rf site
+	$(BIN)/python -m scripts.site site
+	@echo "To browse the site, run: python3 -m http.server --bind 127.0.0.1 --directory site"
+
+reference: $(STAMP)
+	$(BIN)/python -m scripts.reference
+	$(BIN)/pytest -q tests/results/test_schema.py --rewrite
+
+screenshots: $(STAMP)
+	$(BIN)/python -m scripts.screenshots
+
 clean:
-	rm -rf $(VENV) build dist src/*.egg-info
+	rm -rf $(VENV) build dist site src/*.egg-info

@@ -22,13 +22,13 @@ from splitbrain.cli import main as command_line
 
 RECORD = Path(__file__).with_suffix(".sha256")
 _CRASH = re.compile(rb'("f":"node-crash","value":).*')
-"""The event of a crash contains files and lines of the source code, which may change."""
+"""A crash event contains file names and line numbers, which a refactoring may change."""
 
 _WORKLOADS = """
     register cas-register kv set unique-ids append wr txn-kv bank long-fork monotonic write-skew
     snapshot-reads versioned lock queue txn-set
 """
-"""Workloads that run under all faults.  A run's seed is its position in this list and the next one."""
+"""These workloads run with all faults.  Seeds are numbered across this list and ``_FAULT_RUNS``."""
 
 _FAULT_RUNS = """
     register      --nemesis partition,kill,pause --nemesis-interval 1
@@ -95,7 +95,7 @@ def main() -> int:
         return 0
     changed_runs = [run for run in selected_runs if digests[run] != recorded_digests.get(run)]
     for run in changed_runs:
-        print(f"another history: {run}")
+        print(f"changed history: {run}")
     print(
         f"{len(selected_runs) - len(changed_runs)} of {len(selected_runs)} histories are the same"
     )

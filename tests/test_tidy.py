@@ -1,4 +1,4 @@
-"""The style guide as tests: only what is checked here is a rule."""
+"""Repository conventions: docstrings, exports, file sizes and import layers."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def is_generated(path: Path) -> bool:
     return path.stem.endswith(("_pb2", "_pb2_grpc"))
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     undocumented = [
         str(path.relative_to(ROOT))
         for path in modules()
         if len(ast.get_docstring(ast.parse(path.read_text())) or "") < 20
     ]
-    assert not undocumented, "write a docstring that teaches:\n" + "\n".join(undocumented)
+    assert not undocumented, "these modules need a docstring:\n" + "\n".join(undocumented)
 
 
 def exported_names(path: Path) -> list[str] | None:
@@ -51,7 +51,7 @@ def exported_names(path: Path) -> list[str] | None:
     return None
 
 
-def test_exports_are_true() -> None:
+def test_exported_names_exist() -> None:
     problems = []
     for path in modules():
         names = exported_names(path)
@@ -60,7 +60,7 @@ def test_exports_are_true() -> None:
         relative_path = path.relative_to(ROOT)
         text = path.read_text()
         problems.extend(
-            f"{relative_path}: __all__ names {name!r}, which is not there"
+            f"{relative_path}: __all__ names {name!r}, which is not defined"
             for name in names
             if not re.search(rf"\b{re.escape(name)}\b", text.replace(f'"{name}"', ""))
             and path.name != "__init__.py"
@@ -68,30 +68,11 @@ def test_exports_are_true() -> None:
     assert not problems, "\n".join(problems)
 
 
-def markdown_files() -> list[Path]:
-    return [path for path in tracked_files() if path.suffix == ".md"]
-
-
-def test_markdown_has_one_title_and_links_that_resolve() -> None:
-    problems = []
-    for path in markdown_files():
-        text = re.sub(r"```.*?```", "", path.read_text(), flags=re.DOTALL)
-        titles = re.findall(r"^# .+$", text, flags=re.MULTILINE)
-        if len(titles) != 1:
-            problems.append(f"{path.relative_to(ROOT)}: {len(titles)} titles, expected one")
-        for target in re.findall(r"\]\(([^)#\s]+)[^)]*\)", text):
-            if "://" not in target and not (path.parent / target).exists():
-                problems.append(
-                    f"{path.relative_to(ROOT)}: link to {target}, which is not there"
-                )
-    assert not problems, "\n".join(problems)
-
-
-def test_changelog_has_a_line_for_the_present() -> None:
+def test_changelog_has_an_unreleased_section() -> None:
     text = (ROOT / "CHANGELOG.md").read_text()
     assert re.search(r"^## Unreleased$", text, flags=re.MULTILINE)
     entries = [line for line in text.splitlines() if line.startswith("- ")]
-    assert entries, "write what a user will notice"
+    assert entries, "the changelog has no entries"
 
 
 def test_no_large_blobs() -> None:
@@ -103,13 +84,13 @@ def test_no_large_blobs() -> None:
     assert not large, "keep these out of the repository:\n" + "\n".join(large)
 
 
-def test_constraints_name_no_address() -> None:
+def test_constraints_contain_no_urls() -> None:
     text = (ROOT / "constraints.txt").read_text()
     assert "://" not in text
     assert "@" not in text
 
 
-def test_layers_hold() -> None:
+def test_import_contracts_are_kept() -> None:
     result = subprocess.run(
         [str(ROOT / ".venv" / "bin" / "lint-imports")]
         if (ROOT / ".venv" / "bin" / "lint-imports").exists()

@@ -1,8 +1,7 @@
-# Nightly chaos on GitHub Actions: copy this file to .github/workflows/chaos.yml of your repository.
+# Runs a splitbrain drill every night.  Copy this file to .github/workflows/chaos.yml.
 #
-# Four jobs share one drill.  Each leaves an artifact (the drill's pages, and of every run that was not as
-# expected its report, history and logs), a section in the summary of the workflow's run, and the seeds
-# that failed, which the next night runs first.
+# The drill is split into four jobs.  Each job adds its results to the workflow summary, and uploads the
+# report, history and logs of every unexpected result.  Failed seeds are cached and run first the next night.
 name: chaos
 
 on:
@@ -21,14 +20,14 @@ jobs:
   drill:
     name: drill ${{ matrix.shard }}
     runs-on: ubuntu-latest
-    # Longer than the deadline: the run that is going on ends, is judged, and its report is uploaded.
+    # This is longer than the drill's deadline, so that the last run can finish and be uploaded.
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
         shard: [1, 2, 3, 4]
     env:
-      # What pip installs: this checkout, or "splitbrain @ git+https://git.example.com/splitbrain.git@main".
+      # The argument for pip install: this checkout, or "splitbrain @ git+https://git.example.com/splitbrain.git@main".
       SPLITBRAIN: .
       DRILL: ${{ inputs.drill || 'drills/nightly.toml' }}
       SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
@@ -45,7 +44,7 @@ jobs:
           python -m pip install "$SPLITBRAIN"
           splitbrain doctor
 
-      - name: Fetch the seeds that failed before
+      - name: Restore failed seeds
         uses: actions/cache/restore@v5
         with:
           path: .splitbrain
@@ -61,7 +60,7 @@ jobs:
             --seeds .splitbrain/seeds.toml \
             --archive failed.tar.gz
 
-      - name: Keep the seeds that failed
+      - name: Save failed seeds
         if: always()
         uses: actions/cache/save@v5
         with:
@@ -73,7 +72,7 @@ jobs:
         uses: actions/upload-artifact@v7
         with:
           name: drill-${{ matrix.shard }}
-          # The pages are named beside the archive for a job that was killed before it could pack.
+          # The pages are also listed separately, in case the job is killed before it writes the archive.
           path: |
             failed.tar.gz
             store/drills/*/2*/index.html

@@ -1,20 +1,19 @@
-# Nightly chaos on GitLab: copy this into .gitlab-ci.yml of your repository, or include it, and make a
+# Runs a splitbrain drill every night.  Copy this into .gitlab-ci.yml or include it, and create a
 # pipeline schedule (Build > Pipeline schedules).
 #
-# Four jobs share one drill.  Each shows its runs in the pipeline's Tests tab, leaves an artifact (the
-# drill's pages, and of every run that was not as expected its report, history and logs), and keeps the
-# seeds that failed, which the next night runs first.
+# The drill is split into four jobs.  Each job shows its runs in the pipeline's Tests tab, and uploads the
+# report, history and logs of every unexpected result.  Failed seeds are cached and run first the next night.
 chaos:
   image: python:3.12-slim
   parallel: 4
-  # Longer than the deadline: the run that is going on ends, is judged, and its report is uploaded.
+  # This is longer than the drill's deadline, so that the last run can finish and be uploaded.
   timeout: 60 minutes
   rules:
     - if: $CI_PIPELINE_SOURCE == "schedule"
     - if: $CI_PIPELINE_SOURCE == "web"
   variables:
-    # What pip installs: this checkout, or "splitbrain @ git+https://git.example.com/splitbrain.git@main"
-    # (for which the image needs git).
+    # The argument for pip install: this checkout, or "splitbrain @ git+https://git.example.com/splitbrain.git@main"
+    # (which requires git in the image).
     SPLITBRAIN: .
     DRILL: drills/nightly.toml
     DEADLINE: 45m
@@ -31,7 +30,7 @@ chaos:
       --deadline "$DEADLINE"
       --seeds .splitbrain/seeds/seeds.toml
       --archive failed.tar.gz
-  # Undecided (exit code 3) warns; not as expected (1) and broken (2, 4) fail.
+  # An undecided scenario (exit code 3) only causes a warning.  All other errors fail the job.
   allow_failure:
     exit_codes: 3
   cache:
@@ -43,7 +42,7 @@ chaos:
     when: always
     expire_in: 30 days
     name: drill-$CI_NODE_INDEX
-    # The pages are named beside the archive for a job that was killed before it could pack.
+    # The pages are also listed separately, in case the job is killed before it writes the archive.
     paths:
       - failed.tar.gz
       - store/drills/*/2*/index.html

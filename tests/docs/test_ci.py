@@ -1,4 +1,4 @@
-"""The CI templates and docs/ci.md work as printed: their scripts are taken out of the files and run."""
+"""The scripts in the CI templates, in the GitHub action and in docs/guides/ci.md work as written."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 GITHUB = ROOT / "docs" / "ci" / "github-actions.yml"
 GITLAB = ROOT / "docs" / "ci" / "gitlab-ci.yml"
 ACTION = ROOT / "action.yml"
+PAGE = ROOT / "docs" / "guides" / "ci.md"
 
 DRILL = """
 name = "tiny"
@@ -58,7 +59,7 @@ def gitlab_script(*keys: str) -> str:
 
 
 def scripts() -> dict[str, str]:
-    """Every shell script of the three files."""
+    """Return all shell scripts in the templates and the action, by name."""
     steps = {f"github: {step['name']}": step["run"] for step in github_steps() if "run" in step}
     steps |= {
         f"action: {step['name']}": step["run"] for step in action_steps() if "run" in step
@@ -71,25 +72,27 @@ def script(name: str) -> str:
 
 
 @pytest.mark.parametrize("name", scripts())
-def test_scripts_are_shell_and_take_values_from_the_environment(name: str) -> None:
+def test_scripts_are_valid_shell_without_interpolated_values(name: str) -> None:
     text = script(name)
     done = subprocess.run(
         ["bash", "-n"], input=text, text=True, capture_output=True, check=False
     )
     assert done.returncode == 0, done.stderr
-    assert "${{" not in text, "a value pasted into a script is run by the shell"
+    assert "${{" not in text, (
+        "the shell would execute a value that is interpolated into a script"
+    )
     assert not re.search(r"\beval\b", text)
 
 
 def uploaded(step: dict[str, Any], **places: str) -> list[str]:
-    """The paths of an upload step, with expressions filled in."""
+    """Return the paths of an upload step, with their expressions evaluated."""
     text = step["with"]["path"]
     for name, value in places.items():
         text = text.replace(f"${{{{ runner.{name} }}}}", value)
     return [line for line in text.splitlines() if line]
 
 
-def test_templates_upload_also_after_a_failure_and_name_jobs_apart() -> None:
+def test_templates_upload_after_a_failure_under_distinct_names() -> None:
     job = read(GITHUB)["jobs"]["drill"]
     kept = [step for step in job["steps"] if re.search("upload|save", step.get("uses", ""))]
     assert [step["if"] for step in kept] == ["always()", "always()"]
@@ -102,8 +105,8 @@ def test_templates_upload_also_after_a_failure_and_name_jobs_apart() -> None:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Path:
-    """A user's checkout with a small drill in it, and ``splitbrain`` on the path."""
+def workspace(tmp_path: Path) -> Path:
+    """A user's checkout that contains a small drill, with ``splitbrain`` on the PATH."""
     (tmp_path / "drills").mkdir()
     (tmp_path / "drills" / "tiny.toml").write_text(DRILL)
     (tmp_path / "bin").mkdir()
@@ -113,26 +116,26 @@ def place(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(place: Path, text: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    """Run a script as a CI server does: no terminal, an environment of its own."""
+def run(workspace: Path, text: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run a script like a CI server, without a terminal and in a separate environment."""
     environment = {
-        "PATH": f"{place / 'bin'}:{os.environ['PATH']}",
-        "HOME": str(place),
+        "PATH": f"{workspace / 'bin'}:{os.environ['PATH']}",
+        "HOME": str(workspace),
         "CI": "true",
         **variables,
     }
     return subprocess.run(
         ["bash", "-e", "-o", "pipefail", "-c", text],
-        cwd=place, env=environment, text=True, capture_output=True, check=False,
+        cwd=workspace, env=environment, text=True, capture_output=True, check=False,
         stdin=subprocess.DEVNULL,
     )  # fmt: skip
 
 
-def matched(place: Path, patterns: list[str]) -> list[str]:
-    """What each pattern of an upload finds; each must find something."""
+def matched(workspace: Path, patterns: list[str]) -> list[str]:
+    """Return the files that the upload patterns match, and assert that each pattern matches."""
     names = []
     for pattern in patterns:
-        matches = glob.glob(pattern, root_dir=place)
+        matches = glob.glob(pattern, root_dir=workspace)
         assert matches, pattern
         names += [Path(match).name for match in matches]
     return names
@@ -142,25 +145,25 @@ UPLOADED = ["failed.tar.gz", "index.html", "junit.xml", "summary.md", "drill.jso
 
 
 @pytest.mark.processes
-def test_the_github_template_drills_uploads_and_brings_failing_seeds_back(place: Path) -> None:
-    summary = place / "step-summary.md"
+def test_github_template_uploads_results_and_reruns_failed_seeds(workspace: Path) -> None:
+    summary = workspace / "step-summary.md"
     summary.write_text("another tool\n")
     variables = {
         "GITHUB_ACTIONS": "true", "GITHUB_STEP_SUMMARY": str(summary), "DRILL": "drills/tiny.toml",
         "SHARD": "1/1", "DEADLINE": read(GITHUB)["jobs"]["drill"]["env"]["DEADLINE"],
     }  # fmt: skip
-    done = run(place, script("github: Drill"), **variables)
+    done = run(workspace, script("github: Drill"), **variables)
     assert done.returncode == 1, done.stderr
     assert "\x1b" not in done.stdout + done.stderr
-    assert matched(place, uploaded(github_steps()[-1])) == UPLOADED
+    assert matched(workspace, uploaded(github_steps()[-1])) == UPLOADED
     text = summary.read_text()
     assert text.startswith("another tool\n")
     assert text.count("\n## ✕ drill tiny: 1 of 2 scenarios") == 1
     assert "expected invalid, got VALID" in text
-    with tarfile.open(place / "failed.tar.gz") as archive:
+    with tarfile.open(workspace / "failed.tar.gz") as archive:
         names = archive.getnames()
     assert sum(name.endswith("/report.html") for name in names) == 1
-    again = run(place, script("github: Drill"), **variables)
+    again = run(workspace, script("github: Drill"), **variables)
     assert again.returncode == 1
     first = re.search(r"1/2 +(\w+) +(.*?)  +seed (\d)", again.stdout)
     assert first is not None, again.stdout
@@ -168,36 +171,38 @@ def test_the_github_template_drills_uploads_and_brings_failing_seeds_back(place:
 
 
 @pytest.mark.processes
-def test_the_gitlab_template_drills(place: Path) -> None:
+def test_gitlab_template_runs_the_drill(workspace: Path) -> None:
     done = run(
-        place, gitlab_script("script"), DRILL="drills/tiny.toml", DEADLINE="5m",
+        workspace, gitlab_script("script"), DRILL="drills/tiny.toml", DEADLINE="5m",
         CI_NODE_INDEX="1", CI_NODE_TOTAL="2", GITLAB_CI="true",
     )  # fmt: skip
     assert done.returncode in (0, 1), done.stderr
     artifacts = read(GITLAB)["chaos"]["artifacts"]
-    assert matched(place, artifacts["paths"]) == UPLOADED
-    (junit,) = glob.glob(artifacts["reports"]["junit"], root_dir=place)
-    assert len(ET.parse(place / junit).getroot().findall("testsuite")) == 1
-    assert (place / read(GITLAB)["chaos"]["cache"]["paths"][0]).is_dir()
+    assert matched(workspace, artifacts["paths"]) == UPLOADED
+    (junit,) = glob.glob(artifacts["reports"]["junit"], root_dir=workspace)
+    assert len(ET.parse(workspace / junit).getroot().findall("testsuite")) == 1
+    assert (workspace / read(GITLAB)["chaos"]["cache"]["paths"][0]).is_dir()
 
 
 @pytest.mark.processes
-def test_the_action_drills(place: Path) -> None:
-    (place / "splitbrain").mkdir()
-    (place / "splitbrain" / "bin").symlink_to(place / "bin")
-    output = place / "output"
+def test_action_runs_the_drill(workspace: Path) -> None:
+    (workspace / "splitbrain").mkdir()
+    (workspace / "splitbrain" / "bin").symlink_to(workspace / "bin")
+    output = workspace / "output"
     done = run(
-        place, script("action: Drill"), DRILL="drills/tiny.toml", RUNNER_TEMP=str(place),
+        workspace, script("action: Drill"), DRILL="drills/tiny.toml", RUNNER_TEMP=str(workspace),
         ARGS="--deadline 5m --seeds 'my seeds.toml'", GITHUB_OUTPUT=str(output),
     )  # fmt: skip
     assert done.returncode == 1, done.stderr
     assert output.read_text() == "exit-code=1\n"
-    assert (place / "my seeds.toml").is_file()
-    names = matched(place, uploaded(action_steps()[-1], temp=str(place)))
+    assert (workspace / "my seeds.toml").is_file()
+    names = matched(workspace, uploaded(action_steps()[-1], temp=str(workspace)))
     assert names == ["splitbrain-failed.tar.gz", *UPLOADED[1:]]
 
 
-def run_action_step(place: Path, name: str, **inputs: str) -> subprocess.CompletedProcess[str]:
+def run_action_step(
+    workspace: Path, name: str, **inputs: str
+) -> subprocess.CompletedProcess[str]:
     """Run a step of the action with these inputs, passed through its ``env`` as GitHub does."""
     values = {
         key: value.get("default") for key, value in read(ACTION)["inputs"].items()
@@ -207,8 +212,12 @@ def run_action_step(place: Path, name: str, **inputs: str) -> subprocess.Complet
     (step,) = [step for step in action_steps() if step.get("name") == name]
     variables = {key: expressions[value] for key, value in step["env"].items()}
     return run(
-        place, step["run"], RUNNER_TEMP=str(place), GITHUB_OUTPUT=str(place / "output"), **variables
-    )  # fmt: skip
+        workspace,
+        step["run"],
+        RUNNER_TEMP=str(workspace),
+        GITHUB_OUTPUT=str(workspace / "output"),
+        **variables,
+    )
 
 
 @pytest.mark.parametrize(
@@ -223,15 +232,15 @@ def run_action_step(place: Path, name: str, **inputs: str) -> subprocess.Complet
     ],
 )
 def test_the_action_splits_args_without_expanding_them(
-    place: Path, args: str, words: list[str] | None
+    workspace: Path, args: str, words: list[str] | None
 ) -> None:
-    tool = place / "splitbrain" / "bin" / "splitbrain"
+    tool = workspace / "splitbrain" / "bin" / "splitbrain"
     tool.parent.mkdir(parents=True)
     tool.write_text("#!/bin/sh\nprintf '%s\\n' \"$@\"\n")
     tool.chmod(0o755)
-    done = run_action_step(place, "Drill", drill="$(touch ran) *.toml", args=args)
-    assert not (place / "ran").exists()
-    assert (place / "output").read_text() == f"exit-code={2 if words is None else 0}\n"
+    done = run_action_step(workspace, "Drill", drill="$(touch ran) *.toml", args=args)
+    assert not (workspace / "ran").exists()
+    assert (workspace / "output").read_text() == f"exit-code={2 if words is None else 0}\n"
     if words is None:
         assert done.stderr.startswith("args: No closing quotation")
     else:
@@ -240,22 +249,22 @@ def test_the_action_splits_args_without_expanding_them(
 
 
 @pytest.mark.parametrize("extras", ["postgress", "postgres] other[", "$(touch ran)"])
-def test_the_action_rejects_an_unknown_extra(place: Path, extras: str) -> None:
-    done = run_action_step(place, "Install splitbrain", extras=extras)
+def test_the_action_rejects_an_unknown_extra(workspace: Path, extras: str) -> None:
+    done = run_action_step(workspace, "Install splitbrain", extras=extras)
     assert done.returncode == 2
     assert done.stderr.startswith("extras: unknown extra")
-    assert not (place / "ran").exists()
+    assert not (workspace / "ran").exists()
 
 
 def quoted() -> list[str]:
-    """Each command of docs/ci.md."""
-    text = (ROOT / "docs" / "ci.md").read_text()
+    """Return the commands in docs/guides/ci.md."""
+    text = PAGE.read_text()
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", text, flags=re.DOTALL | re.MULTILINE)
     return [line for kind, block in blocks if not kind for line in block.splitlines() if line]
 
 
 @pytest.mark.parametrize("command", quoted())
-def test_commands_of_the_page_are_understood(
+def test_documented_commands_are_accepted(
     command: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     program, *words = shlex.split(command)
@@ -266,12 +275,12 @@ def test_commands_of_the_page_are_understood(
     assert done.exit_code == 0, done.output
 
 
-def test_the_page_names_drills_and_options_that_exist() -> None:
-    text = (ROOT / "docs" / "ci.md").read_text() + GITHUB.read_text() + GITLAB.read_text()
+def test_documented_drills_and_flags_exist() -> None:
+    text = PAGE.read_text() + GITHUB.read_text() + GITLAB.read_text()
     for name in set(re.findall(r"drills/[\w-]+\.toml", text)):
         assert (ROOT / name).is_file(), name
     helped = CliRunner().invoke(main, ["drill", "--help"]).output
-    for option in set(re.findall(r"`(--[a-z-]+)", (ROOT / "docs" / "ci.md").read_text())):
+    for option in set(re.findall(r"`(--[a-z-]+)", PAGE.read_text())):
         assert option in helped, option
     step = yaml.safe_load(re.search(r"```yaml\n(.*?)```", text, flags=re.DOTALL)[1])[1]  # type: ignore[index]
     assert step["with"].keys() <= read(ACTION)["inputs"].keys()
@@ -281,7 +290,7 @@ def test_the_page_names_drills_and_options_that_exist() -> None:
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """What pip needs of this checkout, apart from it: building leaves files."""
+    """A copy of the files that pip needs, so that the build leaves nothing in the repository."""
     copy = tmp_path / "checkout"
     copy.mkdir()
     for name in ("pyproject.toml", "setup.py", "README.md"):
@@ -294,19 +303,21 @@ def checkout(tmp_path: Path) -> Path:
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize("name", ["github", "gitlab", "action"])
-def test_installing_as_the_templates_do(name: str, place: Path, checkout: Path) -> None:
-    """From nothing: an environment of its own, the package installed, the drill run with it."""
-    (place / "bin" / "splitbrain").unlink()
+def test_templates_work_from_a_fresh_installation(
+    name: str, workspace: Path, checkout: Path
+) -> None:
+    """Install the package into a new virtual environment, and run the drill with it."""
+    (workspace / "bin" / "splitbrain").unlink()
     variables = {
         "DRILL": "drills/tiny.toml", "DEADLINE": "5m", "SHARD": "1/1", "SPLITBRAIN": str(checkout),
-        "RUNNER_TEMP": str(place), "ACTION_PATH": str(checkout), "ARGS": "",
-        "GITHUB_OUTPUT": str(place / "out"),
+        "RUNNER_TEMP": str(workspace), "ACTION_PATH": str(checkout), "ARGS": "",
+        "GITHUB_OUTPUT": str(workspace / "out"),
         "CI_NODE_INDEX": "1", "CI_NODE_TOTAL": "1",
     }  # fmt: skip
     if name == "github":
-        # What actions/setup-python gives: a python on the path, to install into.
-        subprocess.run([sys.executable, "-m", "venv", str(place / "python")], check=True)
-        activate = f". {shlex.quote(str(place / 'python'))}/bin/activate"
+        # Like actions/setup-python, put an empty Python installation on the PATH.
+        subprocess.run([sys.executable, "-m", "venv", str(workspace / "python")], check=True)
+        activate = f". {shlex.quote(str(workspace / 'python'))}/bin/activate"
         shipped = "python -c \"from splitbrain.results.schema import load; load('drill')\""
         install, drill = script("github: Install splitbrain"), script("github: Drill")
         text = f"{activate}\n{install}\n{shipped}\n{drill}"
@@ -314,7 +325,7 @@ def test_installing_as_the_templates_do(name: str, place: Path, checkout: Path) 
         text = gitlab_script("before_script", "script")
     else:
         text = "\n".join([script("action: Install splitbrain"), script("action: Drill")])
-    done = run(place, text, **variables)
+    done = run(workspace, text, **variables)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "a bug that is not there" in done.stdout
 
@@ -322,13 +333,15 @@ def test_installing_as_the_templates_do(name: str, place: Path, checkout: Path) 
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("pg_ctlcluster"), reason="needs PostgreSQL's server")
-def test_the_action_runs_the_postgres_drill_with_its_extra(place: Path, checkout: Path) -> None:
+def test_the_action_runs_the_postgres_drill_with_its_extra(
+    workspace: Path, checkout: Path
+) -> None:
     installed = run_action_step(
-        place, "Install splitbrain", extras="postgres, redis", action_path=str(checkout)
+        workspace, "Install splitbrain", extras="postgres, redis", action_path=str(checkout)
     )
     assert installed.returncode == 0, installed.stderr
     done = run_action_step(
-        place, "Drill", drill=str(ROOT / "drills" / "postgres.toml"),
+        workspace, "Drill", drill=str(ROOT / "drills" / "postgres.toml"),
         args="--missing fail --seeds 'my seeds.toml'",
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""docs/own-service.md works as printed: its commands are run, its code is that of the example."""
+"""The tutorial's code matches the example, and its commands give the documented output."""
 
 from __future__ import annotations
 
@@ -22,35 +22,34 @@ from splitbrain.substrates.docker import image
 from splitbrain.substrates.docker.substrate import DockerSubstrate
 
 ROOT = Path(__file__).resolve().parents[2]
-PLACE = ROOT / "examples" / "own_service"
-PAGE = (ROOT / "docs" / "own-service.md").read_text()
-VALID, INVALID, ATTACHED, STALE = re.findall(
-    r"```\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL
-)
+EXAMPLE = ROOT / "examples" / "own_service"
+PAGE = (ROOT / "docs" / "getting-started" / "own-service.md").read_text()
+(COMPOSE_COMMAND,) = re.findall(r"^splitbrain (.*--compose.*)$", PAGE, flags=re.MULTILINE)
+VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
+STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
-COUNTS = re.compile(r"under .*?:")
-OVERLAP = re.compile(r"^faults  overlapped .*\n", re.MULTILINE)
+FAULT_LINES = re.compile(r"^ *faults .*\n", re.MULTILINE)
 
 
-def run(place: Path, command: str) -> tuple[int, str, StoredRun]:
-    """What a command of the page comes to."""
-    if not (place / "examples").exists():
-        (place / "examples").symlink_to(ROOT / "examples")
+def run(directory: Path, command: str) -> tuple[int, str, StoredRun]:
+    """Run a documented command, and return its exit code, its output and the saved run."""
+    if not (directory / "examples").exists():
+        (directory / "examples").symlink_to(ROOT / "examples")
     done = subprocess.run(
         [sys.executable, "-m", "splitbrain", *shlex.split(command)],
-        cwd=place,
-        env={**os.environ, "XDG_STATE_HOME": str(place / "state")},
+        cwd=directory,
+        env={**os.environ, "XDG_STATE_HOME": str(directory / "state")},
         capture_output=True,
         text=True,
         check=False,
         stdin=subprocess.DEVNULL,
     )
     assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stdout, read_run((place / "store" / "latest").resolve())
+    return done.returncode, done.stdout, read_run((directory / "store" / "latest").resolve())
 
 
-def told(recorded: StoredRun, f: str) -> list[dict[str, object]]:
-    """What was observed of each application, where it was due."""
+def proofs(recorded: StoredRun, f: str) -> list[dict[str, object]]:
+    """Return the unmasked proofs of all operations with this function."""
     return [
         proof
         for op in recorded.history
@@ -60,16 +59,17 @@ def told(recorded: StoredRun, f: str) -> list[dict[str, object]]:
     ]
 
 
-def printed(text: str) -> str:
-    """What is the same for every run of a command."""
-    return FIGURES.sub("N", COUNTS.sub("under faults:", OVERLAP.sub("", text)))
+def normalized(text: str) -> str:
+    """Remove the parts of the output that vary between runs."""
+    return FIGURES.sub("N", FAULT_LINES.sub("", text))
 
 
 @pytest.mark.processes
-def test_the_service_keeps_its_promise_and_each_fault_is_proven(tmp_path: Path) -> None:
-    keeps_its_promise(tmp_path, *VALID)
+def test_the_service_is_valid_and_each_fault_is_proven(tmp_path: Path) -> None:
+    command, output = VALID
+    assert normalized(assert_valid(tmp_path, command)) == normalized(output)
     history = (tmp_path / "store" / "latest" / "history.jsonl").read_text()
-    # A python3 that is a script of pyenv's is several processes until it has found the real one.
+    # pyenv's python3 is a script, which briefly consists of several processes.
     history = re.sub(r'"\d+ processes ', '"process ', history)
     shown = re.findall(r'^\{"effective".*\}$', PAGE, flags=re.MULTILINE)
     assert len(shown) == 2
@@ -77,47 +77,47 @@ def test_the_service_keeps_its_promise_and_each_fault_is_proven(tmp_path: Path) 
         assert line.partition(',"target"')[0] in history
 
 
-def keeps_its_promise(place: Path, command: str, page: str) -> None:
-    """The run is valid, and says so as the page does; every fault was felt, also in less time."""
+def assert_valid(directory: Path, command: str) -> str:
+    """Assert that a shortened run is valid and that every fault took effect. Return its output."""
     assert "--time-limit 20" in command
     short = command.replace("--time-limit 20", "--time-limit 12")
-    busy = " --option answered-share=0.5"  # a machine that runs other tests answers late
-    code, stdout, recorded = run(place, short + busy)
+    busy = " --option min-response-fraction=0.5"  # other tests may slow the machine down
+    code, stdout, recorded = run(directory, short + busy)
     stdout = stdout.replace(busy, "")
     assert code == 0, stdout
-    assert printed(stdout) == printed(page)
     for fault in ("partition", "kill", "pause"):
-        seen = [proof.get("effective") for proof in told(recorded, f"start-{fault}")]
-        assert True in seen
-        assert False not in seen
+        effects = [proof.get("effective") for proof in proofs(recorded, f"start-{fault}")]
+        assert True in effects
+        assert False not in effects
     assert not [op.error for op in recorded.history if op.process < 0 and op.error]
+    return stdout
 
 
 @pytest.mark.processes
-def test_reads_of_an_old_copy_are_found_and_explained(tmp_path: Path) -> None:
-    breaks_its_promise(tmp_path, *INVALID)
+def test_stale_reads_are_found_and_explained(tmp_path: Path) -> None:
+    command, output = INVALID
+    assert re.match(STALE_READ, output)
+    assert_invalid(tmp_path, command)
 
 
-def breaks_its_promise(place: Path, command: str, page: str) -> None:
-    """The run is invalid, for the reason that the page gives."""
-    code, stdout, _ = run(place, command)
+def assert_invalid(directory: Path, command: str) -> None:
+    """Assert that the terminal and the report show a stale read."""
+    code, stdout, _ = run(directory, command)
     assert code == 1, stdout
-    # What nobody saw before it was overwritten is told as lost: that is seldom here.
-    sentence = r"INVALID: a (stale read|lost write) of key \d+: .*read \w+ by process \d"
-    assert re.search(sentence, stdout), stdout
-    assert re.search(sentence, page)
-    report = (place / "store" / "latest" / "report.html").read_text()
+    # Occasionally no read returns the newer value, which is then reported as a lost write.
+    assert re.search(STALE_READ, stdout), stdout
+    report = (directory / "store" / "latest" / "report.html").read_text()
     assert stdout.splitlines()[1].removeprefix("INVALID: ")[:60] in report
 
 
 class Compose:
-    """A project of the example's compose file, in an image of its own, without published ports."""
+    """The example's Compose project, with a unique name and image, and without published ports."""
 
-    def __init__(self, place: Path, base: str) -> None:
+    def __init__(self, directory: Path, base: str) -> None:
         self.name = f"own{os.getpid()}"
         self.image = f"own-service-test-{os.getpid()}"
-        shutil.copytree(PLACE, place / "composed")
-        self.file = place / "composed" / "compose.yaml"
+        shutil.copytree(EXAMPLE, directory / "composed")
+        self.file = directory / "composed" / "compose.yaml"
         text = self.file.read_text()
         self.file.write_text(re.sub(r"\n    ports: .*", "", text))
         self.environment = {
@@ -125,9 +125,9 @@ class Compose:
             "COMPOSE_DOCKER_CLI_BUILD": "0",
         }  # fmt: skip
 
-    def __call__(self, *words: str, **environment: str) -> None:
+    def __call__(self, *arguments: str, **environment: str) -> None:
         done = subprocess.run(
-            ["docker-compose", "-p", self.name, "-f", str(self.file), *words],
+            ["docker-compose", "-p", self.name, "-f", str(self.file), *arguments],
             env={**self.environment, **environment},
             capture_output=True,
             text=True,
@@ -136,12 +136,12 @@ class Compose:
         assert done.returncode == 0, done.stderr
 
     def named(self, command: str) -> str:
-        """The page's command, for this project."""
+        """Adapt a documented command to this project's name."""
         assert "--compose own_service" in command
         return command.replace("--compose own_service", f"--compose {self.name}")
 
     def states(self) -> list[tuple[str, str, str]]:
-        """Of each container its name, its id and its state."""
+        """Return the name, ID and state of each container."""
         form = "{{.Names}} {{.ID}} {{.State}}"
         done = subprocess.run(
             ["docker", "ps", "-a", "--filter", f"name={self.name}_", "--format", form],
@@ -156,29 +156,26 @@ def compose(tmp_path: Path) -> Iterator[Compose]:
         pytest.skip("docker-compose is not installed: apt-get install docker-compose")
     try:
         with contextlib.closing(image.connect()) as client:
-            base = image.ensure_image(client).tag  # whatever it is built on, it has python3
+            base = image.ensure_image(client).tag  # this image always has python3
     except SplitbrainError as error:
         pytest.skip(f"docker: {error}")
-    if lacking := DockerSubstrate().missing.get(Fault.PARTITION):
-        pytest.skip(f"docker: {lacking}")
-    it = Compose(tmp_path, base)
+    if missing := DockerSubstrate().missing.get(Fault.PARTITION):
+        pytest.skip(f"docker: {missing}")
+    project = Compose(tmp_path, base)
     try:
-        yield it
+        yield project
     finally:
-        it("down", "-t", "1", "--volumes", "--rmi", "all")
+        project("down", "-t", "1", "--volumes", "--rmi", "all")
 
 
 @pytest.mark.docker
 @pytest.mark.processes
 @pytest.mark.deep
-def test_a_compose_project_is_tested_and_stays_as_it_was(
-    compose: Compose, tmp_path: Path
-) -> None:
-    command, page = ATTACHED
+def test_a_compose_project_is_tested_and_restored(compose: Compose, tmp_path: Path) -> None:
     compose("up", "--build", "-d")
     before = compose.states()
     assert [state for _, _, state in before] == ["running"] * 3
-    keeps_its_promise(tmp_path, compose.named(command), page)
+    assert_valid(tmp_path, compose.named(COMPOSE_COMMAND))
     assert compose.states() == before
 
 
@@ -186,28 +183,26 @@ def test_a_compose_project_is_tested_and_stays_as_it_was(
 @pytest.mark.processes
 @pytest.mark.deep
 def test_stale_reads_are_found_in_a_compose_project(compose: Compose, tmp_path: Path) -> None:
-    command, page = STALE
     compose("up", "--build", "-d", OWN_SERVICE_FLAGS="--stale")
-    breaks_its_promise(tmp_path, compose.named(command), page)
+    assert_invalid(tmp_path, compose.named(COMPOSE_COMMAND) + " --time-limit 10")
 
 
 @pytest.mark.docker
 @pytest.mark.processes
 @pytest.mark.deep
-def test_the_service_is_tested_in_containers_that_the_run_makes(
+def test_the_service_is_tested_in_containers_that_the_run_creates(
     compose: Compose, tmp_path: Path
 ) -> None:
     compose("build")
-    command, page = ATTACHED
     own = f"--nodes 3 --option image={compose.image}"
-    command = command.replace("--compose own_service", own)
-    keeps_its_promise(tmp_path, command, page)
+    command = COMPOSE_COMMAND.replace("--compose own_service", own)
+    assert_valid(tmp_path, command)
     assert compose.states() == []
 
 
-def test_the_code_of_the_page_is_that_of_the_example() -> None:
-    code = (PLACE / "own_service.py").read_text()
-    assert len(code.splitlines()) <= 80
+def test_code_blocks_are_copied_from_the_example() -> None:
+    code = (EXAMPLE / "own_service.py").read_text()
+    assert len(code.splitlines()) <= 85  # the page says about 80
     *blocks, suite = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
     assert len(blocks) == 4
     for block in blocks:
@@ -215,8 +210,8 @@ def test_the_code_of_the_page_is_that_of_the_example() -> None:
     ast.parse(suite)
 
 
-def test_the_service_knows_nothing_of_splitbrain() -> None:
-    text = (PLACE / "server.py").read_text()
+def test_the_service_imports_only_the_standard_library() -> None:
+    text = (EXAMPLE / "server.py").read_text()
     imported: set[str] = set()
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Import):
@@ -228,12 +223,12 @@ def test_the_service_knows_nothing_of_splitbrain() -> None:
     assert len(text.splitlines()) < 140
 
 
-def test_the_compose_file_is_understood_and_published_on_loopback_alone() -> None:
+def test_the_compose_file_is_valid_and_publishes_only_on_loopback() -> None:
     compose = shutil.which("docker-compose")
     if compose is None:
         pytest.skip("docker-compose is not installed: apt-get install docker-compose")
     done = subprocess.run(
-        [compose, "-f", str(PLACE / "compose.yaml"), "config"],
+        [compose, "-f", str(EXAMPLE / "compose.yaml"), "config"],
         capture_output=True,
         text=True,
         check=False,

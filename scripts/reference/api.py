@@ -1,0 +1,89 @@
+"""The Python API reference, generated from the docstrings of the public names."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from enum import Enum
+from functools import cached_property
+from typing import Any
+
+import splitbrain
+import splitbrain.cluster
+from scripts.reference.markdown import code_list, docstring, fenced, signature, table
+
+INTRODUCTION = """
+The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md) and
+`splitbrain.cluster`. All other modules are internal. For examples, see
+[Using splitbrain from Python](../guides/python.md) and [Plugins](../guides/plugins.md).
+`splitbrain.__version__` is the installed version.
+"""
+TOPICS = {
+    "Running and checking": "run check RunResult TestSpec",
+    "Errors": "RequestError CannotError Unsupported HarnessError",
+    "Systems": "ProgramSystem Program EndpointSystem SqlSystem Dialect System Fault Limit stand_in",
+    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned",
+    "Workloads": "Workload KvClient kv_ops bundled Options option",
+    "Checkers": "Checker History Op Result Anomaly Step Budget",
+    "Models": "SequentialObject ANY LinearizableChecker",
+    "Faults": "fault FaultInjector Injection Proof Shape Harm Stream",
+    "Simulation": "CoveragePoint Agreement",
+}
+
+
+def page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    topics = {
+        topic: {name: getattr(splitbrain, name) for name in names.split()}
+        for topic, names in TOPICS.items()
+    }
+    if missing := set(splitbrain.__all__).difference(["__version__"], *topics.values()):
+        raise ValueError(f"add these public names to TOPICS: {', '.join(sorted(missing))}")
+    topics["The minitikv client"] = {
+        f"cluster.{name}": getattr(splitbrain.cluster, name)
+        for name in splitbrain.cluster.__all__
+    }
+    yield from ("# Python API", INTRODUCTION)
+    rows = [
+        (f"[{topic}](#{topic.lower().replace(' ', '-')})", code_list(values))
+        for topic, values in topics.items()
+    ]
+    yield table(("Topic", "Names"), rows)
+    for topic, values in topics.items():
+        yield f"## {topic}"
+        for name, value in values.items():
+            yield f"### {name}"
+            if inspect.isfunction(value) or _has_constructor(value):
+                yield fenced("python", signature(name, value))
+            yield from docstring(value.__doc__)
+            if inspect.isclass(value):
+                yield from _members(value)
+
+
+def _has_constructor(value: Any) -> bool:
+    """Return whether users call this class with arguments that its docstring may not list."""
+    return (
+        inspect.isclass(value) and "__init__" in vars(value) and value is not splitbrain.Checker
+    )
+
+
+def _members(cls: type) -> Iterator[str]:
+    """Yield the values of an enumeration, or the documented methods and properties of a class."""
+    if issubclass(cls, Enum):
+        yield f"Values: {code_list(cls.__members__)}."
+        return
+    rows = []
+    for name, member in vars(cls).items():
+        if isinstance(member, property | cached_property):
+            label = name
+        elif inspect.isfunction(member) or isinstance(member, classmethod | staticmethod):
+            label = signature(name, getattr(cls, name))
+        else:
+            continue
+        prose = [
+            block for block in docstring(member.__doc__) if not block.startswith(("|", "```"))
+        ]
+        if prose and not name.startswith("_"):
+            rows.append((f"`{label}`", " ".join(prose).replace("\n", " ")))
+    if rows:
+        yield table(("Member", "Description"), rows)

@@ -1,0 +1,140 @@
+"""The pages that list options, faults, workloads, anomaly kinds and seeded bugs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import groupby
+
+from scripts.reference.markdown import code_list, docstring, fenced, inline, sentence, table
+from splitbrain.checkers.kind_descriptions import DESCRIPTIONS, ORDER_SUFFIXES, UNKNOWN_REASONS
+from splitbrain.commands.listing import bug_command
+from splitbrain.commands.option_listing import by_owner, entries
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.faults import bundled_faults
+
+OPTIONS_INTRODUCTION = """
+Set an option with `--option NAME=VALUE` on the command line, with `options = { NAME = VALUE }` in a
+drill, or with `options={"NAME": VALUE}` in Python. Separate the items of a list with commas. An
+unknown name or an invalid value is rejected before the run starts.
+
+`splitbrain list options --system postgres` prints the options that apply to one system, and `--load`
+includes [those of a plugin](../guides/plugins.md#options). With `--json`, each option has the keys
+`name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`, `default` and `systems`.
+"""
+FAULTS_INTRODUCTION = """
+Pass these names to `--nemesis`, or use them in a [schedule](../guides/schedules.md). See
+[Choosing faults](../guides/faults.md) for targets and timing, and
+[Fault models](../concepts/fault-models.md) for how a fault is proven. If your system or substrate
+does not support a fault, the run is rejected with the reason before it starts.
+"""
+WORKLOADS_INTRODUCTION = """
+A workload defines the operations that clients perform, and how the results are checked. It is the
+first argument of `splitbrain run`. See [Choosing a workload](../guides/running.md#choosing-a-workload)
+for a short list, and [Options](options.md) for their settings.
+"""
+ANOMALIES_INTRODUCTION = """
+Each anomaly in an [invalid verdict](../concepts/verdicts.md#invalid) has one of these kinds. The kind
+is the `kind` field in JSON output, and the value for `kinds` in a drill. Plugins and simulated
+[invariants](../concepts/simulation.md#invariants) can report additional kinds.
+"""
+BUGS_INTRODUCTION = """
+These deliberate bugs show that splitbrain detects what it claims to detect. `--bug NAME` enables one.
+Each is a subclass that overrides a single method of the correct code, so the correct code contains no
+switches for them. `splitbrain selftest` [hunts for all of them](../guides/hunting.md#testing-the-hunt).
+"""
+
+
+def options_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Options", OPTIONS_INTRODUCTION)
+    for owner, group in by_owner(entries(builtin())).items():
+        yield f"## {owner}"
+        rows = [
+            (
+                f"`{entry.name}`",
+                inline(entry.option.values_text()),
+                inline(entry.default_text),
+                sentence(entry.option.description),
+            )
+            for entry in group
+        ]
+        yield table(("Option", "Values", "Default", "Description"), rows)
+
+
+def faults_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Faults", FAULTS_INTRODUCTION)
+    bundled = bundled_faults()
+    faults = dict(sorted({**bundled.injectors, **bundled.nemeses}.items()))
+    for heading, for_minitikv in (("General faults", False), ("Faults of minitikv", True)):
+        group = {
+            name: fault
+            for name, fault in faults.items()
+            if ("minitikv" in fault.__module__) == for_minitikv
+        }
+        yield f"## {heading}"
+        rows = [
+            (f"[`{name}`](#{name})", sentence(_summary(each))) for name, each in group.items()
+        ]
+        yield table(("Fault", "Effect"), rows)
+        for name, fault in group.items():
+            yield f"### {name}"
+            yield from docstring(fault.__doc__ or fault.description)
+            if name not in bundled.nemeses:
+                yield "This name can be used only in a schedule."
+            if fault.required_parameters:
+                yield f"In a schedule, it requires {code_list(fault.required_parameters)}."
+
+
+def _summary(fault: type[FaultInjector]) -> str:
+    return fault.description or next(docstring(fault.__doc__))
+
+
+def workloads_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Workloads", WORKLOADS_INTRODUCTION)
+    descriptions = {
+        name: list(docstring(getattr(factory, "func", factory).__doc__))
+        for name, factory in sorted(builtin().workloads.items())
+    }
+    rows = [(f"[`{name}`](#{name})", blocks[0]) for name, blocks in descriptions.items()]
+    yield table(("Workload", "Summary"), rows)
+    for name, blocks in descriptions.items():
+        yield from (f"## {name}", *blocks)
+
+
+def anomalies_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Anomalies", ANOMALIES_INTRODUCTION)
+    for category, kinds in groupby(DESCRIPTIONS, lambda kind: DESCRIPTIONS[kind].category):
+        yield f"## {category}"
+        rows = [
+            (
+                f"`{kind}`",
+                inline(DESCRIPTIONS[kind].title),
+                inline(DESCRIPTIONS[kind].description),
+            )
+            for kind in kinds
+        ]
+        yield table(("Kind", "Headline", "Description"), rows)
+        for suffix in ORDER_SUFFIXES.values():
+            if suffix.category == category:
+                yield inline(suffix.description)
+    yield "## Reasons for an unknown verdict"
+    yield "The reason is the `reason` field in JSON output."
+    rows = [
+        (f"`{name}`", sentence(reason.meaning), sentence(reason.advice))
+        for name, reason in UNKNOWN_REASONS.items()
+    ]
+    yield table(("Reason", "Meaning", "What to do"), rows)
+
+
+def bugs_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Seeded bugs", BUGS_INTRODUCTION)
+    for name, bug in sorted(builtin().systems["minitikv"]().bugs.items()):
+        yield f"## {name}"
+        yield from (block for block in docstring(bug.story) if not block.startswith("Probe:"))
+        yield f"This command detects it with {bug.share} of the seeds from 1 to 20:"
+        yield fenced("sh", bug_command(bug))

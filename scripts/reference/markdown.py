@@ -1,0 +1,94 @@
+"""Converts docstrings, signatures and rows of text to Markdown."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import textwrap
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any
+
+_SECTION_COLUMNS = {"Args:": "Parameter", "Attributes:": "Attribute", "Raises:": "Exception"}
+
+
+def inline(text: str) -> str:
+    """Return text on one line, with its code spans converted and all other markup escaped."""
+    text = re.sub(r":\w+:`", "`", " ".join(text.split())).replace("``", "`")
+    return re.sub(
+        r"`[^`]*`|(?<![\w-])--[a-z][a-z-]*|[<*]",
+        lambda match: {"<": "&lt;", "*": "\\*"}.get(match[0], f"`{match[0].strip('`')}`"),
+        text,
+    )
+
+
+def sentence(text: str) -> str:
+    """Return text with an initial capital and a final period."""
+    text = inline(text)
+    if re.match(r"(?!minitikv|splitbrain|etcd)[a-z]+\b(?![-_(])", text):
+        text = text[0].upper() + text[1:]
+    return text if text.endswith((".", "?")) or not text else f"{text}."
+
+
+def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a table whose cells are already Markdown."""
+    lines = [header, ["---"] * len(header), *rows]
+    return "\n".join(
+        f"| {' | '.join(cell.replace('|', '&#124;') for cell in line)} |" for line in lines
+    )
+
+
+def code_list(names: Iterable[str]) -> str:
+    """Return the names as comma-separated code spans."""
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def fenced(language: str, code: str) -> str:
+    """Return a code block."""
+    return f"```{language}\n{code}\n```"
+
+
+def signature(name: str, function: Callable[..., Any]) -> str:
+    """Return a function's name and parameters, without annotations."""
+    parameters = [
+        parameter.replace(annotation=parameter.empty)
+        for parameter in inspect.signature(function).parameters.values()
+        if parameter.name not in ("self", "cls") and not parameter.name.startswith("_")
+    ]
+    # The repr of some defaults contains a memory address, which would change on every run.
+    text = re.sub(r"<function (\w+) at \w+>", r"\1", str(inspect.Signature(parameters)))
+    prefix = "async " if inspect.iscoroutinefunction(function) else ""
+    return prefix + name + re.sub(r"<[^<>]*>", "...", text)
+
+
+def docstring(text: str | None) -> Iterator[str]:
+    """Yield the blocks of a Google-style docstring."""
+    examples: list[str] = []
+    for paragraph in re.split(r"\n\s*\n", inspect.cleandoc(text or "")):
+        if paragraph.lstrip().startswith(">>>"):
+            examples.append(textwrap.dedent(paragraph))
+        elif paragraph:
+            yield from _examples(examples)
+            yield _block(paragraph)
+    yield from _examples(examples)
+
+
+def _examples(examples: list[str]) -> Iterator[str]:
+    """Yield consecutive doctests as one code block, and clear the list."""
+    if examples:
+        yield fenced("pycon", "\n".join(examples))
+        examples.clear()
+
+
+def _block(paragraph: str) -> str:
+    heading, _, body = paragraph.partition("\n")
+    if heading in _SECTION_COLUMNS:
+        entries = (
+            entry.partition(": ") for entry in re.split(r"\n(?=\S)", textwrap.dedent(body))
+        )
+        rows = [(f"`{name}`", sentence(text)) for name, _, text in entries]
+        return table((_SECTION_COLUMNS[heading], "Description"), rows)
+    if paragraph.startswith(" "):
+        return fenced("text", textwrap.dedent(paragraph))
+    introduction, *items = re.split(r"(?:^|\n)[-*] ", paragraph)
+    bullets = "\n".join(f"- {inline(item)}" for item in items)
+    return "\n\n".join(filter(None, [inline(introduction), bullets]))

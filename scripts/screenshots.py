@@ -1,0 +1,50 @@
+"""Regenerates the images in docs/images: ``python -m scripts.screenshots``.
+
+The run is simulated with a fixed seed, so it matches the verdict that the README shows.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from pathlib import Path
+
+from playwright.sync_api import sync_playwright
+
+import splitbrain
+
+IMAGES = Path(__file__).parents[1] / "docs" / "images"
+
+
+def main() -> None:
+    """Run the README's failing test, and capture its report in headless Chromium."""
+    chromium = shutil.which("chromium")
+    if chromium is None:
+        raise SystemExit("Chromium is not installed; run `apt install chromium`")
+    with tempfile.TemporaryDirectory() as directory:
+        result = splitbrain.run(
+            "register",
+            on="sim",
+            nemesis="partition",
+            bugs="ack-on-append",
+            time_limit=20,
+            seed=1,
+            results_dir=directory,
+        )
+        assert result.invalid, result
+        assert result.report is not None
+        with sync_playwright() as playwright:
+            browser = playwright.chromium.launch(executable_path=chromium)
+            page = browser.new_page(
+                viewport={"width": 1200, "height": 800}, color_scheme="light"
+            )
+            page.goto(result.report.as_uri())
+            page.screenshot(path=IMAGES / "report.png")
+            page.evaluate(
+                "document.querySelector('#time').scrollIntoView({behavior: 'instant'})"
+            )
+            page.screenshot(path=IMAGES / "timeline.png")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,72 @@
+"""The guides for adding a database match their examples, and their commands pass."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.errors import Definite
+from splitbrain.systems.jsonlines import decode, error_of
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs" / "guides" / "add-a-database.md").read_text()
+PROTOCOL = (ROOT / "docs" / "guides" / "client-programs.md").read_text()
+EXAMPLE = ROOT / "examples" / "my_etcd" / "my_etcd.py"
+QUEUE = ROOT / "examples" / "my_queue" / "my_queue.py"
+
+
+def test_code_blocks_are_copied_from_the_example():
+    blocks = re.findall(r"```python\n(.*?)```", PAGE, flags=re.DOTALL)
+    for block, example in zip(blocks, (EXAMPLE, EXAMPLE), strict=True):
+        assert block in example.read_text()
+
+
+def test_documented_messages_and_error_codes_match_the_protocol():
+    shown = [
+        decode(line.encode()) for line in re.findall(r"^\{.*\}$", PROTOCOL, flags=re.MULTILINE)
+    ]
+    assert [message.type for message in shown] == ["init", "init_ok", "write", "write_ok"]
+    (definite,) = re.findall(
+        r"^\| ([\d, ]+) \| The operation had no effect", PROTOCOL, flags=re.MULTILINE
+    )
+    actual = {code for code in range(100) if isinstance(error_of({"code": code}), Definite)}
+    assert actual == {int(code) for code in definite.split(",")}
+
+
+def run_command(directory, command, **changes):
+    """Run a documented command in the directory, with an absolute plugin path and extra flags."""
+    arguments = shlex.split(command)
+    arguments[arguments.index("--load") + 1] = str(
+        ROOT / arguments[arguments.index("--load") + 1]
+    )
+    options = [word for name, value in changes.items() for word in (f"--{name}", str(value))]
+    return subprocess.run(
+        [sys.executable, "-m", "splitbrain", *arguments, *options],
+        cwd=directory,
+        env={**os.environ, "XDG_STATE_HOME": str(directory)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="apt install etcd-server")
+def test_the_etcd_example_is_valid(tmp_path):
+    command = re.findall(r"^splitbrain (run .*my_etcd.py .*--seed 1)$", PAGE, re.MULTILINE)[0]
+    done = run_command(tmp_path, command, **{"time-limit": 6, "nemesis-interval": 1})
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.processes
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="apt install redis-server")
+def test_the_queue_example_is_valid(tmp_path):
+    (command,) = re.findall(r"^splitbrain (run queue .*)$", QUEUE.read_text(), re.MULTILINE)
+    done = run_command(tmp_path, command, **{"time-limit": 6, "nemesis-interval": 1, "seed": 1})
+    assert done.returncode == 0, done.stdout + done.stderr
