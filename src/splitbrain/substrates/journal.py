@@ -236,23 +236,23 @@ class FileJournal:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def _write_link(self) -> None:
-        tool = procfs.read_process(os.getpid())
-        if tool is None:
+        process = procfs.read_process(os.getpid())
+        if process is None:
             raise HostError(
                 "cannot read /proc/self/stat: this substrate requires Linux with /proc mounted"
             )
         link = RunLink(
             label=self.label,
             journal=self.path,
-            pid=tool.pid,
-            start=tool.start,
+            pid=process.pid,
+            start=process.start,
             boot=procfs.boot_id(),
             namespace=procfs.namespace(),
         )
         directory = str(Path(self._link).parent)
         os.makedirs(directory, mode=0o700, exist_ok=True)
         # Write a temporary file and rename it, so that readers never see a partial link file.
-        temporary_path = f"{self._link}.{tool.pid}.new"
+        temporary_path = f"{self._link}.{process.pid}.new"
         with open(temporary_path, "wb") as file:
             file.write(msgspec.json.encode(link) + b"\n")
             file.flush()

@@ -61,7 +61,7 @@ def assert_checkable(tool: DockerTool, run: Path) -> None:
     result = tool.call("check", run)
     assert "Traceback" not in result.stderr
     assert result.returncode == 3, result.stdout + result.stderr
-    assert "UNKNOWN: unfinished" in result.stdout
+    assert "UNKNOWN: the run ended early" in result.stdout
 
 
 def test_heal_cleans_up_a_run_killed_with_all_faults_active(
@@ -110,7 +110,7 @@ def test_sigterm_with_all_faults_active_heals_and_leaves_nothing(
     out, err = child.communicate(timeout=90)
     assert "Traceback" not in err, err
     assert child.returncode == 3, out + err
-    assert "UNKNOWN: unfinished" in out
+    assert "UNKNOWN: the run was interrupted" in out
     assert leftovers.remaining(tool.client) == []
     assert tool.links() == []
     assert json.loads((run / "result.json").read_text())["reason"] == "unfinished"
