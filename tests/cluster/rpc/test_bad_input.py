@@ -65,15 +65,15 @@ def test_bad_requests_are_rejected_with_a_reason_and_change_nothing(single: Any)
             await single.ask(leader, "clock-set", offset_ns=-3600 * 10**9)  # an hour back
             assert await put(channel, b"after", b"v") == kvrpcpb.RawPutResponse()
             assert await get(channel, b"k") == b"kept"
-        refusals = [line for line in single.log(leader).splitlines() if "refused" in line]
-        assert len(refusals) == 3, (
+        rejections = [line for line in single.log(leader).splitlines() if "rejected" in line]
+        assert len(rejections) == 3, (
             "expected one log line for each kind, because logging is rate-limited"
         )
         for line, text in zip(
-            refusals,
+            rejections,
             (
-                "region 1: refused a RawPut of 5001 bytes, and at most 4096 are taken",
-                "region 1: refused a RawPut for epoch 1.7, and it is at 1.1",
+                "region 1: rejected a RawPut of 5001 bytes (the limit is 4096)",
+                "region 1: rejected a RawPut for epoch 1.7 (the current epoch is 1.1)",
                 "rejected a RawPutRequest: the request is for cluster 9, but this is cluster 1",
             ),
             strict=True,

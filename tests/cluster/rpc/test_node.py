@@ -259,7 +259,7 @@ def test_environment_variables_fill_in_missing_settings(cluster: Any) -> None:
     config = NodeConfig.from_json(json.dumps(partial_config).encode(), {})
     assert (config.control, config.events, config.power) == ("", "", False)
     incomplete = json.dumps({**partial_config, "addresses": {"n1": "127.0.0.1:1"}}).encode()
-    with pytest.raises(RequestError, match="no address of n2, n3"):
+    with pytest.raises(RequestError, match="has no entry for n2, n3"):
         NodeConfig.from_json(incomplete, {})
 
 

@@ -131,20 +131,20 @@ def is_write(request: Any) -> bool:
     return type(request) not in _READS
 
 
-def region_error(response: Any) -> object:
-    is_raw = not hasattr(response, "region_error")
-    return getattr(response, "error" if is_raw else "region_error", None)
+def region_error(answer: Any) -> object:
+    is_raw = not hasattr(answer, "region_error")
+    return getattr(answer, "error" if is_raw else "region_error", None)
 
 
-def classify_attempt(request: Any, response: object, *, trust_refusals: bool = True) -> Outcome:
+def classify_attempt(request: Any, answer: object, *, trust_refusals: bool = True) -> Outcome:
     """Classify an attempt from the response to ``request``, or from the exception it raised.
 
     DONE means that the store processed the request. A transactional response can still contain key
     errors, which the caller must check.
     """
-    cause: object = response
-    if type(response) is REPLIES[type(request)]:
-        cause = region_error(response)
+    cause: object = answer
+    if type(answer) is REPLIES[type(request)]:
+        cause = region_error(answer)
         if cause is None:
             return Outcome(Fate.DONE)
     for kind in type(cause).__mro__:
