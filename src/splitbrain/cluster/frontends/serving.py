@@ -128,8 +128,7 @@ async def serving(
     Args:
         pd: the addresses of the cluster's placement driver.
         labels: the labels of the cluster's stores.
-        tell: sends placement rules, which assign row ranges to store labels, to the placement
-            driver.
+        send_rules: sends the row placement rules to the placement driver.
 
     Raises:
         RequestError: see ``ServerOptions.tls``.
