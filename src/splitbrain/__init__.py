@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from splitbrain.systems.endpoint_system import EndpointSystem
     from splitbrain.systems.program import ProgramSystem, outcome
     from splitbrain.systems.sessions import Versioned
-    from splitbrain.systems.sql.own import SqlSystem
+    from splitbrain.systems.sql.sql_system import SqlSystem
     from splitbrain.systems.sql.table import Dialect
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
@@ -139,7 +139,7 @@ _HOMES = {
     "RunResult": "splitbrain.runner.result",
     "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
     "Shape": "splitbrain.contracts.fault",
-    "SqlSystem": "splitbrain.systems.sql.own",
+    "SqlSystem": "splitbrain.systems.sql.sql_system",
     "Step": "splitbrain.checkers.verdict",
     "Stream": "splitbrain.env.random",
     "System": "splitbrain.contracts.system",

@@ -12,7 +12,7 @@
     │   │   └── NotInstalled          a program or package that a system needs is missing
     │   ├── NodeFailed                a node did not start
     │   └── HostError                 a port is in use, a disk is full, or permission is denied
-    └── HarnessError        (exit 4)  the harness or a plugin broke its contract
+    └── HarnessError        (exit 4)  the harness or a plugin violated its contract
         └── ReplyTooDeep    (exit 2)  a client or node program printed too deeply nested JSON
 
     Definite                          raised by a client: the operation definitely did not happen
@@ -165,7 +165,7 @@ class HostError(CannotError):
 
 
 class HarnessError(SplitbrainError):
-    """The harness or a plugin broke its contract. The history recorded so far is kept."""
+    """The harness or a plugin violated its contract. The history recorded so far is kept."""
 
 
 class ReplyTooDeep(HarnessError):
@@ -178,7 +178,7 @@ class ReplyTooDeep(HarnessError):
 
 
 class _NotReported:
-    """The type of ``UNTOLD``. It is falsy, so that ``error.observed or ...`` works."""
+    """The type of ``NOT_REPORTED``. It is falsy, so that ``error.observed or ...`` works."""
 
     __slots__ = ()
 
@@ -186,13 +186,13 @@ class _NotReported:
         return False
 
     def __repr__(self) -> str:
-        return "UNTOLD"
+        return "NOT_REPORTED"
 
     def __reduce__(self) -> str:
-        return "UNTOLD"
+        return "NOT_REPORTED"
 
 
-UNTOLD: Final = _NotReported()
+NOT_REPORTED: Final = _NotReported()
 """The value of ``Definite.observed`` when the system did not report the current value.
 
 This differs from None, which means that the system reported the value as absent.
@@ -210,12 +210,14 @@ class Definite(Exception):
     value differed from the expected one.
     """
 
-    def __init__(self, code: str, detail: str = "", *, observed: object = UNTOLD) -> None:
+    def __init__(self, code: str, detail: str = "", *, observed: object = NOT_REPORTED) -> None:
         super().__init__(f"{code}: {detail}" if detail else code)
         self.code = code
         self.detail = detail
         # For other codes the default is None, which callers may rely on.
-        self.observed = None if observed is UNTOLD and code != "cas-mismatch" else observed
+        self.observed = (
+            None if observed is NOT_REPORTED and code != "cas-mismatch" else observed
+        )
 
 
 class Undecodable(Definite):

@@ -43,7 +43,7 @@ KINDS = {
     kind.__name__: kind
     for kinds in (
         txn.TxnRequest,
-        txn.TxnAnswer,
+        txn.TxnResponse,
         key_errors.TxnError,
         RegionError,
         PdRequest,

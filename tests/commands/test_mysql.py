@@ -29,9 +29,9 @@ from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS
 from splitbrain.systems.mysql.replication import galera_settings as settings_of
-from splitbrain.systems.sql.own import SqlSystem
-from splitbrain.systems.sql.own import _Connection as OwnConnection
 from splitbrain.systems.sql.session import Connection, KvSession, TxnSession
+from splitbrain.systems.sql.sql_system import SqlSystem
+from splitbrain.systems.sql.sql_system import _Connection as OwnConnection
 from splitbrain.systems.sql.table import Table
 
 INSTALL_HINT = "pip install 'splitbrain[mysql]'"

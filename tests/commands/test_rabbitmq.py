@@ -32,7 +32,7 @@ from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Session,
     outcome,
 )
-from splitbrain.systems.rabbitmq.settings import refuse_version, settings_of  # noqa: E402
+from splitbrain.systems.rabbitmq.settings import reject_unsupported_version, settings_of  # noqa: E402
 from splitbrain.systems.rabbitmq.system import RabbitMQ, member_name  # noqa: E402
 
 needs_rabbitmq = pytest.mark.skipif(
@@ -235,7 +235,7 @@ def test_version_without_the_requested_feature_is_rejected(
     option = {"queue-type": kind, "partition-handling": handling}
     refused = pytest.raises(HostError, match=problem) if problem else contextlib.nullcontext()
     with refused:
-        refuse_version("n1", version, option, started=started)
+        reject_unsupported_version("n1", version, option, started=started)
 
 
 @pytest.mark.parametrize(("version", "limited"), [((3, 13), False), ((4, 0), True)])

@@ -243,9 +243,9 @@ def test_majorities_are_checked_independently_of_the_core(monkeypatch, use, kind
 
 def test_a_write_must_be_acknowledged_for_its_own_entry(visits):
     callback, other_callback = object(), object()
-    stores.note_answer(1, callback, 5, [(4, other_callback), (5, callback)])
+    stores.note_response(1, callback, 5, [(4, other_callback), (5, callback)])
     assert not visits.violations
-    stores.note_answer(1, other_callback, 5, [(4, other_callback)])
+    stores.note_response(1, other_callback, 5, [(4, other_callback)])
     assert list(visits.violations) == ["wrong-answer"]
 
 

@@ -19,7 +19,7 @@ from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
 from splitbrain.env.random import Random
 from splitbrain.errors import MalformedFile, UnknownName
 from splitbrain.history.edn_ops import value_text
-from splitbrain.history.formats import read, recognise
+from splitbrain.history.formats import detect_format, read
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
 
@@ -374,9 +374,9 @@ def test_unknown_formats_and_missing_files_are_rejected(tmp_path):
     with pytest.raises(UnknownName, match="did you mean jsonl"):
         read(write_file(tmp_path, KV), "json")
     with pytest.raises(MalformedFile, match="--format"):
-        recognise(write_file(tmp_path, "hello\n"))
+        detect_format(write_file(tmp_path, "hello\n"))
     with pytest.raises(MalformedFile, match="cannot read the file"):
-        recognise(tmp_path / "absent")
+        detect_format(tmp_path / "absent")
 
 
 @pytest.mark.parametrize(
@@ -394,7 +394,7 @@ def test_unknown_formats_and_missing_files_are_rejected(tmp_path):
     ],
 )
 def test_the_format_is_detected_from_the_content(tmp_path, text, form):
-    assert recognise(write_file(tmp_path, text)) == form
+    assert detect_format(write_file(tmp_path, text)) == form
 
 
 def test_bare_transactions_are_the_same_in_json_and_in_edn(tmp_path):

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.errors import UNTOLD, Definite, HarnessError
+from splitbrain.errors import NOT_REPORTED, Definite, HarnessError
 from splitbrain.systems.jsonlines import (
     KvByMessages,
     Message,
@@ -80,7 +80,7 @@ def test_only_the_protocols_definite_codes_are_definite():
 
 
 def test_failed_cas_without_a_value_has_no_observation():
-    assert error_of({"code": 22, "text": "expected 0"}).observed is UNTOLD
+    assert error_of({"code": 22, "text": "expected 0"}).observed is NOT_REPORTED
 
 
 @pytest.mark.parametrize("answer", [{"type": "write_ok"}, {"type": "read_ok"}])

@@ -9,7 +9,9 @@ from splitbrain.cluster.mvcc import coverage as mvcc
 from splitbrain.cluster.pd import coverage as pd
 from splitbrain.cluster.raft import coverage as raft
 from splitbrain.cluster.store import coverage as store
-from splitbrain.env.coverage import CoveragePoint, gathered
+from splitbrain.env.coverage import CoveragePoint, collect_coverage_points
 
-COVERAGE_POINTS: Mapping[str, CoveragePoint] = gathered(raft, store, mvcc, pd, client)
+COVERAGE_POINTS: Mapping[str, CoveragePoint] = collect_coverage_points(
+    raft, store, mvcc, pd, client
+)
 """All coverage points by name, ordered by protocol layer."""

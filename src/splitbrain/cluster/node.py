@@ -99,7 +99,9 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
             raise RequestError("malformed configuration: it must contain 'store', 'pd' or both")
         stores = config.stores if config.store is None else config.store.nodes
         missing = [
-            node for node in (*stores, *role_config.nodes) if node not in config.addresses
+            node
+            for node in dict.fromkeys((*stores, *role_config.nodes))
+            if node not in config.addresses
         ]
         if missing:
             raise RequestError(

@@ -31,7 +31,7 @@ from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.hunt.execution import Figures, HuntResult, Request
-    from splitbrain.campaigns.hunt.findings import Knowledge
+    from splitbrain.campaigns.hunt.findings import HuntTotals
     from splitbrain.results.hunts import Finding, HuntOutput
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
@@ -209,7 +209,7 @@ class Screen(LiveScreen):
             click.echo(msgspec.json.encode(hunt_output(request, outcome, coverage_points)))
 
 
-def _effort_text(knowledge: Knowledge) -> str:
+def _effort_text(knowledge: HuntTotals) -> str:
     return (
         f"{plural(knowledge.runs, 'run')} ({duration_text(knowledge.simulated_s)} of test "
         f"time, {duration_text(knowledge.processor_s)} of CPU time)"

@@ -42,7 +42,7 @@ import msgspec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
 
-MOST = 1_000_000.0
+NUMBER_MAX = 1_000_000.0
 """The default upper bound of numeric options."""
 
 STANDARD_NAMES: Final[Mapping[str, str]] = {
@@ -226,7 +226,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             raise _invalid(name, value, f"expected {expected}") from None
 
     def _range(self) -> str:
-        least, most = self.between or (0, MOST)
+        least, most = self.between or (0, NUMBER_MAX)
         if most == math.inf:
             return f"of at least {least:.7g}"
         return f"from {least:.7g} to {most:.7g}"
@@ -400,7 +400,7 @@ def _with_type(declared: Option, annotation: Any) -> Option:
     elif annotation is bool:
         changes["one_of"] = ("true", "false")
     elif annotation in (int, float):
-        changes |= {"whole": annotation is int, "between": declared.between or (0, MOST)}
+        changes |= {"whole": annotation is int, "between": declared.between or (0, NUMBER_MAX)}
     elif changes["type"] not in (str, tuple, None):
         raise TypeError(
             f"unsupported option type {annotation}: use bool, int, float, str, a Literal or "

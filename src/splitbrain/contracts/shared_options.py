@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 
 NO_CHECK: Final = "none"
 
@@ -22,10 +22,10 @@ class RunOptions(Options, owner="run"):
         None,
         "Timeout for each client operation, in seconds. The default depends on the system, "
         "and is usually twice its election timeout.",
-        between=(0.001, MOST),
+        between=(0.001, NUMBER_MAX),
     )
     ready_seconds: float = option(
-        60, "Seconds to wait for the system to become ready.", between=(0.001, MOST)
+        60, "Seconds to wait for the system to become ready.", between=(0.001, NUMBER_MAX)
     )
     recovery_seconds: float = option(
         30, "Seconds to wait for every client to succeed after the last fault is healed."

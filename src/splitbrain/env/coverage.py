@@ -160,7 +160,7 @@ class CoveragePoint:
                 callback(name, visits.node)
 
 
-def gathered(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
+def collect_coverage_points(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
     """Return the coverage points that the modules declare, by name."""
     points = [
         point

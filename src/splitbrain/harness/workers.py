@@ -21,7 +21,7 @@ import msgspec
 
 from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.workload import Client
-from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable, Undetermined
+from splitbrain.errors import NOT_REPORTED, Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.harness.validate import (
     check_awaitable,
     check_client,
@@ -59,20 +59,20 @@ def _observation_ext(code: str, observed: object) -> dict[str, Any]:
     None counts as an observed value only for ``cas-mismatch``, because many clients pass it with
     other codes.
     """
-    if observed is UNTOLD:
+    if observed is NOT_REPORTED:
         return {"mismatch": True} if code == _MISMATCH else {}
     return {"observed": observed} if code == _MISMATCH or observed is not None else {}
 
 
 def _with_writable_ext(completion: Any) -> Any:
-    """Make a completion's ``ext`` serializable if the client put ``UNTOLD`` in it."""
+    """Make a completion's ``ext`` serializable if the client put ``NOT_REPORTED`` in it."""
     ext = getattr(completion, "ext", None)
-    if not isinstance(ext, Mapping) or ext.get("observed") is not UNTOLD:
+    if not isinstance(ext, Mapping) or ext.get("observed") is not NOT_REPORTED:
         return completion
     other_fields = {name: value for name, value in ext.items() if name != "observed"}
     code = str(completion.error).partition(":")[0]
     return msgspec.structs.replace(
-        completion, ext={**other_fields, **_observation_ext(code, UNTOLD)} or None
+        completion, ext={**other_fields, **_observation_ext(code, NOT_REPORTED)} or None
     )
 
 

@@ -56,7 +56,7 @@ def find_contradictions(history: History, *, transactions: bool) -> tuple[str, .
     return ()
 
 
-def with_refused_cas(history: History) -> History:
+def with_failed_cas(history: History) -> History:
     """Return the history with each ok cas whose result is ``false`` turned into a failure."""
     failed = {
         op.index: msgspec.structs.replace(

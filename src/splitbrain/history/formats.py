@@ -20,7 +20,7 @@ from splitbrain.history.event_order import order_events
 from splitbrain.history.file_events import FileEvents, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
-from splitbrain.history.independent import recognise_tuples, split_tuples
+from splitbrain.history.independent import detect_tuples, split_tuples
 from splitbrain.history.jepsen_text import (
     COMMENT,
     ETCD_LINE,
@@ -85,7 +85,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
         return other_orders[0].history if other_orders else None
 
 
-def recognise(path: str | os.PathLike[str]) -> str:
+def detect_format(path: str | os.PathLike[str]) -> str:
     """Detect the format of a file from its first line that is not blank or a comment.
 
     Raises:
@@ -142,7 +142,7 @@ def read(
         MalformedFile: the file is not in that format.
     """
     with reject_deep_nesting(path), plain_file(path) as file:
-        format_ = recognise(file) if format == "auto" else format
+        format_ = detect_format(file) if format == "auto" else format
         if format_ not in _FORMAT_TABLE:
             raise UnknownName("format", format_, FORMATS)
         settled = order_events(_gather(file, format_, independent))
@@ -188,7 +188,7 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
     if model is not None or independent is False:
         return source
     if independent is None:
-        if not recognise_tuples(source):
+        if not detect_tuples(source):
             return source
         note = (
             f"{path}: values are treated as [key value] pairs, because reads are invoked "

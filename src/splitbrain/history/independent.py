@@ -72,7 +72,7 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
     return msgspec.structs.replace(source, ops=ops)
 
 
-def recognise_tuples(source: FileEvents) -> bool:
+def detect_tuples(source: FileEvents) -> bool:
     """Detect from the invocations whether the values are tuples.
 
     Raises:

@@ -342,7 +342,7 @@ def _line_number(data: bytes, position: int) -> int:
 def _host_error(path: Path, verb: str, error: OSError) -> HostError:
     return HostError(
         f"cannot {verb} {path}: {error.strerror}. Check the free space and permissions, or "
-        "choose another results directory with --store"
+        "choose another results directory with --results-dir"
     )
 
 

@@ -37,7 +37,7 @@ from msgspec.structs import replace
 
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.env.random import Random, Stream
 from splitbrain.harness.generator.lift import DONE
 from splitbrain.history.op import NEMESIS, Op
@@ -64,7 +64,7 @@ class RotationOptions(Options, owner="nemesis"):
         None,
         "Seconds between the end of one fault and the start of the next. By default, the "
         "time is random.",
-        between=(0.001, MOST),
+        between=(0.001, NUMBER_MAX),
     )
     required_faults: tuple[str, ...] | None = option(
         None,

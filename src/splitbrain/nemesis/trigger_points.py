@@ -47,7 +47,7 @@ OPTIONS = TriggerOptions.declarations()
 WITHIN_T = 10.0
 """The default wait for a trigger point, in election timeouts."""
 
-MOMENT_PARAMETERS = frozenset({"at", "node", "within_s", "struck_ns", "proof"})
+TRIGGER_PARAMETERS = frozenset({"at", "node", "within_s", "struck_ns", "proof"})
 """The parameters of triggered faults. ``proof`` disables probes, which would take too long."""
 
 WaitForTrigger = Callable[[Collection[str], Collection[str]], Awaitable[tuple[str, str]]]
@@ -67,14 +67,14 @@ def names_of(at: Any) -> tuple[str, ...]:
     return (at,) if isinstance(at, str) else tuple(at)
 
 
-def moments(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
+def trigger_point_names(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
     """Return the names of the coverage points that are also trigger points."""
     return tuple(name for name, place in places.items() if place.moment)
 
 
-def can_strike(system: System, substrate: Substrate) -> bool:
+def supports_trigger_points(system: System, substrate: Substrate) -> bool:
     """Whether this system's faults can wait for trigger points on this substrate."""
-    return bool(moments(system.places)) and getattr(substrate, "has_moments", False)
+    return bool(trigger_point_names(system.places)) and getattr(substrate, "has_moments", False)
 
 
 class WaitingFaults:

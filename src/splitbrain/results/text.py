@@ -67,15 +67,6 @@ def shorten(text: str, length: int) -> str:
     return text if len(text) <= length else text[: max(0, length - 1)] + "\u2026"
 
 
-def first_sentence(text: str) -> str:
-    """Return the text up to the first period that is not inside a quoted value."""
-    for stop in re.finditer(r"\.\s", text):
-        if text.count('"', 0, stop.start()) % 2 == 0:
-            text = text[: stop.start()]
-            break
-    return text.strip().rstrip(".")
-
-
 _CLAUSES = re.compile(r"(?<=;)\s+|(?<=,) (?=but )")
 
 
@@ -180,23 +171,3 @@ def and_list(words: Sequence[str]) -> str:
     if len(words) < 2:
         return "".join(words)
     return f"{', '.join(words[:-1])} and {words[-1]}"
-
-
-_QUANTITIES = frozenset({"no", "half", "all", "both", "some", "many", "two", "three", "four"})
-_CONSONANT_SOUNDS = ("uniq", "unit", "univ", "use", "one", "eu")
-
-
-def with_article(noun: str) -> str:
-    """Add the indefinite article to a noun, unless it is a plural or starts with a quantity.
-
-    >>> [with_article(noun) for noun in ("stale read", "unhandled error", "unique id", "loss")]
-    ['a stale read', 'an unhandled error', 'a unique id', 'a loss']
-    >>> [with_article(noun) for noun in ("two holders", "cyclic versions", "half a transaction")]
-    ['two holders', 'cyclic versions', 'half a transaction']
-    """
-    word = noun.lower()
-    is_plural = word.endswith("s") and not word.endswith(("ss", "us", "is"))
-    if is_plural or word.partition(" ")[0] in _QUANTITIES:
-        return noun
-    vowel = word.startswith(tuple("aeiou")) and not word.startswith(_CONSONANT_SOUNDS)
-    return f"{'an' if vowel else 'a'} {noun}"

@@ -394,7 +394,7 @@ def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
 def _level_lines(result: Result, anomaly: Anomaly) -> list[Line]:
     """Name the isolation level that forbids the anomaly, because weaker levels may allow it."""
     return [
-        ("level", f"the history violates {inner.stats['level']}")
+        ("level", f"the {inner.stats['level']} level forbids this anomaly")
         for _, inner in leaves(result)
         if inner.kernel == "isolation" and "level" in inner.stats and anomaly in inner.anomalies
     ][:1]

@@ -43,7 +43,7 @@ from splitbrain.history.event_order import order_events
 from splitbrain.history.file_events import FileEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
-from splitbrain.history.independent import recognise_tuples, split_tuples
+from splitbrain.history.independent import detect_tuples, split_tuples
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
@@ -452,7 +452,7 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
     budget = _budget(options, time.monotonic())
     source = FileEvents(path=_IN_MEMORY, ops=_json_copies(events), line_at=lambda _: None)
     independent = _independent(options, catalog)
-    if independent or (independent is None and recognise_tuples(source)):
+    if independent or (independent is None and detect_tuples(source)):
         source = split_tuples(source, recognised=independent is None)
     settled = order_events(source)
     recorded = Recorded(history=settled.history, format="jsonl", settled=settled)

@@ -29,7 +29,12 @@ from splitbrain.nemesis.faults.partition import (
 )
 from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
-from splitbrain.nemesis.trigger_points import TriggerOptions, can_strike, moments, names_of
+from splitbrain.nemesis.trigger_points import (
+    TriggerOptions,
+    names_of,
+    supports_trigger_points,
+    trigger_point_names,
+)
 
 Faults = Mapping[str, type[FaultInjector]]
 
@@ -132,7 +137,7 @@ def _option_words(spec: TestSpec) -> Mapping[str, tuple[str, ...] | None]:
     }
 
 
-def check_words(spec: TestSpec, faults: FaultSet) -> None:
+def check_target_options(spec: TestSpec, faults: FaultSet) -> None:
     """Raise RequestError for unknown values in the ``targets`` and ``shapes`` options."""
     given = [word for words in _option_words(spec).values() for word in words or ()]
     roles, shapes = roles_and_shapes(faults.system, given)
@@ -145,7 +150,7 @@ def check_words(spec: TestSpec, faults: FaultSet) -> None:
             allowed[name].check(name, value)
 
 
-def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:
+def reject_unsupported_faults(spec: TestSpec, system: System, faults: FaultSet) -> None:
     """Raise Unsupported for faults, roles and shapes that the system does not support."""
     named = [(name, faults.nemeses[name]) for name in spec.nemesis]
     starts = [fault_name(each) for each in spec.schedule if each.f.startswith("start-")]
@@ -162,7 +167,9 @@ def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:
             raise Unsupported(f"{min(own_words)!r} {reason}")
 
 
-def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> TriggerPointOptions:
+def trigger_options(
+    spec: TestSpec, system: System, substrate: Substrate
+) -> TriggerPointOptions:
     """Return the options that control which random faults wait for a trigger point.
 
     Raises:
@@ -173,8 +180,8 @@ def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> Trig
     requested = list(options.at or ())
     for fault in spec.schedule:
         requested += names_of(fault.parameters.get("at", ()))
-    known_moments = moments(system.places)
-    if not can_strike(system, substrate):
+    known_moments = trigger_point_names(system.places)
+    if not supports_trigger_points(system, substrate):
         if requested or options.moments:
             request = (
                 f"cannot use the trigger point {requested[0]!r}"
@@ -200,7 +207,7 @@ def wants_one_way(spec: TestSpec) -> bool:
     return "partition" in spec.nemesis and not ONE_WAY_SHAPES.isdisjoint(shapes)
 
 
-def refuse_impossible_words(
+def reject_unsupported_targets(
     spec: TestSpec, available: frozenset[Fault], missing: Mapping[Fault, str]
 ) -> None:
     """Raise Unsupported for a partition shape or target that this testbed cannot provide.

@@ -58,7 +58,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     _check_topology(spec)
     system = make_system(spec, catalog)
     faults = requirements.faults_of(spec, system, catalog.families)
-    requirements.check_words(spec, faults)
+    requirements.check_target_options(spec, faults)
     # A workload with its own vocabulary, such as a queue
     if spec.workload in system.vocabularies:
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
@@ -88,10 +88,10 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     fault_model = fault_model_of(system, spec)
     available, reasons = abilities_of(spec, system, substrate, catalog)
     _reject_unsupported(spec, faults, available, reasons)
-    requirements.refuse_impossible_words(spec, available, reasons)
+    requirements.reject_unsupported_targets(spec, available, reasons)
     client_nodes = tuple(system.client_nodes(spec))
-    requirements.refuse_missing(spec, system, faults)
-    waiting = requirements.moment_options(catalog.spec_for_builtins(spec), system, substrate)
+    requirements.reject_unsupported_faults(spec, system, faults)
+    waiting = requirements.trigger_options(catalog.spec_for_builtins(spec), system, substrate)
     possible_kinds = wanted_kinds & available
     outside_model = frozenset(kind for kind in possible_kinds if kind not in fault_model)
     outside_model |= beyond_size(spec, possible_kinds, fault_model)

@@ -42,7 +42,12 @@ from splitbrain.errors import (
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
-from splitbrain.nemesis.trigger_points import MOMENT_PARAMETERS, can_strike, moments, names_of
+from splitbrain.nemesis.trigger_points import (
+    TRIGGER_PARAMETERS,
+    names_of,
+    supports_trigger_points,
+    trigger_point_names,
+)
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
@@ -256,7 +261,7 @@ def fit_schedule(
     spec = test.spec
     checker = _Checker(schedule, test, catalog)
     checker.reject_malformed()
-    can_wait = can_strike(test.system, test.substrate)
+    can_wait = supports_trigger_points(test.system, test.substrate)
     if not can_wait:
         schedule = _at_known_times(schedule)
     possible_kinds, missing_reasons = abilities_of(spec, test.system, test.substrate, catalog)
@@ -308,7 +313,7 @@ def _at_known_times(schedule: Schedule) -> Schedule:
             fault,
             time_ns=fault.parameters["struck_ns"] if is_start else fault.time_ns,
             parameters={
-                k: v for k, v in fault.parameters.items() if k not in MOMENT_PARAMETERS
+                k: v for k, v in fault.parameters.items() if k not in TRIGGER_PARAMETERS
             },
         )
         entries.append(msgspec.structs.replace(entry, fault=fault))
@@ -381,7 +386,7 @@ class _Checker:
             starts = [f"start-{known}" for known in self._faults.injectors]
             yield str(UnknownName("scheduled fault", fault.f, starts))
             return
-        at, known_points = parameters.get("at", ()), moments(self._system.places)
+        at, known_points = parameters.get("at", ()), trigger_point_names(self._system.places)
         for point in names_of(at) if isinstance(at, str | list | tuple) else (repr(at),):
             if known_points and point not in known_points:
                 yield str(UnknownName("trigger point", str(point), known_points))

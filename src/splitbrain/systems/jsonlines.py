@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.env.nesting import NestedTooDeeply, decode_json
-from splitbrain.errors import UNTOLD, Definite, HarnessError, ReplyTooDeep, Undetermined
+from splitbrain.errors import NOT_REPORTED, Definite, HarnessError, ReplyTooDeep, Undetermined
 
 _EXCERPT_MAX: Final = 200
 
@@ -113,7 +113,7 @@ def error_of(body: Mapping[str, Any]) -> Definite | Undetermined:
     if type(code) is not int:
         return Undetermined("error", text)
     if code in _DEFINITE:
-        return Definite(_DEFINITE[code], text, observed=body.get("value", UNTOLD))
+        return Definite(_DEFINITE[code], text, observed=body.get("value", NOT_REPORTED))
     return Undetermined(_UNDETERMINED.get(code, f"error-{code}"), text)
 
 

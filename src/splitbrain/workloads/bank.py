@@ -10,7 +10,7 @@ from typing import Any
 
 from splitbrain.checkers.bank import BankChecker
 from splitbrain.checkers.durability import Access, Balance
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
@@ -30,7 +30,9 @@ from splitbrain.workloads.txn_keys import FinalTxns, SlidingTxns
 
 
 class BankOptions(TxnWorkloadOptions, ReadShare):
-    accounts: int = option(6, "Number of accounts in the bank workload.", between=(2, MOST))
+    accounts: int = option(
+        6, "Number of accounts in the bank workload.", between=(2, NUMBER_MAX)
+    )
     opening: int = option(20, "Initial balance of each account in the bank workload.")
     overdraft: bool = option(False, "Allow negative balances in the bank workload.")
     read_share = 0.4

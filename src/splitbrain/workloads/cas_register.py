@@ -11,7 +11,7 @@ from typing import Any
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
@@ -21,7 +21,7 @@ from splitbrain.workloads.keys import FinalReads, KeyWindow, sliding_keys
 
 class CasRegisterOptions(KeyWindow):
     values: int = option(
-        5, "Number of distinct values in the cas-register workload.", between=(1, MOST)
+        5, "Number of distinct values in the cas-register workload.", between=(1, NUMBER_MAX)
     )
 
 

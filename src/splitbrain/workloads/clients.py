@@ -8,9 +8,9 @@ from typing import Any, Final, Protocol, Self
 
 import msgspec
 
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.workload import Kv, OpenKv
-from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable
+from splitbrain.errors import NOT_REPORTED, Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
 
 
@@ -107,7 +107,9 @@ CONTENDED: Final = "contended"
 
 class CasOptions(Options, owner="workloads"):
     tries: int = option(
-        10, "Maximum number of compare-and-swap attempts for one update.", between=(1, MOST)
+        10,
+        "Maximum number of compare-and-swap attempts for one update.",
+        between=(1, NUMBER_MAX),
     )
 
 
@@ -134,7 +136,7 @@ async def change(
         except Definite as rejection:
             if rejection.code != "cas-mismatch":
                 raise
-            is_unreported = rejection.observed is UNTOLD
+            is_unreported = rejection.observed is NOT_REPORTED
             current = await session.get(key) if is_unreported else rejection.observed
         else:
             return new_value

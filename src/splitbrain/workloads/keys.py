@@ -17,14 +17,14 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
 
 
 class KeyCount(Options, owner="workloads"):
-    keys: int = option(6, "Number of keys in use at the same time.", between=(1, MOST))
+    keys: int = option(6, "Number of keys in use at the same time.", between=(1, NUMBER_MAX))
 
 
 class Window(KeyCount):
@@ -39,12 +39,12 @@ class KeyWindow(Window):
     ops_per_key_min: int = option(
         100,
         "Minimum number of operations on a key before it is replaced by a new one.",
-        between=(1, MOST),
+        between=(1, NUMBER_MAX),
     )
     ops_per_key_max: int = option(
         200,
         "Maximum number of operations on a key before it is replaced by a new one.",
-        between=(1, MOST),
+        between=(1, NUMBER_MAX),
     )
 
 
@@ -68,7 +68,7 @@ class StalenessOptions(Options, owner="workloads"):
         5.0,
         "Maximum staleness of a read in seconds, with promise=bounded-staleness or "
         "read-from=stale.",
-        between=(0.0, MOST),
+        between=(0.0, NUMBER_MAX),
     )
 
 

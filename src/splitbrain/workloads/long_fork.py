@@ -10,7 +10,7 @@ from typing import Any
 
 from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.long_fork import LongForkChecker
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
@@ -24,7 +24,7 @@ class GroupOptions(Options, owner="workloads"):
     group_size: int = option(
         4,
         "Number of keys per group in the long-fork and snapshot-reads workloads.",
-        between=(2, MOST),
+        between=(2, NUMBER_MAX),
     )
 
 

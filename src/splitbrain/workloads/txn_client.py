@@ -41,7 +41,7 @@ from splitbrain.contracts.workload import (
     Workload,
 )
 from splitbrain.errors import (
-    UNTOLD,
+    NOT_REPORTED,
     Definite,
     HarnessError,
     RequestError,
@@ -123,7 +123,7 @@ class TxnClient(SessionClient):
             return _completion(op, "fail", str(garbage), {**_ext(foot), **garbage.ext})
         except Definite as rejection:
             has_observation = (
-                rejection.observed is not None and rejection.observed is not UNTOLD
+                rejection.observed is not None and rejection.observed is not NOT_REPORTED
             )
             observed = {"observed": rejection.observed} if has_observation else {}
             ext = {**_ext(foot), **observed, **mistake_ext(rejection)}

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.keys import Window, hot_key_count
@@ -30,7 +30,7 @@ class TxnWindow(Window):
     key_life: int = option(
         40,
         "Number of transactions after which the oldest key in use is retired.",
-        between=(1, MOST),
+        between=(1, NUMBER_MAX),
     )
 
 

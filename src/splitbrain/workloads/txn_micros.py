@@ -26,7 +26,7 @@ from splitbrain.checkers.isolation.checker import (
 )
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, Workload
 from splitbrain.env.random import Stream
@@ -48,7 +48,7 @@ from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, TxnWindow, sliding
 class MicroOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     keys = 5
     txn_length: int = option(
-        4, "Maximum number of micro-operations in one transaction.", between=(1, MOST)
+        4, "Maximum number of micro-operations in one transaction.", between=(1, NUMBER_MAX)
     )
 
 

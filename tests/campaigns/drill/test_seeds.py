@@ -155,4 +155,4 @@ def test_seeds_of_a_removed_scenario_cause_a_warning(
         in result.stderr
     )
     assert "'c'" not in result.stderr
-    assert "seeds 1, after repeating 4" in result.stdout
+    assert "seeds 1, previously failing seeds 4" in result.stdout

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.findings import Knowledge, Tally
+from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
@@ -45,7 +45,7 @@ def test_list_and_page_show_unreached_coverage_points(tmp_path, invoke):
     )
     assert "never reached" not in invoke("list", "coverage-points").output
 
-    page = page_of(tmp_path / "store" / "hunt", Knowledge(runs=9, places=COVERAGE_TALLIES))
+    page = page_of(tmp_path / "store" / "hunt", HuntTotals(runs=9, places=COVERAGE_TALLIES))
     assert names_in(page, "never-reached") == MISSED
     assert names_in(page, "prevented") == [
         n for n, point in COVERAGE_POINTS.items() if point.prevented
@@ -96,7 +96,7 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
         gone="2026-01-02",
     )
     findings = {finding.key: finding for finding in (failing, gone)}
-    page = page_of(tmp_path, Knowledge(runs=5, findings=findings))
+    page = page_of(tmp_path, HuntTotals(runs=5, findings=findings))
     assert "1 finding in 5 runs" in page
     assert re.findall(r'href="([^"]+)">Report', page) == ["runs/my%20register/1/report.html"]
     assert "lost-write in set" in page.partition('id="gone"')[2]
@@ -105,9 +105,9 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
 
 
 def test_page_with_only_unknown_verdicts_is_not_shown_as_valid(tmp_path):
-    page = page_of(tmp_path, Knowledge(runs=2, undecided={"vacuous": Tally(runs=2)}))
+    page = page_of(tmp_path, HuntTotals(runs=2, undecided={"vacuous": Tally(runs=2)}))
     assert '<body class="unknown">' in page
-    assert '<body class="valid">' in page_of(tmp_path, Knowledge(runs=1))
+    assert '<body class="valid">' in page_of(tmp_path, HuntTotals(runs=1))
 
 
 @pytest.mark.parametrize(
@@ -120,7 +120,7 @@ def test_page_with_only_unknown_verdicts_is_not_shown_as_valid(tmp_path):
 )
 def test_only_a_violation_makes_the_page_invalid(kind, checker, tone, tmp_path):
     finding = Finding(cause=Cause(kind, checker, "register"), spec=CONFIGURATION)
-    page = page_of(tmp_path, Knowledge(runs=3, findings={finding.key: finding}))
+    page = page_of(tmp_path, HuntTotals(runs=3, findings={finding.key: finding}))
     assert f'<body class="{tone}">' in page
     assert ">1 finding in 3 runs<" in page
 

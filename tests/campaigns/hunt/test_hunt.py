@@ -16,7 +16,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import tasks
 from splitbrain.campaigns.hunt.configurations import Choice, Steering
 from splitbrain.campaigns.hunt.execution import Hunt, Request
-from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, Knowledge, Tally, finding_of
+from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, Tally, finding_of
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
 from splitbrain.campaigns.hunt.tasks import (
@@ -340,10 +340,10 @@ def test_a_hunt_on_real_nodes_keeps_a_rate_of_zero(invoke: Any, monkeypatch: Any
 
 
 def test_results_of_two_hunts_merge_in_either_order() -> None:
-    def make_knowledge(runs: int, seed: int) -> Knowledge:
+    def make_knowledge(runs: int, seed: int) -> HuntTotals:
         spec = TestSpec(workload="register", seed=seed)
         finding = Finding(cause=STALE, spec=spec, runs=runs, tried=runs)
-        return Knowledge(
+        return HuntTotals(
             runs=runs,
             undecided={"budget": Tally(runs=1)},
             places={"p": Tally(runs=runs, configurations=(spec,))},
@@ -357,13 +357,13 @@ def test_results_of_two_hunts_merge_in_either_order() -> None:
         (finding,) = total.findings.values()
         assert (total.runs, total.undecided["budget"].runs, total.places["p"].runs) == (5, 2, 5)
         assert (finding.runs, finding.spec.seed) == (5, 2)
-    assert msgspec.convert(msgspec.to_builtins(total), Knowledge) == total
+    assert msgspec.convert(msgspec.to_builtins(total), HuntTotals) == total
     assert "worlds" in msgspec.to_builtins(total)["places"]["p"], "the key in hunt.json"
 
 
 def test_steering_mixes_fresh_configurations_with_those_near_rare_coverage_points() -> None:
     rare, common = (TestSpec(workload=name) for name in ("rare", "common"))
-    knowledge = Knowledge(
+    knowledge = HuntTotals(
         places={
             "a": Tally(runs=1, configurations=(rare,)),
             "b": Tally(runs=99, configurations=(common,)),

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.campaigns.hunt.findings import Knowledge
+from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
@@ -28,13 +28,13 @@ from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.nemesis.trigger_points import TriggerOptions, moments
+from splitbrain.nemesis.trigger_points import TriggerOptions, trigger_point_names
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults, with_draws
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import faults_of, make_spec, options_of, with_checks
-from splitbrain.substrates.sim.knobs import drawn_world
+from splitbrain.substrates.sim.knobs import draw_hunt_options
 from splitbrain.workloads.keys import StalenessOptions
 from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.mix import MixOptions
@@ -62,14 +62,14 @@ class Steering:
     It is either drawn from scratch or derived from one that reached a rare coverage point. The n-th
     choice depends on the hunt's seed, on n, and on the coverage at the time of the choice.
 
-    >>> Steering(7).choose(0, Knowledge()) == Steering(7).choose(0, Knowledge())
+    >>> Steering(7).choose(0, HuntTotals()) == Steering(7).choose(0, HuntTotals())
     True
     """
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed).child("hunt")
 
-    def choose(self, number: int, knowledge: Knowledge) -> Choice:
+    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
         """Choose the configuration for run ``number``.
 
         A coverage point is chosen with a probability inversely proportional to the number of runs
@@ -319,7 +319,7 @@ def _draw_options(
 ) -> dict[str, Scalar]:
     """Draw the options of the system, the trigger points, the simulator and the workload."""
     options = dict(target.world_options(spec, choices))
-    if moments(target.places):
+    if trigger_point_names(target.places):
         share = choices.choice("moments", _TRIGGERED_FRACTIONS)
         options |= TriggerOptions.named(moments=share)
         halfway_triggers = [name for name, point in target.places.items() if point.halfway]
@@ -331,7 +331,7 @@ def _draw_options(
     if workload.stale and has_read_modes and choices.choice("stale", (0, 0, 1)):
         options |= ConsistencyOptions.named(read_from="stale")
         options |= StalenessOptions.named(staleness_bound=_STALENESS_BOUND_S)
-    options |= drawn_world(spec.nodes, choices)
+    options |= draw_hunt_options(spec.nodes, choices)
     for name, values in _CLIENT_OPTIONS.get(spec.vocabulary, {}).items():
         options |= {name: choices.choice(name, values)}
     if _takes_locks(spec):  # an idle client might hold the lock
@@ -372,7 +372,7 @@ def _with_faults(
     shapes = choices.choice("shapes", (*_SHAPES, *own.hunt_shapes(spec)))
     if shapes and "partition" in drawn:
         spec = _with_options(spec, PartitionOptions.named(shapes=shapes))
-        if shapes == _NEXT_LEADER and own.election_moment in moments(target.places):
+        if shapes == _NEXT_LEADER and own.election_moment in trigger_point_names(target.places):
             at_election = TriggerOptions.named(
                 moments=max(_TRIGGERED_FRACTIONS), at=own.election_moment
             )
@@ -395,7 +395,7 @@ def _with_caused_triggers(
     Otherwise half of the faults would wait for a trigger point that never occurs. For a custom
     system the causes are unknown, so the drawn trigger points are kept.
     """
-    existing_triggers = frozenset(moments(target.places))
+    existing_triggers = frozenset(trigger_point_names(target.places))
     is_foreign_system = all(
         existing_triggers.isdisjoint(fault.caused_moments)
         for fault in bundled_faults(target.faults_of).nemeses.values()

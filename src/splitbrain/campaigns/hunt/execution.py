@@ -24,7 +24,7 @@ from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     STUCK,
-    Knowledge,
+    HuntTotals,
     Tally,
     finding_of,
     is_violation,
@@ -125,8 +125,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
     """
 
-    own: Knowledge
-    total: Knowledge
+    own: HuntTotals
+    total: HuntTotals
     seconds: float
     interrupted: bool
     saved: bool
@@ -228,9 +228,9 @@ class Hunt:
         self._clock = clock
         self._records = Records(request.directory)
         # Write once now, so that an unwritable directory is reported before the hunt starts.
-        self._knowledge = self._records.add(Knowledge())
-        self._own_knowledge = Knowledge()
-        self._unsaved = Knowledge()
+        self._knowledge = self._records.add(HuntTotals())
+        self._own_knowledge = HuntTotals()
+        self._unsaved = HuntTotals()
         self._save_error = ""
         self._steering = Steering(request.seed)
         self._run_numbers, self._task_numbers = count(1), count(1)
@@ -362,7 +362,7 @@ class Hunt:
         )
         finding = self._followups.pop(reply.number, None)
         if finding is not None:
-            self._learn(Knowledge(processor_s=reply.processor_s))
+            self._learn(HuntTotals(processor_s=reply.processor_s))
             if isinstance(value, BrokenRun) and not isinstance(task, Run):
                 self._reporter.complain(f"{finding.cause}: {value.sentence}")
                 self._report_finding(finding)
@@ -380,7 +380,7 @@ class Hunt:
             repeated_finding = msgspec.structs.replace(
                 old_finding, runs=1, last_seen=_today(), gone="" if failure else _today()
             )
-            self._learn(Knowledge(findings={repeated_finding.key: repeated_finding}))
+            self._learn(HuntTotals(findings={repeated_finding.key: repeated_finding}))
             self._advance(repeated_finding)
         elif failure is not None:
             self._record_failure(failure)
@@ -388,10 +388,10 @@ class Hunt:
     def _count_run(self, spec: TestSpec, reply: Reply, failure: Finding | None) -> None:
         """Record a run's cost, the coverage points it reached, and any unknown verdict."""
         run_tally = Tally(runs=1, configurations=(spec,))
-        counted = Knowledge(runs=1, processor_s=reply.processor_s)
+        counted = HuntTotals(runs=1, processor_s=reply.processor_s)
         run = reply.value
         if run is None:
-            counted += Knowledge(undecided={"its worker was lost": run_tally})
+            counted += HuntTotals(undecided={"its worker was lost": run_tally})
         elif isinstance(run, RunResult):
             # Configurations derived from an expensive one are also expensive, and reach fewer
             # coverage points per CPU second.
@@ -399,7 +399,7 @@ class Hunt:
             is_cheap = reply.processor_s <= average_s or not self._knowledge.runs
             coverage_tally = run_tally if is_cheap else Tally(runs=1)
             is_exception = failure is not None and failure.sentence in run.exceptions
-            counted += Knowledge(
+            counted += HuntTotals(
                 simulated_s=run.seconds,
                 undecided={run.reason or "": run_tally}
                 if run.unknown and not is_exception
@@ -422,7 +422,7 @@ class Hunt:
             first_seen=_today(),
             last_seen=_today(),
         )
-        self._learn(Knowledge(findings={finding.key: finding}))
+        self._learn(HuntTotals(findings={finding.key: finding}))
         open_findings = (*self._followups.values(), *self._retries.values())
         if finding.key not in self._reported | {other.key for other in open_findings}:
             self._advance(self._knowledge.findings[finding.key])
@@ -442,10 +442,12 @@ class Hunt:
             command = command_of(finding.spec, self._catalogs)
             finding = msgspec.structs.replace(finding, command=command)
         self._reported.add(finding.key)
-        self._learn(Knowledge(findings={finding.key: msgspec.structs.replace(finding, runs=0)}))
+        self._learn(
+            HuntTotals(findings={finding.key: msgspec.structs.replace(finding, runs=0)})
+        )
         self._reporter.finding(self._own_knowledge.findings[finding.key])
 
-    def _learn(self, new_knowledge: Knowledge) -> None:
+    def _learn(self, new_knowledge: HuntTotals) -> None:
         self._own_knowledge += new_knowledge
         self._unsaved += new_knowledge
         self._knowledge += new_knowledge
@@ -459,7 +461,7 @@ class Hunt:
                 self._save_error = str(error)
                 self._reporter.complain(self._save_error)
         else:
-            self._unsaved, self._save_error = Knowledge(), ""
+            self._unsaved, self._save_error = HuntTotals(), ""
 
     def _figures(self) -> Figures:
         return Figures(

@@ -126,7 +126,7 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
 
-class Knowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The accumulated results of one or more hunts.
 
     Attributes:
@@ -144,8 +144,8 @@ class Knowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     places: Mapping[str, Tally] = {}
     findings: Mapping[str, Finding] = {}
 
-    def __add__(self, newer: Knowledge) -> Knowledge:
-        return Knowledge(
+    def __add__(self, newer: HuntTotals) -> HuntTotals:
+        return HuntTotals(
             runs=self.runs + newer.runs,
             simulated_s=round(self.simulated_s + newer.simulated_s, 3),
             processor_s=round(self.processor_s + newer.processor_s, 3),

@@ -18,7 +18,7 @@ from urllib.parse import quote
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.findings import Knowledge, Tally, by_cause, is_violation
+from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, by_cause, is_violation
 from splitbrain.campaigns.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
 from splitbrain.env.nesting import decode_record
@@ -44,7 +44,7 @@ class Records:
         self.page = directory / "index.html"
         self.runs = directory / "runs"
 
-    def read(self) -> Knowledge:
+    def read(self) -> HuntTotals:
         """Return the stored results, which are empty if the file does not exist.
 
         Raises:
@@ -55,7 +55,7 @@ class Records:
         try:
             data = self.file.read_bytes()
         except FileNotFoundError:
-            return Knowledge()
+            return HuntTotals()
         except OSError as error:
             raise HostError(f"cannot read {self.file}: {error.strerror}") from error
         try:
@@ -67,7 +67,7 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            return msgspec.convert(raw, Knowledge)
+            return msgspec.convert(raw, HuntTotals)
         except msgspec.MsgspecError as error:
             problem = (
                 f"not a valid hunt record: {error}. Fix the file, or use a different "
@@ -75,7 +75,7 @@ class Records:
             )
             raise MalformedFile(self.file, None, problem) from error
 
-    def add(self, new_knowledge: Knowledge) -> Knowledge:
+    def add(self, new_knowledge: HuntTotals) -> HuntTotals:
         """Merge new results into the file, and return the combined results of all hunts.
 
         Raises:
@@ -96,7 +96,7 @@ class Records:
 # --- the page -----------------------------------------------------------------------------------
 
 
-def coverage(knowledge: Knowledge, catalog: Catalog) -> Sequence[PlaceCoverage]:
+def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]:
     """List the coverage points of the systems that the hunts have simulated."""
     systems = [with_defaults(make()) for make in catalog.systems.values()]
     return [
@@ -113,7 +113,7 @@ def coverage(knowledge: Knowledge, catalog: Catalog) -> Sequence[PlaceCoverage]:
 
 
 def write_page(
-    records: Records, knowledge: Knowledge, catalog: Catalog, catalogs: Catalogs
+    records: Records, knowledge: HuntTotals, catalog: Catalog, catalogs: Catalogs
 ) -> None:
     """Write the HTML page of the hunt directory.
 

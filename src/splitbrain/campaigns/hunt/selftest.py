@@ -16,7 +16,7 @@ from typing import Literal
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Hunt, HuntResult, Reporter, Request
-from splitbrain.campaigns.hunt.findings import HARNESS, Knowledge
+from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.tasks import LocalWorkers
 from splitbrain.contracts.settings import DEFAULTS
@@ -43,7 +43,7 @@ def hunter(
         ).run()
 
 
-def trial_of(bug: str, knowledge: Knowledge, limit_s: float) -> Trial:
+def trial_of(bug: str, knowledge: HuntTotals, limit_s: float) -> Trial:
     """Summarize the results of the hunts for one bug."""
     failures = [
         f for f in knowledge.findings.values() if f.cause.checker != HARNESS and f.failed > 1

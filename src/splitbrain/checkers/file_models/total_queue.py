@@ -92,7 +92,7 @@ class TotalQueue(FileModel):
         if self._promise is None:
             context.notes.append(
                 "elements are allowed to be dequeued more than once and in any order; use "
-                "--promise to check a stronger guarantee"
+                "--guarantee to check a stronger guarantee"
             )
         if result.verdict == VALID and stats["missing"]:
             undrained = sum(map(_count_undrained, history.by_key().values()))
@@ -178,7 +178,7 @@ def _repeated(invoke: Op, element: Any, number: int, *, in_order: bool) -> _Copy
     if in_order:
         raise BadOperation(
             invoke,
-            f"{excerpt(invoke.value)} is enqueued twice, but --promise fifo requires "
+            f"{excerpt(invoke.value)} is enqueued twice, but --guarantee fifo requires "
             "distinct elements. Use --model fifo-queue instead",
         )
     return _Copy(element, number)

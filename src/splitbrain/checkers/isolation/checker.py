@@ -8,7 +8,7 @@ from typing import Any, Final, Self
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability import DataType, Elements, Register, count_missing
-from splitbrain.checkers.isolation.judge import (
+from splitbrain.checkers.isolation.decision import (
     LevelDecider,
     ListDecider,
     RegisterDecider,

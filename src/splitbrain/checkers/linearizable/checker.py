@@ -63,7 +63,7 @@ from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.checkers.result_text import counted, show, total_stats
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings
 from splitbrain.errors import BadOperation, RequestError, UnknownName
-from splitbrain.history.contradictions import with_refused_cas
+from splitbrain.history.contradictions import with_failed_cas
 from splitbrain.history.history import History
 
 SEARCHES: Final[Mapping[str, Callable[..., Outcome]]] = {
@@ -245,7 +245,7 @@ def _prepared(
     require_same_keys(history)
     if hasattr(model, "for_file"):
         model = model.for_file(history)
-    return with_refused_cas(history) if model.family == "register" else history, model
+    return with_failed_cas(history) if model.family == "register" else history, model
 
 
 @contextmanager

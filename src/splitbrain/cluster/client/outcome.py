@@ -44,9 +44,9 @@ from splitbrain.cluster.messages import region as errors
 REPLIES: dict[type, type] = {
     request: reply
     for requests, replies in (
-        (raw.RawRequest, raw.RawAnswer),
-        (raw.RawBatchRequest, raw.RawBatchAnswer),
-        (txn.TxnRequest, txn.TxnAnswer),
+        (raw.RawRequest, raw.RawResponse),
+        (raw.RawBatchRequest, raw.RawBatchResponse),
+        (txn.TxnRequest, txn.TxnResponse),
     )
     for request, reply in zip(get_args(requests), get_args(replies), strict=True)
 }

@@ -210,9 +210,9 @@ def end(status: int) -> bytes:
     return b"\xfe" + struct.pack("<HH", 0, status)
 
 
-def error(failure: SqlError) -> bytes:
-    message = " ".join(failure.message.split()).encode("utf-8", "replace")
-    return b"\xff" + struct.pack("<H", failure.number) + f"#{failure.state}".encode() + message
+def error(refusal: SqlError) -> bytes:
+    message = " ".join(refusal.message.split()).encode("utf-8", "replace")
+    return b"\xff" + struct.pack("<H", refusal.number) + f"#{refusal.state}".encode() + message
 
 
 def resolved(type_: Type, values: Iterable[Any]) -> Type:

@@ -46,7 +46,7 @@ async def streams(
 
 
 @contextlib.asynccontextmanager
-async def listening(host: str, port: int, handler: ConnectionHandler) -> AsyncIterator[int]:
+async def listening(host: str, port: int, converse: ConnectionHandler) -> AsyncIterator[int]:
     """Serve clients on a port (0: any free port) and yield it. Close all connections on exit.
 
     Raises:
@@ -71,7 +71,7 @@ async def listening(host: str, port: int, handler: ConnectionHandler) -> AsyncIt
                 await asyncio.sleep(_RETRY_S)
                 continue
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            task = asyncio.ensure_future(handler(connection))
+            task = asyncio.ensure_future(converse(connection))
             connection_tasks.add(task)
             task.add_done_callback(connection_tasks.discard)
 

@@ -41,9 +41,9 @@ from splitbrain.cluster.messages.pd import (
     GetPrevRegion,
     GetRegionById,
     GetRegionReply,
-    PdAnswer,
     PdRaftBatch,
     PdRequest,
+    PdResponse,
 )
 from splitbrain.cluster.messages.peers import (
     DeadlockFound,
@@ -60,8 +60,6 @@ from splitbrain.cluster.messages.peers import (
     WaitOver,
 )
 from splitbrain.cluster.messages.raw import (
-    RawAnswer,
-    RawBatchAnswer,
     RawBatchDelete,
     RawBatchDeleteReply,
     RawBatchGet,
@@ -69,6 +67,7 @@ from splitbrain.cluster.messages.raw import (
     RawBatchPut,
     RawBatchPutReply,
     RawBatchRequest,
+    RawBatchResponse,
     RawBatchScan,
     RawBatchScanReply,
     RawCas,
@@ -82,6 +81,7 @@ from splitbrain.cluster.messages.raw import (
     RawPut,
     RawPutReply,
     RawRequest,
+    RawResponse,
     RawScan,
     RawScanReply,
 )
@@ -101,8 +101,8 @@ from splitbrain.cluster.messages.region import (
     PeerNotMatch,
     ProposalInMergingMode,
     ReadIndexNotReady,
-    RegionalAnswer,
     RegionalRequest,
+    RegionalResponse,
     RegionError,
     RegionNotFound,
     RegionNotInitialized,
@@ -115,26 +115,26 @@ from splitbrain.cluster.messages.txn import (
     SafeTsBatch,
     StoreSafeTs,
     StoreSafeTsReply,
-    TxnAnswer,
     TxnRequest,
+    TxnResponse,
 )
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
 Request: TypeAlias = RawRequest
 """A basic request from a raw client."""
-Answer: TypeAlias = RawAnswer
+Response: TypeAlias = RawResponse
 """The response to a :data:`Request`."""
 Message: TypeAlias = (
     Request
-    | Answer
+    | Response
     | RawBatchRequest
-    | RawBatchAnswer
+    | RawBatchResponse
     | TxnRequest
-    | TxnAnswer
+    | TxnResponse
     | RegionalRequest
-    | RegionalAnswer
+    | RegionalResponse
     | PdRequest
-    | PdAnswer
+    | PdResponse
     | PdRaftBatch
     | RaftBatch
     | ReadAsk

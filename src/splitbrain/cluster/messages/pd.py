@@ -159,7 +159,7 @@ class ReportSplitReply(msgspec.Struct, frozen=True, tag=True, array_like=True, g
 PdStoreRequest: TypeAlias = (
     Bootstrap | PutStore | StoreHeartbeat | RegionHeartbeat | AskSplit | ReportSplit
 )
-PdStoreAnswer: TypeAlias = (
+PdStoreResponse: TypeAlias = (
     BootstrapReply
     | PutStoreReply
     | StoreHeartbeatReply
@@ -249,7 +249,7 @@ class GetGcStateReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 PdGcRequest: TypeAlias = (
     GetGcSafePoint | UpdateGcSafePoint | UpdateServiceGcSafePoint | GetGcState
 )
-PdGcAnswer: TypeAlias = (
+PdGcResponse: TypeAlias = (
     GetGcSafePointReply
     | UpdateGcSafePointReply
     | UpdateServiceGcSafePointReply
@@ -504,7 +504,7 @@ PdRequest: TypeAlias = (
     | PdGcRequest
     | PdStoreRequest
 )
-PdAnswer: TypeAlias = (
+PdResponse: TypeAlias = (
     GetMembersReply
     | GetClusterInfoReply
     | TsoReply
@@ -517,6 +517,6 @@ PdAnswer: TypeAlias = (
     | GetStoreReply
     | GetAllStoresReply
     | SetStoreStateReply
-    | PdGcAnswer
-    | PdStoreAnswer
+    | PdGcResponse
+    | PdStoreResponse
 )

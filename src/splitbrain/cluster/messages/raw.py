@@ -167,12 +167,12 @@ class RawBatchScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, 
 
 
 RawRequest: TypeAlias = RawGet | RawPut | RawDelete | RawCas | RawScan
-RawAnswer: TypeAlias = RawGetReply | RawPutReply | RawDeleteReply | RawCasReply | RawScanReply
+RawResponse: TypeAlias = RawGetReply | RawPutReply | RawDeleteReply | RawCasReply | RawScanReply
 
 RawBatchRequest: TypeAlias = (
     RawBatchGet | RawBatchPut | RawBatchDelete | RawDeleteRange | RawBatchScan
 )
-RawBatchAnswer: TypeAlias = (
+RawBatchResponse: TypeAlias = (
     RawBatchGetReply
     | RawBatchPutReply
     | RawBatchDeleteReply

@@ -316,4 +316,4 @@ class UnsafeDestroyRangeReply(msgspec.Struct, frozen=True, tag=True, array_like=
 
 
 RegionalRequest: TypeAlias = SplitRegion | UnsafeDestroyRange
-RegionalAnswer: TypeAlias = SplitRegionReply | UnsafeDestroyRangeReply
+RegionalResponse: TypeAlias = SplitRegionReply | UnsafeDestroyRangeReply

@@ -501,7 +501,7 @@ TxnRequest: TypeAlias = (
     | PessimisticRollback
     | ListRecords
 )
-TxnAnswer: TypeAlias = (
+TxnResponse: TypeAlias = (
     GetReply
     | BatchGetReply
     | ScanReply

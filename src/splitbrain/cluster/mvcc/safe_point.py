@@ -37,7 +37,7 @@ from splitbrain.cluster.messages.txn import (
     Prewrite,
     PrewriteReply,
     Scan,
-    TxnAnswer,
+    TxnResponse,
 )
 from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import TS_MAX, WriteKind, decode_record, split_version
@@ -70,7 +70,7 @@ def below_safe_point(request: object, safe_point: int) -> bool:
     return is_below
 
 
-def old_txn_reply(request: object, safe_point: int) -> TxnAnswer | None:
+def old_txn_reply(request: object, safe_point: int) -> TxnResponse | None:
     """Return the error reply for a lock request that started at or below the safe point, or None."""
     if not isinstance(request, Prewrite | PessimisticLock) or request.start_ts > safe_point:
         return None

@@ -82,9 +82,9 @@ from splitbrain.cluster.messages.txn import (
     ScanLock,
     ScanLockReply,
     ScanReply,
-    TxnAnswer,
     TxnHeartBeat,
     TxnHeartBeatReply,
+    TxnResponse,
 )
 from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import (
@@ -253,7 +253,7 @@ class Mvcc:
     ) -> Decision:
         """Decide a request. The caller must hold the latches for ``keys``, from ``keys_of``."""
         draft = Draft(reader)
-        reply: TxnAnswer
+        reply: TxnResponse
         try:
             match request:
                 case Prewrite():
@@ -1233,11 +1233,11 @@ class Mvcc:
         return record.kind is WriteKind.PUT and not record.is_fenced(safe_point)
 
 
-def error_reply(request: WriteRequest, error: TxnError) -> TxnAnswer:
+def error_reply(request: WriteRequest, error: TxnError) -> TxnResponse:
     """Build the reply that rejects a request with this error."""
     reply_type = REPLY[type(request)]
     has_error_list = isinstance(request, Prewrite | PessimisticLock | PessimisticRollback)
-    reply: TxnAnswer = (
+    reply: TxnResponse = (
         reply_type(errors=(error,)) if has_error_list else reply_type(error=error)
     )
     return reply

@@ -25,7 +25,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from splitbrain.cluster.messages.key_errors import LockKind, TxnError
-from splitbrain.cluster.messages.txn import HeldLock, HeldRecord, ListRecordsReply, TxnAnswer
+from splitbrain.cluster.messages.txn import HeldLock, HeldRecord, ListRecordsReply, TxnResponse
 from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import (
     TS_MAX,
@@ -93,7 +93,7 @@ class Decision(msgspec.Struct, frozen=True):
         wait: set if the request must wait. It is decided again when the lock is released.
     """
 
-    reply: TxnAnswer
+    reply: TxnResponse
     writes: tuple[Write, ...] = ()
     memory_locks: tuple[tuple[bytes, Lock], ...] = ()
     unlocked_keys: tuple[bytes, ...] = ()
@@ -309,7 +309,7 @@ class Draft(View):
         return tuple((column, key, value) for (column, key), value in self._writes.items())
 
     def decision(
-        self, reply: TxnAnswer, *, memory_locks: tuple[tuple[bytes, Lock], ...] = ()
+        self, reply: TxnResponse, *, memory_locks: tuple[tuple[bytes, Lock], ...] = ()
     ) -> Decision:
         """Build the decision that applies the collected writes and then sends ``reply``."""
         writes = self.writes()

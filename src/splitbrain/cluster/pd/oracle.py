@@ -313,7 +313,7 @@ class Oracle:
                 invariants.TIMESTAMP_BEYOND_BOUND.unless(
                     physical < self._group.state.saved_ms, ()
                 )
-                self._group.member.on_answer(call.request_number)
+                self._group.member.on_response(call.request_number)
                 invariants.TIMESTAMP.rely_since(call.latest_timestamp, (), first)
                 invariants.TIMESTAMP.reach((), (physical, logical + 1))
                 call.reply(TsoReply(*last, count, number=call.request.number))

@@ -574,7 +574,7 @@ class Member:
         self._open_requests[roster.request_count] = self._core.voters, self._core.outgoing
         return roster.request_count
 
-    def on_answer(self, request_number: int) -> None:
+    def on_response(self, request_number: int) -> None:
         """Check that a majority has confirmed this leader since the request arrived."""
         voters_then = self._open_requests.pop(request_number, None)
         if voters_then is None:

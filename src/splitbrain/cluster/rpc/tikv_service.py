@@ -64,7 +64,7 @@ waiting for the client to read them, the server stops reading requests.
 """
 
 _Response = tikvpb.BatchCommandsResponse.Response
-Answer = Callable[[Method, Any], Awaitable[Any]]
+Handler = Callable[[Method, Any], Awaitable[Any]]
 
 
 class BatchService:
@@ -85,7 +85,10 @@ class BatchService:
     """
 
     def __init__(
-        self, answer: Answer, cluster_error: Callable[[Any], str], methods: Mapping[str, Method]
+        self,
+        answer: Handler,
+        cluster_error: Callable[[Any], str],
+        methods: Mapping[str, Method],
     ) -> None:
         self._answer = answer
         self._cluster_error = cluster_error

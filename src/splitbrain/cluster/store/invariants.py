@@ -101,7 +101,7 @@ def arrival(region_id: int, member: Member, *, needs_confirmation: bool) -> Arri
 def note_read(region_id: int, member: Member, arrival: Arrival | None, applied: int) -> None:
     """Check a read that a replica serves from its state as of index ``applied``."""
     if arrival is not None:
-        member.on_answer(arrival.request_number)
+        member.on_response(arrival.request_number)
         ACKNOWLEDGED.rely_since(arrival.acknowledged, (region_id,), applied)
 
 
@@ -139,7 +139,7 @@ def note_compaction(region_id: int, index: int, term: int) -> None:
     WRONG_ENTRY_TERM.unless(stated_entry is None or stated_entry[0] == term, (region_id, index))
 
 
-def note_answer(
+def note_response(
     region_id: int, notified_waiter: object, term: int, proposed: Iterable[tuple[int, object]]
 ) -> None:
     """Check that a client receives the result of the entry that it proposed in this term.

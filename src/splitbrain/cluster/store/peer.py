@@ -561,7 +561,7 @@ class Peer:
         expected = (entry.term, self.proposals.waiters_at(entry.index))
         waiter, overwritten = self.proposals.take_applied(entry.index, entry.term)
         if waiter is not None:
-            invariants.note_answer(self.region_id, waiter, *expected)
+            invariants.note_response(self.region_id, waiter, *expected)
             if self.raft.role is not LEADER:
                 coverage.ACKNOWLEDGED_LATE.reached()
             invariants.ACKNOWLEDGED.reach((self.region_id,), entry.index)

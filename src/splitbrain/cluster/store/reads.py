@@ -51,7 +51,14 @@ from functools import partial
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages.key_errors import Locked
 from splitbrain.cluster.messages.region import ReplicaRead
-from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, SafeTs, Scan, TxnAnswer
+from splitbrain.cluster.messages.txn import (
+    BatchGet,
+    Get,
+    ListRecords,
+    SafeTs,
+    Scan,
+    TxnResponse,
+)
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts
 from splitbrain.cluster.mvcc.invariants import note_read, note_safe_ts
 from splitbrain.cluster.mvcc.safe_point import below_safe_point, collected_error
@@ -296,7 +303,7 @@ class Reads:
             return store.mvcc.refused_read(request, collected_error(view.safe_point))
         # For a follower read, the leader has already checked its in-memory locks.
         memory = store.memory if view.raft.role is LEADER else None
-        response: TxnAnswer = store.mvcc.read(request, view.state, memory)
+        response: TxnResponse = store.mvcc.read(request, view.state, memory)
         return response
 
     # -- follower reads ----------------------------------------------------------------------------

@@ -7,13 +7,13 @@ from typing import Any, TypeAlias, get_args
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import raw, region, txn
 from splitbrain.cluster.messages.raw import (
-    RawAnswer,
-    RawBatchAnswer,
     RawBatchRequest,
+    RawBatchResponse,
     RawRequest,
+    RawResponse,
 )
-from splitbrain.cluster.messages.region import RegionalAnswer, RegionalRequest, ReplicaRead
-from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
+from splitbrain.cluster.messages.region import RegionalRequest, RegionalResponse, ReplicaRead
+from splitbrain.cluster.messages.txn import TxnRequest, TxnResponse
 from splitbrain.cluster.mvcc.service import READS
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.storage.commands import (
@@ -29,7 +29,7 @@ from splitbrain.cluster.storage.commands import (
 
 AnyRaw: TypeAlias = RawRequest | RawBatchRequest
 Request: TypeAlias = AnyRaw | TxnRequest
-Reply: TypeAlias = RawAnswer | RawBatchAnswer | TxnAnswer | RegionalAnswer
+Reply: TypeAlias = RawResponse | RawBatchResponse | TxnResponse | RegionalResponse
 
 RAW_REQUESTS: frozenset[type] = frozenset(get_args(RawRequest) + get_args(RawBatchRequest))
 TXN_REQUESTS: frozenset[type] = frozenset(get_args(TxnRequest))

@@ -27,7 +27,7 @@ from typing import cast
 from splitbrain.cluster.messages import MaxTimestampNotSynced, RegionError
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 from splitbrain.cluster.messages.region import Region
-from splitbrain.cluster.messages.txn import Commit, PessimisticLockReply, Prewrite, TxnAnswer
+from splitbrain.cluster.messages.txn import Commit, PessimisticLockReply, Prewrite, TxnResponse
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.concurrency_manager import Latches
 from splitbrain.cluster.mvcc.invariants import (
@@ -217,7 +217,7 @@ class Transactions:
         if points.armed and isinstance(request, Prewrite | Commit):
             points.reach(f"{type(request).__name__.lower()}-{step}")
 
-    def _respond_as_read(self, write: TxnWrite, reply: TxnAnswer, now_ns: int) -> None:
+    def _respond_as_read(self, write: TxnWrite, reply: TxnResponse, now_ns: int) -> None:
         """Reply to a request without writes, once a majority has confirmed the leadership."""
         self._release(write)
         if self._store.config.lease_reads and self._reads.is_lease_valid(now_ns):
@@ -251,7 +251,7 @@ class Transactions:
     # -- waiting for locks -------------------------------------------------------------------------
 
     def _wait_for_lock(
-        self, write: TxnWrite, wait: Wait, timeout_reply: TxnAnswer, now_ns: int
+        self, write: TxnWrite, wait: Wait, timeout_reply: TxnResponse, now_ns: int
     ) -> None:
         """Wait, without holding latches, until the lock is released or the deadline passes.
 

@@ -140,7 +140,7 @@ def permanent_client_shape(spec: TestSpec, source: str, target: str) -> Shape | 
 _AHEAD_MS = (20, 300, 3000)
 
 
-def drawn_world(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
+def draw_hunt_options(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
     """Choose the options for one run of a hunt. In half the runs, one node's wall clock is ahead."""
     options: dict[str, Scalar] = {
         name: choices.choice(name, values) for name, values in _HUNT_VALUES.items()

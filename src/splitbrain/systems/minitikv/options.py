@@ -17,7 +17,7 @@ from splitbrain.cluster.client.balancer import BalancingStrategy, Trip
 from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.shared_options import ConsistencyOptions, TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
@@ -116,7 +116,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
     call_timeout: float | None = option(
         None,
         "Seconds that a client waits for one response. The default is a quarter of op-timeout.",
-        between=(0.001, MOST),
+        between=(0.001, NUMBER_MAX),
     )
     breaker: Literal["in-a-row", "share", "none"] = option(
         "in-a-row",
@@ -240,6 +240,6 @@ def _weights_conflict(options: ResilienceOptions, nodes: tuple[str, ...]) -> str
         return "it requires balancer=weighted"
     if unknown_nodes := [node for node in options.weights if node not in nodes]:
         return f"unknown node {unknown_nodes[0]}; the nodes are {', '.join(nodes)}"
-    if not all(0 < weight <= MOST for weight in options.weights.values()):
+    if not all(0 < weight <= NUMBER_MAX for weight in options.weights.values()):
         return "each weight must be a positive number"
     return ""

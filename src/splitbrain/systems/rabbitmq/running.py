@@ -22,7 +22,7 @@ from splitbrain.systems.rabbitmq.settings import (
     Version,
     logged_version,
     member_name,
-    refuse_version,
+    reject_unsupported_version,
     settings_of,
 )
 from splitbrain.systems.sessions import closing
@@ -92,7 +92,7 @@ class Cluster(Running):
         return True
 
     def _check_version(self, node: str, version: Version) -> None:
-        refuse_version(node, version, self._spec.options, started=True)
+        reject_unsupported_version(node, version, self._spec.options, started=True)
 
     async def server_versions(self) -> Sequence[str]:
         return await _versions_of(map(self._broker_at, self._testbed.nodes), self._ledger)
@@ -175,7 +175,9 @@ class ExistingBrokers(ExistingSystem):
         for endpoint in self.endpoints.values():
             session = await self._open(endpoint)
             try:
-                refuse_version(endpoint.address, session.version, self._options, started=False)
+                reject_unsupported_version(
+                    endpoint.address, session.version, self._options, started=False
+                )
                 await session.drain(f"{self.prefix}ready")
             except (Definite, Undetermined) as error:
                 raise HostError(f"cannot open a queue at {endpoint.address}: {error}") from None

@@ -82,7 +82,7 @@ def logged_version(log: str) -> Version:
     return tuple(map(int, line.groups())) if line else ()
 
 
-def refuse_version(
+def reject_unsupported_version(
     place: str, version: Version, option: Mapping[str, Any], *, started: bool
 ) -> None:
     """Reject a broker whose version does not support the test's options.

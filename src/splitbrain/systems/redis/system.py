@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Final, Literal
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
@@ -47,7 +47,7 @@ class RedisOptions(FailoverOptions, owner="redis"):
         10,
         "Seconds after which an unresponsive replica no longer counts towards "
         "min-replicas-to-write.",
-        between=(1, MOST),
+        between=(1, NUMBER_MAX),
     )
 
     def server_settings(self) -> dict[str, str]:

@@ -90,7 +90,7 @@ def unsupported(subject: str, instead: str = SUPPORTED) -> SqlError:
     return SqlError(ER.NOT_SUPPORTED_YET, f"{subject} is not supported; {instead}")
 
 
-def rollback_error(failure: Definite) -> SqlError:
+def rollback_error(refusal: Definite) -> SqlError:
     """Return the MySQL error for a transaction that was rolled back.
 
     A conflict is reported as a deadlock, because applications already retry after that error.
@@ -100,11 +100,11 @@ def rollback_error(failure: Definite) -> SqlError:
     >>> rollback_error(Definite("no-leader", "n1")).number
     1205
     """
-    if failure.code == "too-large":
+    if refusal.code == "too-large":
         return SqlError(
             ER.TOO_BIG_ROWSIZE,
             "The write exceeds the cluster's size limit (8 MiB by default), so the "
             "transaction was rolled back; use smaller values",
         )
-    number = ER.LOCK_DEADLOCK if failure.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
-    return SqlError(number, f"{failure.code}: the transaction was rolled back; retry it")
+    number = ER.LOCK_DEADLOCK if refusal.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
+    return SqlError(number, f"{refusal.code}: the transaction was rolled back; retry it")

@@ -18,13 +18,13 @@ import msgspec
 from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import Definite, SplitbrainError
 from splitbrain.systems.minitikv.kubernetes.api import ApiError, login, open_api
-from splitbrain.systems.minitikv.kubernetes.look import (
+from splitbrain.systems.minitikv.kubernetes.manifests import NAME
+from splitbrain.systems.minitikv.kubernetes.objects import Owner
+from splitbrain.systems.minitikv.kubernetes.reconciliation import (
     Reconciliation,
     list_objects,
     member_addresses,
 )
-from splitbrain.systems.minitikv.kubernetes.manifests import NAME
-from splitbrain.systems.minitikv.kubernetes.objects import Owner
 from splitbrain.systems.minitikv.kubernetes.resource import (
     GROUP,
     PLURAL,

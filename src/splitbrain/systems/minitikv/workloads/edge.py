@@ -24,7 +24,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.edge.core import Answer, Batch, Keys, deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
-from splitbrain.contracts.option import MOST, option
+from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import (
     OpenTransactions,
@@ -56,12 +56,12 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     link_period_s: float = option(
         5.0,
         "Length of one up-and-down cycle of a device's link in seconds, in the edge workload.",
-        between=(0.01, MOST),
+        between=(0.01, NUMBER_MAX),
     )
     max_age_s: float = option(
         10.0,
         "Maximum age in seconds of a cached value that an edge proxy may return.",
-        between=(0.01, MOST),
+        between=(0.01, NUMBER_MAX),
     )
     gather_s: float = option(
         0.2, "Seconds for which an edge proxy collects writes for its next transaction."
@@ -282,7 +282,10 @@ def _elements(text: str, name: str) -> list[int]:
 
 
 def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
-    """Txn: writes through proxies with intermittent links must apply once and in order."""
+    """Write through edge proxies whose links often fail (requires transactions).
+
+    Every acknowledged write must be applied exactly once, in the order of its device.
+    """
     options, guarantee = EdgeWorkloadOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("edge")
 
