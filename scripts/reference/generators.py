@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -101,4 +102,5 @@ def page() -> Iterator[str]:
 def _section(name: str, function: Any) -> Iterator[str]:
     yield f"### {name}"
     yield fenced("python", signature(name, function))
-    yield from docstring(function.__doc__)
+    for block in docstring(function.__doc__):
+        yield re.sub(r">>> from .* import .*\n", "", block)  # the introduction has the imports

@@ -75,7 +75,11 @@ def docstring(text: str | None) -> Iterator[str]:
 def _examples(examples: list[str]) -> Iterator[str]:
     """Yield consecutive doctests as one code block, and clear the list."""
     if examples:
-        yield fenced("pycon", "\n".join(examples))
+        # The doctests of the combinators import from an internal module.
+        code = "\n".join(examples).replace(
+            "splitbrain.harness.generator ", "splitbrain.generators "
+        )
+        yield fenced("pycon", code)
         examples.clear()
 
 

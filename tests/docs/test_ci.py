@@ -256,14 +256,16 @@ def test_the_action_rejects_an_unknown_extra(workspace: Path, extras: str) -> No
     assert not (workspace / "ran").exists()
 
 
-def quoted() -> list[str]:
+def documented_commands() -> list[str]:
     """Return the commands in docs/guides/ci.md."""
     text = PAGE.read_text()
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", text, flags=re.DOTALL | re.MULTILINE)
-    return [line for kind, block in blocks if not kind for line in block.splitlines() if line]
+    return [
+        line for kind, block in blocks if kind == "sh" for line in block.splitlines() if line
+    ]
 
 
-@pytest.mark.parametrize("command", quoted())
+@pytest.mark.parametrize("command", documented_commands())
 def test_documented_commands_are_accepted(
     command: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
