@@ -132,7 +132,9 @@ def test_disconnecting_before_the_response_raises_connection_error(path: str) ->
 
         os.makedirs(os.path.dirname(path))
         server = await asyncio.start_unix_server(hang_up, path)
-        with pytest.raises(ConnectionError, match="before it responded to 'add'"):
+        with pytest.raises(
+            ConnectionError, match="before it responded to the control request 'add'"
+        ):
             await control_call(path, "add", {})
         server.close()
 

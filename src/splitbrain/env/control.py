@@ -165,7 +165,9 @@ async def control_call(
         try:
             reader, writer = await asyncio.open_unix_connection(path, limit=_MAX_LINE_BYTES)
         except FileNotFoundError as error:
-            raise ConnectionRefusedError(f"no control socket at {path}") from error
+            raise ConnectionRefusedError(
+                f"cannot connect to the node: there is no control socket at {path}"
+            ) from error
         try:
             request = _Request(id=1, verb=verb, arguments=dict(arguments))
             writer.write(msgspec.json.encode(request) + b"\n")
@@ -173,7 +175,9 @@ async def control_call(
         finally:
             writer.close()
     if not line:
-        raise ConnectionResetError(f"the node at {path} exited before it responded to {verb!r}")
+        raise ConnectionResetError(
+            f"the node at {path} exited before it responded to the control request {verb!r}"
+        )
     response = _response_decoder.decode(line)
     if response.error is not None:
         raise ValueError(response.error)
@@ -326,7 +330,8 @@ class Verbs:
             return await handler(arguments)
         if self._env.shell is None:
             raise ValueError(
-                f"cannot run {verb!r}: the node has not started yet. Try again later"
+                f"cannot handle the control request {verb!r}: the node has not started yet. "
+                "Try again later"
             )
         return self._env.shell.control(verb, arguments)
 
@@ -397,7 +402,9 @@ class Verbs:
             timeout_s = 1.0 if echo.timeout_ms is None else echo.timeout_ms / 1000
         round_trip_ms = await self._links.echo(echo.to, timeout_s)
         if round_trip_ms is None:
-            raise ValueError(f"echo: no response from {echo.to} within {timeout_s} s")
+            raise ValueError(
+                f"the echo request got no response from {echo.to} within {timeout_s} s"
+            )
         return {"round_trip_ms": round_trip_ms, "ms": round_trip_ms}
 
     async def _link_counts(self, _: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -103,9 +103,10 @@ _watched = _ThreadState()
 
 
 class CoveragePoint:
-    """A rare state in a system's code that simulations count, and can use to time faults.
+    """Marks a rare state in a system's code, so that simulations count how often it is reached.
 
-    Declare each coverage point at module level, and call :meth:`reached` where the state occurs.
+    Create each ``CoveragePoint`` at module level, and call its :meth:`reached` method at the line
+    of code where the rare state occurs.
 
     Args:
         name: a lowercase, hyphenated name that starts with the component, such as ``raft-elected``.
@@ -216,8 +217,9 @@ class Agreement(_Invariant):
         ONE_LEADER = Agreement("two-leaders", "group {} has two leaders in term {}")
         ONE_LEADER.state((group, term), leader)
 
-    The first argument names the anomaly. The second describes a violation, with one ``{}`` per part
-    of the key. The invariant is checked only in simulations.
+    The first argument of ``Agreement`` is the name of the anomaly that is reported if two nodes
+    disagree. The second is the message for that anomaly. Keys are tuples, and each ``{}`` in the
+    message is replaced with one item of the key. The invariant is checked only in simulations.
     """
 
     def state(self, key: tuple[Hashable, ...], value: Any) -> bool:

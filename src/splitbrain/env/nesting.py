@@ -80,7 +80,9 @@ def decode_json(text: bytes | str, kind: Any = Any, *, limit: int = DEPTH_MAX) -
     try:
         return msgspec.json.decode(text, type=kind)
     except UnicodeError as error:
-        raise msgspec.DecodeError(f"a string is not valid UTF-8: {error}") from error
+        raise msgspec.DecodeError(
+            f"a string in the input is not valid UTF-8: {error}"
+        ) from error
 
 
 def decode_record(data: bytes, kind: type[_T]) -> _T:
@@ -111,7 +113,9 @@ def parse_toml(text: str, path: object) -> dict[str, Any]:
     except tomllib.TOMLDecodeError:
         raise
     except ValueError as error:  # from int()
-        raise MalformedFile(path, None, "a number has too many digits") from error
+        raise MalformedFile(
+            path, None, "the file contains a number with too many digits to parse"
+        ) from error
     _check_value(values, path, None)  # table headers, dotted keys and brackets all add depth
     return values
 

@@ -74,7 +74,10 @@ class Stream(random.Random):
             ValueError: ``mean`` is not positive.
         """
         if not 0 < mean < math.inf:
-            raise ValueError(f"invalid mean {mean} for exponential: expected a positive number")
+            raise ValueError(
+                f"invalid mean {mean} for an exponential distribution: expected a positive "
+                "number"
+            )
         return -mean * math.log(1.0 - self.random())
 
     def geometric(self, chance: float) -> int:
@@ -91,8 +94,8 @@ class Stream(random.Random):
         """
         if not 0 < chance <= 1:
             raise ValueError(
-                f"invalid chance {chance} for geometric: expected a number greater than 0 "
-                "and at most 1"
+                f"invalid chance {chance} for a geometric distribution: expected a number "
+                "greater than 0 and at most 1"
             )
         if chance == 1:
             return 1

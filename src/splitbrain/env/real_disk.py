@@ -197,8 +197,8 @@ class RealDisk:
         """
         if not self.power:
             raise ValueError(
-                "cannot tear a write: the node was not started with power: true in its "
-                "configuration"
+                "cannot simulate a torn write, because power-loss simulation is disabled on "
+                "this node. Start the node with 'power: true' in its configuration"
             )
         with self._batch_lock:
             self._frozen = True

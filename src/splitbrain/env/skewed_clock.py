@@ -124,7 +124,9 @@ class SkewedClock:
             ValueError: the period is not positive.
         """
         if period_ns <= 0:
-            raise ValueError(f"the strobe period must be positive, got {period_ns} ns")
+            raise ValueError(
+                f"the period of a clock-strobe fault must be positive, got {period_ns} ns"
+            )
         self._strobe_start, self._strobe_delta = base_ns, delta_ns
         self._strobe_period, self._strobe_end = period_ns, until_ns
 
@@ -136,7 +138,8 @@ class SkewedClock:
         """
         if rate < RATE_MIN:
             raise ValueError(
-                f"the drift rate must be at least {RATE_MIN} so that time advances, got {rate}"
+                f"the clock drift rate must be at least {RATE_MIN} so that time advances, got "
+                f"{rate}"
             )
         self._anchor(base_ns)
         self._ppb = round(rate * _BILLION)

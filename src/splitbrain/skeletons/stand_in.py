@@ -1,4 +1,4 @@
-"""A small database server that a generated plugin tests until you connect your own system.
+"""A small database that stands in for your system in a plugin from ``splitbrain new system``.
 
     python3 -m splitbrain.skeletons.stand_in 127.0.0.1:8000 /tmp/data
 
@@ -11,7 +11,8 @@ connection is a session. When a connection closes, its open transaction is rolle
     DELETE /KEY                              {}
     POST   /     {"sql": ..., "values": []}  {"names", "rows", "count"}, or 400 {"error", "text"}
 
-``connect`` is a PEP 249 driver for the SQL endpoint. ``running`` starts a server for a test.
+To send SQL to this server from Python, call ``stand_in.connect``, which returns a PEP 249
+connection. To start the server in a test, use the context manager ``stand_in.running``.
 """
 
 from __future__ import annotations

@@ -101,9 +101,9 @@ def _validate_name(name: str, written: Written, catalog: Catalog) -> None:
         )
     if written.system in catalog.systems:
         raise RequestError(
-            f"the name {name!r} is taken by the system {written.system}. Choose another "
-            "name, or test that system with: splitbrain run register --system "
-            f"{written.system}"
+            f"the name {name!r} is taken by the system {written.system}, which splitbrain "
+            "already supports. Choose another name, or test the existing system with: "
+            f"splitbrain run register --system {written.system}"
         )
     for path in (written.plugin, written.test):
         if path.exists():

@@ -113,8 +113,8 @@ def read_link(path: str) -> RunLink:
     link = decode_record(Path(path).read_bytes(), RunLink)
     if link.format > LINK_FORMAT:
         raise NewerStore(
-            f"{path} has format {link.format}, which requires a newer version of splitbrain. "
-            "Upgrade splitbrain"
+            f"the file {path} has format {link.format}, which requires a newer version of "
+            "splitbrain. Upgrade splitbrain"
         )
     return link
 
@@ -239,7 +239,8 @@ class FileJournal:
         process = procfs.read_process(os.getpid())
         if process is None:
             raise HostError(
-                "cannot read /proc/self/stat: this substrate requires Linux with /proc mounted"
+                "cannot read /proc/self/stat: running real nodes requires Linux with /proc "
+                "mounted"
             )
         link = RunLink(
             label=self.label,

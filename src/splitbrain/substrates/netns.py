@@ -194,8 +194,8 @@ class NetnsSubstrate(RealSubstrate):
                 )
         if os.geteuid() != 0:
             raise Unsupported(
-                "--on netns requires root privileges to create network namespaces. Run "
-                "splitbrain with sudo"
+                "--on netns requires root privileges to create network namespaces, but "
+                "splitbrain is not running as root. Run splitbrain with sudo"
             )
         return {}
 

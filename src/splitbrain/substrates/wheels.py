@@ -106,8 +106,8 @@ def _distribution() -> importlib.metadata.Distribution:
         return importlib.metadata.distribution("splitbrain")
     except importlib.metadata.PackageNotFoundError:
         raise HostError(
-            "cannot determine splitbrain's dependencies because it is not installed as a "
-            "package. Install it with pip"
+            "cannot determine splitbrain's dependencies because splitbrain is not installed "
+            "as a package. Install it with pip"
         ) from None
 
 

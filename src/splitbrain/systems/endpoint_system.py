@@ -31,14 +31,14 @@ def addresses_of(spec: TestSpec) -> tuple[str, ...]:
     addresses = endpoints.addresses_of(spec)
     if not addresses:
         raise RequestError(
-            f"system {spec.system} tests an existing cluster. Specify it with --endpoints "
-            "ADDRESS."
+            f"system {spec.system} tests an existing cluster, but no address was given. "
+            "Specify one with --endpoints ADDRESS."
         )
     return addresses
 
 
 class EndpointSystem(ProgramSystem):
-    """Base class for an existing cluster, which splitbrain neither starts nor stops.
+    """Base class for testing an existing cluster, which splitbrain neither starts nor stops.
 
     A subclass needs only a name and a client::
 
@@ -48,13 +48,15 @@ class EndpointSystem(ProgramSystem):
 
         SYSTEMS = {"shop": Shop}
 
-    Run it with ``splitbrain run register --load shop.py --system shop --endpoints ADDRESS``. The
-    client follows the rules described for ``ProgramSystem``. It receives each address of
-    ``--endpoints`` unchanged. Addresses are saved with the run, so they must not contain a
-    password; let the client read the password from the environment.
+    To test this example system, save it as ``shop.py`` and run ``splitbrain run register --load
+    shop.py --system shop --endpoints ADDRESS``. Write the client class as described for
+    ``ProgramSystem``. Each client receives one of the addresses from ``--endpoints``, exactly as
+    you typed it. Addresses are saved with the run, so they must not contain a password. Let the
+    client read the password from the environment instead.
 
-    Every key and queue name gets a prefix that is unique to the run. At the end, splitbrain removes
-    the keys that it wrote by calling the client's ``delete`` method. It does not remove queues.
+    splitbrain adds a prefix that is unique to the run to every key and queue name. At the end of
+    the test, it calls the client's ``delete`` method for each key that the test wrote. Queues are
+    not removed.
 
     splitbrain does not control the servers, so it cannot inject faults. You can cause faults
     yourself while the test runs.
@@ -153,7 +155,7 @@ class TrackedSystem(ExistingSystem):
                 await session.delete(key)
         except AttributeError:
             if self._vocabulary == "kv":
-                raise HostError("the client has no delete method") from None
+                raise HostError("the plugin's client class has no delete method") from None
         finally:
             await session.close()
 

@@ -82,7 +82,7 @@ def addresses_in(value: object) -> tuple[str, ...]:
 def addresses_of(
     spec: TestSpec,
     noun: str = "an address",
-    remedy: str = "let the client read it from the environment",
+    remedy: str = "let the client read it from the environment instead",
 ) -> tuple[str, ...]:
     """Return the addresses of ``--endpoints``.
 
@@ -130,7 +130,7 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
         )
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     if parts.password is not None or any(name.lower() in _SECRETS for name in options):
-        raise password_error("a URL", "set it in the environment")
+        raise password_error("a URL", "provide the password in an environment variable instead")
     return Endpoint(
         url=url,
         scheme=parts.scheme,

@@ -58,8 +58,9 @@ def reject_faults(spec: TestSpec) -> None:
     """
     if spec.substrate != "local":
         raise RequestError(
-            f"--endpoints cannot be combined with --on {spec.substrate}, because the clients "
-            "run on this machine. Use --on local."
+            f"--endpoints cannot be combined with --on {spec.substrate}, because splitbrain "
+            "starts no nodes for an existing cluster and only runs clients on this machine. "
+            "Use --on local."
         )
     if faults := fault_names(spec):
         raise Unsupported(

@@ -204,7 +204,7 @@ def completed(
         for result, operation in zip(results, operations, strict=True)
     ):
         raise HarnessError(
-            f"the reply to the transaction {operations} contains different operations: "
-            f"{results}"
+            f"the program was sent the transaction {operations}, but its reply contains "
+            f"different operations: {results}"
         )
     return list(results)

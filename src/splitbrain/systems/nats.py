@@ -66,7 +66,11 @@ class Session:
             await message.ack_sync(self._timeout_s)
         if element is None:
             self._saw_marker = True
-            raise Definite("empty", "the message was a drain marker")
+            raise Definite(
+                "empty",
+                "no element was dequeued: the message was only the marker that splitbrain "
+                "publishes to detect the end of the queue",
+            )
         return element
 
     async def drain(self, queue: str) -> list[Any]:

@@ -76,18 +76,22 @@ class ProgramSystem(System):
 
         SYSTEMS = {"my-store": Store}
 
-    Run it with ``splitbrain run register --load store.py --system my-store``.
+    To test this example system, save it as ``store.py`` and run ``splitbrain run register --load
+    store.py --system my-store``.
 
-    **The program** needs no knowledge of splitbrain, but it must follow two rules:
+    The program that runs on each node needs no splitbrain-specific code, but it must follow two
+    rules:
 
     - It stores its data under ``node.data_dir``, which survives a kill.
-    - It connects to other nodes at the addresses in ``links``. These differ from node to node,
-      because each leads through a link that splitbrain can cut. If the program connects to another
-      node's ``node.address`` instead, partitions have no effect and the verdict is unknown. If your
-      system cannot work this way, set ``same_addresses``.
+    - It connects to other nodes at the addresses in ``links``. Each node gets different addresses
+      for its peers, so that splitbrain can cut each connection separately. If the program connects
+      to another node's ``node.address`` instead, partitions have no effect and the verdict is
+      unknown. If your system requires all nodes to use the same address for a given peer, set
+      ``same_addresses``.
 
-    **The client** is one worker's connection to one node. It needs the methods that the workload
-    calls. Keys are strings, and values are JSON-serializable.
+    The ``client`` class connects one worker to one node. It must have a method for each operation
+    that the workload performs. These operations come in sets called vocabularies. Keys are strings,
+    and values are JSON-serializable.
 
     - The ``kv`` vocabulary has ``get(key)``, ``put(key, value)``, ``delete(key)`` and ``cas(key,
       old, new)``. ``get`` returns None for an absent key. ``cas`` raises
@@ -98,23 +102,25 @@ class ProgramSystem(System):
     - For the ``txn`` and ``lock`` vocabularies, see ``Transactions`` and ``Locks`` in
       ``splitbrain.contracts.workload``.
 
-    A client method raises ``Definite`` if the operation certainly had no effect. ``Undetermined``,
-    or any other exception, means that the outcome is unknown. Disable your driver's automatic
-    retries, because a retried write can take effect twice.
+    A client method should raise ``Definite`` if the operation certainly had no effect. If it raises
+    ``Undetermined`` or any other exception, splitbrain records the outcome as unknown. Disable your
+    driver's automatic retries, because a retried write can take effect twice.
 
     A client has this life cycle:
 
-    - It is created before its worker's first operation. If ``__init__`` raises an exception, the
-      operation fails.
-    - It is reused after a success and after ``Definite``, so it must reconnect by itself.
-    - After any other exception, or an operation that exceeds the harness's time limit, it is
-      closed. The next operation gets a new client.
-    - It is closed at the end of the test. The ``close`` method is optional. It may take up to 5 s,
-      and its errors are ignored.
+    - The client is created before its worker's first operation. If ``__init__`` raises an
+      exception, that operation fails.
+    - The client is reused after an operation succeeds or raises ``Definite``. If it has lost its
+      connection by then, it must reconnect by itself.
+    - The client is closed after an operation raises any other exception, or exceeds splitbrain's
+      time limit for an operation. The next operation gets a new client.
+    - The client is also closed at the end of the test. Its ``close`` method is optional. splitbrain
+      waits up to 5 s for ``close``, and ignores any errors from it.
 
-    A client with ordinary methods may block, because it is created, called and closed in its own
-    thread. A client with ``async def`` methods is also created in a thread, but is called on the
-    event loop, so it should connect on first use.
+    A client's methods can be either ordinary or ``async def``. Ordinary methods may block, because
+    each such client is created, called and closed in its own thread. ``async def`` methods run on
+    the event loop, but ``__init__`` still runs in a separate thread. An async client should
+    therefore connect in its first operation rather than in ``__init__``.
 
     Attributes:
         name: the name to pass to ``--system``.
@@ -133,7 +139,7 @@ class ProgramSystem(System):
             (``netns``, ``docker`` or ``ssh``).
         drivers: maps each Python package that the client imports to its ``pip install`` argument.
 
-    ``System`` describes the remaining attributes.
+    ``ProgramSystem`` also inherits the attributes of ``System``.
     """
 
     client: Callable[[str, float], Any] | Mapping[str, Callable[[str, float], Any]]
@@ -242,7 +248,7 @@ class ProgramSystem(System):
                     )
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Return the faults that this substrate cannot inject, each with advice for the user."""
+        """Return the faults that cannot be injected in this test, each with advice for the user."""
         if not self.same_addresses or spec.substrate != "local":
             return {}
         return dict.fromkeys(
@@ -252,7 +258,7 @@ class ProgramSystem(System):
         )
 
     def refuse_control(self, spec: TestSpec) -> None:
-        """Raise Unsupported for simulation and for clock faults, which need a control socket."""
+        """Raise Unsupported if the test uses the simulator or clock faults."""
         if spec.substrate == "sim":
             raise Unsupported(
                 f"{self.name} runs as real processes and cannot be simulated. Use --on local."
@@ -307,7 +313,8 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
     client = client_factory(type(system), vocabulary)
     if client is None and isinstance(getattr(type(system), "client", None), Mapping):
         raise RequestError(
-            f"system {system.name!r} declares the vocabulary {vocabulary!r}, but has no client for it. "
+            f"system {system.name!r} declares the vocabulary (set of operations) "
+            f"{vocabulary!r}, but has no client for it. "
             f'Add one: client = {{"{vocabulary}": ...}}'
         )
     if not inspect.isclass(client) or hasattr(client, "__getattr__"):
@@ -328,9 +335,11 @@ def outcome(
 ) -> Iterator[None]:
     """Convert a driver's exceptions to ``Definite`` or ``Undetermined`` inside a ``with`` block.
 
-    Wrap each driver call in a client with this context manager. Use ``outcome(Definite)`` for calls
-    that change nothing, such as connecting and reading. Use ``outcome(Undetermined)`` for writes.
-    ``Definite`` and ``Undetermined`` raised inside the block pass through unchanged.
+    Use this context manager in your client's methods, around each call to the database driver. It
+    catches the driver's exceptions and raises the class that you pass instead. Pass ``Definite``
+    (the operation had no effect) for calls that change nothing, such as connecting and reading.
+    Pass ``Undetermined`` (the outcome is unknown) for writes. An exception that is already a
+    ``Definite`` or an ``Undetermined`` is not converted.
 
     Args:
         unanswered: the exception class to raise for errors that are not in ``refusals``. It is
@@ -375,9 +384,9 @@ def reject_existing_containers(spec: TestSpec, name: str) -> None:
 
     if DockerOptions.of(spec).attached:
         raise Unsupported(
-            f"cannot test {name} in existing containers, because splitbrain does not have "
-            "the password. Specify the servers with --endpoints, or use --on docker to "
-            "start new containers."
+            f"cannot test {name} in existing containers, because splitbrain does not have the "
+            "password of the servers that run in them. Specify the servers with --endpoints, "
+            "or use --on docker to start new containers."
         )
 
 

@@ -54,27 +54,30 @@ def decoded(data: Any, key: str) -> Any:
 class Versioned:
     """Base class for a blocking ``kv`` client of a store that supports conditional writes by version.
 
-    Examples of versions are an ETag, CouchDB's ``_rev`` and Consul's ``ModifyIndex``. Implement
-    ``__init__(self, address, timeout_s)``, ``read`` and ``write``. This class then provides
-    ``get``, ``put``, ``delete`` and ``cas``, so the subclass can be the ``client`` of a
-    ``ProgramSystem`` or an ``EndpointSystem``.
+    Use this class if your store can make a write conditional on the key's version, such as an ETag,
+    CouchDB's ``_rev`` or Consul's ``ModifyIndex``. Your subclass implements ``__init__(self,
+    address, timeout_s)``, ``read`` and ``write``. From these, ``Versioned`` provides ``get``,
+    ``put``, ``delete`` and ``cas``, so the subclass can be the ``client`` of a ``ProgramSystem`` or
+    an ``EndpointSystem``.
 
-    A key must never reuse a version. If the store restarts the versions of a deleted key, ``write``
-    should store a tombstone value instead of deleting the key.
+    The store must never give a key the same version twice. Some stores start counting versions from
+    the beginning when a key is deleted and created again. For such a store, ``write`` should store
+    a tombstone value instead of deleting the key.
     """
 
     def read(self, key: str) -> tuple[Any, Any]:
         """Return ``(value, version)`` for a key. The value is None if the key is absent.
 
-        ``cas`` passes the version to ``write``, so it must not be None, even for an absent key.
+        The version must never be None, even for an absent key, because ``cas`` passes it to
+        ``write``, where None means an unconditional write.
         """
         raise NotImplementedError
 
     def write(self, key: str, value: Any, version: Any = None) -> None:
         """Write ``value`` to a key, or delete the key if ``value`` is None.
 
-        If ``version`` is not None, write only if the key still has that version. Otherwise raise
-        ``Definite(OTHER_VERSION)``, whose code is ``"other-version"``.
+        If ``version`` is not None, write only if the key still has that version. If the key has a
+        different version, raise ``Definite("other-version")``.
         """
         raise NotImplementedError
 
@@ -90,8 +93,9 @@ class Versioned:
     def cas(self, key: str, old: Any, new: Any) -> None:
         """Write ``new`` if the value is ``old``, or raise ``Definite("cas-mismatch")``.
 
-        A newer version may have the same value, so a version conflict is retried. After 10
-        conflicts, this method raises ``Definite("contended")``.
+        If the key's version changes between the read and the write, the method tries again, because
+        the value may still be ``old``. After 10 conflicts, this method raises
+        ``Definite("contended")``.
         """
         for _ in range(_TRIES):
             value, version = self.read(key)
@@ -102,7 +106,11 @@ class Versioned:
             except Definite as rejection:
                 if rejection.code != OTHER_VERSION:
                     raise
-        raise Definite("contended", f"the version changed during each of {_TRIES} attempts")
+        raise Definite(
+            "contended",
+            "the compare-and-swap failed, because the key's version changed during each of "
+            f"{_TRIES} attempts",
+        )
 
 
 class WithoutTimestamps:

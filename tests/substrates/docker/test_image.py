@@ -267,7 +267,7 @@ def test_an_unavailable_or_unusable_base_image_produces_a_clear_error(
     monkeypatch.setattr(bases, "LOCAL_IMAGE", "splitbrain-none:1")
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(
-        HostError, match=r"^debootstrap .* is not installed\. Run apt-get install .*--base"
+        HostError, match=r"^debootstrap .* is not installed\. Run 'apt-get install .*--base"
     ):
         bases.choose(client, None, tmp_path, bases.Progress(None))
 

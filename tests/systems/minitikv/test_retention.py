@@ -74,7 +74,7 @@ def test_gc_continues_after_a_round_hits_a_recovering_store() -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("register --option gc-hold-s=3", "whose raw keys have no older versions"),
+        ("register --option gc-hold-s=3", "leaves no old versions to garbage-collect"),
         ("versioned --option gc-hold-s=0.5", "gc-hold-s"),
     ],
 )

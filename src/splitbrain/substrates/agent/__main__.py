@@ -48,12 +48,16 @@ _NAMESPACE_IN_USE = (
 
 def _link_shape(fields: Any, ip: str) -> LinkShape:
     if not isinstance(fields, dict):
-        raise Rejected(f"the shape of {ip} must be an object, not {fields!r}")
+        raise Rejected(
+            f"the link settings (delay, loss and so on) for {ip} must be a JSON object, not "
+            f"{fields!r}"
+        )
     known_fields = (*_TIMES, *_PROBABILITIES, "rate_kbps")
     for name in fields:
         if name not in known_fields:
             raise Rejected(
-                f"unknown field {name!r} in a shape: expected one of {', '.join(known_fields)}"
+                f"unknown field {name!r} in the link settings: expected one of "
+                f"{', '.join(known_fields)}"
             )
     probabilities = {name: number(fields, name, 0, high=1) for name in _PROBABILITIES}
     return LinkShape(
@@ -143,8 +147,9 @@ class Traffic:
         for form in (*by_source.values(), *by_target.values()):
             if form != LinkShape(loss=form.loss):
                 raise Rejected(
-                    "only packet loss can be injected, because the packet queue (NFQUEUE) "
-                    f"is unavailable: {queue_problem}"
+                    "cannot delay, duplicate, reorder or corrupt packets, or limit their "
+                    "rate. Only packet loss can be injected, because the packet queue "
+                    f"(NFQUEUE) is unavailable: {queue_problem}"
                 )
         if loss_problem := self._firewall.missing.get("statistic"):
             raise Rejected(
@@ -219,7 +224,10 @@ class Agent:
         peers = json_object(arguments, "peers")
         lateness = arguments.get("lateness", True)
         if not isinstance(lateness, bool):
-            raise Rejected(f"lateness must be true or false, not {lateness!r}")
+            raise Rejected(
+                f"invalid value {lateness!r} for the request field 'lateness': expected true "
+                "or false"
+            )
         self.endpoint.configure(
             string(arguments, "self"),
             integer(arguments, "port", low=1, high=65_535),
@@ -314,19 +322,29 @@ class StdioServer:
         try:
             request = json.loads(line)
             if not isinstance(request, dict):
-                raise Rejected("a request must be a JSON object")
+                raise Rejected(
+                    "invalid request to the network fault agent: a request must be a JSON "
+                    "object"
+                )
             n = request.get("n")
             if self._verbs is None:
                 raise Rejected(_NAMESPACE_IN_USE)
             handler = self._verbs.get(string(request, "verb"))
             if handler is None:
                 verbs = ", ".join(self._verbs)
-                raise Rejected(f"unknown verb {request['verb']!r}: expected one of {verbs}")
+                raise Rejected(
+                    f"unknown command {request['verb']!r} in a request to the network fault "
+                    f"agent: expected one of {verbs}"
+                )
             handler(request, lambda ok: self._write({"n": n, "ok": ok}))
         except Rejected as rejection:
             self._reject(request, str(rejection))
         except ValueError as error:
-            self._reject(request, f"a request must be a JSON object: {error}")
+            self._reject(
+                request,
+                "invalid request to the network fault agent: a request must be a JSON "
+                f"object: {error}",
+            )
         except Exception as error:  # noqa: BLE001 - a request must never crash the agent
             self._reject(request, f"{type(error).__name__}: {error}")
 

@@ -79,5 +79,5 @@ def json_object(
 ) -> Mapping[str, Any]:
     value = _argument(arguments, name, default)
     if not isinstance(value, dict):
-        raise Rejected(f"{name} must be an object, not {value!r}")
+        raise Rejected(f"{name} must be a JSON object, not {value!r}")
     return value

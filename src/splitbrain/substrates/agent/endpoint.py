@@ -257,7 +257,10 @@ class Endpoint:
 
     def _check_peer(self, peer: str, address: SocketAddress | None) -> None:
         if self._socket is None:
-            raise Rejected("no peers are configured. Send a peers request first")
+            raise Rejected(
+                "no peers are configured in the network fault agent. Send the agent a "
+                "'peers' request first"
+            )
         if address is None and peer not in self._peers:
             raise Rejected(
                 f"unknown peer {peer!r}: expected one of {', '.join(sorted(self._peers))}"

@@ -133,9 +133,9 @@ def _project_containers(containers: Sequence[Details], project: str) -> dict[str
         if error.near:
             raise error
         raise HostError(
-            f"the compose project {project!r} has no containers on this machine. Start them "
-            f"from the directory of the Compose file with: docker compose -p {project} up -d "
-            "(or docker-compose)"
+            f"the compose project {project!r} has no containers on this machine. To start the "
+            "project's containers, run this in the directory of the Compose file: docker "
+            f"compose -p {project} up -d (or docker-compose)"
         )
     nodes = {}
     for service in sorted(by_service):
@@ -218,21 +218,21 @@ def _check(node: str, details: Details) -> None:
     state = str(details["State"]["Status"])
     if state not in _STATES:
         raise HostError(
-            f"the container for {node} is in the state {state!r}. Start or stop it before "
-            "running the test"
+            f"the container for {node} is in the state {state!r}, which splitbrain cannot "
+            "work with. Start or stop the container before running the test"
         )
     if details["HostConfig"].get("AutoRemove"):
         raise HostError(
-            f"the container for {node} was started with --rm, so killing it would delete it. "
-            "Start it without --rm"
+            f"the container for {node} was started with --rm, so a kill fault would delete "
+            "the container permanently. Start it without --rm"
         )
     if any(
         name.startswith(_ORCHESTRATOR_LABELS) for name in details["Config"].get("Labels") or ()
     ):
         raise HostError(
-            f"the container for {node} is managed by Swarm or Kubernetes, which would "
-            "replace it when it is killed. Use containers started with docker run or docker "
-            "compose"
+            f"the container for {node} is managed by Swarm or Kubernetes, which would replace "
+            "the container after a kill fault. Use containers started with docker run or "
+            "docker compose"
         )
     mode = str(details["HostConfig"].get("NetworkMode", ""))
     if mode in ("host", "none") or mode.startswith("container:"):
@@ -449,16 +449,16 @@ class BorrowedContainer(ContainerHost):
         """Use the running container, or restart it. It always runs its own program."""
         if program.control:
             raise Unsupported(
-                f"node {self.name}: {program.name} requires a control socket, which an "
-                "existing container does not have. Write a custom System for these "
-                "containers"
+                f"node {self.name}: {program.name} requires a control socket through which "
+                "splitbrain manages the node, and an existing container does not have one. "
+                "To test these containers, write a plugin with a custom System class"
             )
         running = bool((await self._state())["Running"])
         if running and self._kill_act is not None:
             raise HostError(
-                f"node {self.name}: the container was restarted from outside the test while "
-                "the test had it killed. Make sure that nothing restarts it during a test "
-                f"(its restart policy is {self.target.restart_policy or 'none'})"
+                f"node {self.name}: the test killed the container, but it was then restarted "
+                "from outside the test. Make sure that nothing else restarts the container "
+                f"during a test (its restart policy is {self.target.restart_policy or 'none'})"
             )
         if not running:
             await self._start()
@@ -591,7 +591,7 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
         if missing:
             raise HostError(
                 f"the containers for {', '.join(missing)} no longer exist (found: "
-                f"{', '.join(by_node)}). Start the missing containers, or attach again"
+                f"{', '.join(by_node)}). Start the missing containers, and run the test again"
             )
         return {name: by_node[name] for name in self.run.spec.nodes}
 
@@ -601,8 +601,8 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
             if pool.get("Gateway"):
                 return str(pool["Gateway"]).partition("/")[0]
         raise HostError(
-            f"network {network} has no gateway, so clients cannot reach the nodes. Create "
-            "the network without a custom IPAM driver"
+            f"network {network} has no gateway, so clients cannot reach the nodes. Create the "
+            "network without a custom IP address management (IPAM) driver"
         )
 
     async def _end_nodes(self) -> None:

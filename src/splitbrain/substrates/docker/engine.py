@@ -125,7 +125,7 @@ class Engine:
             self.client.api.timeout = SHORT_TIMEOUT_S
             raise HostError(
                 f"Docker did not respond to {method}: {reason(error)}. Once Docker is "
-                "available again, run splitbrain heal to clean up"
+                "available again, run 'splitbrain heal' to clean up"
             ) from error
         except (docker.errors.DockerException, requests.exceptions.RequestException) as error:
             raise HostError(f"the Docker request {method} failed: {reason(error)}") from error

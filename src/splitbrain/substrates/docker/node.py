@@ -523,8 +523,9 @@ async def _starve(engine: Engine, container: str, instance: ContainerInstance) -
             raise
     if not await instance.wait(_WAIT_S):
         raise HostError(
-            f"container {container[:12]} was not killed within {_WAIT_S:.0f} s of the "
-            "attempt to exhaust its memory. Check that its image contains sh, head and tail"
+            f"the oom fault tried to exhaust the memory of container {container[:12]}, but "
+            f"the container was not killed within {_WAIT_S:.0f} s. Check that its image "
+            "contains sh, head and tail, which the fault uses to allocate memory"
         )
 
 

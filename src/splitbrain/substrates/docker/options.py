@@ -31,8 +31,9 @@ class DockerOptions(PortOptions, owner="docker"):
     )
     packets: Literal["auto", "host", "container"] = option(
         "auto",
-        "Where to run the agents that inject network faults: on the Docker host or in "
-        "helper containers. The value auto selects the host if splitbrain runs as root.",
+        "Where to run the processes that inject network faults: on the Docker host (host) or "
+        "in helper containers (container). With auto, they run on the host if splitbrain "
+        "runs as root.",
     )
     compose: str = option(
         "",

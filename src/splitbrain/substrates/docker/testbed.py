@@ -56,7 +56,8 @@ class _StepLog:
         if self._tag:
             _LOG.warning(
                 "building the Docker image %s for the nodes. This takes a few minutes, but "
-                "only the first time. To see each step, run splitbrain image build",
+                "only the first time. To watch the progress, build the image separately with "
+                "'splitbrain image build'",
                 self._tag,
             )
             self._tag = ""

@@ -176,7 +176,8 @@ class LocalNet(RealNet):
         for name in ("loss", "duplicate", "reorder", "corrupt"):
             if getattr(shape, name):
                 raise Unsupported(
-                    f"cannot inject {name} on a link: {PACKET_FAULTS_UNSUPPORTED}"
+                    f"cannot inject the packet fault '{name}' on a link: "
+                    f"{PACKET_FAULTS_UNSUPPORTED}"
                 )
 
     async def _apply(self) -> None:
@@ -207,11 +208,13 @@ class LocalNet(RealNet):
             if client and self._proxies is not None:
                 raise Unsupported(
                     f"cannot inject a fault on link {link_name(link)}, because clients "
-                    "connect to the nodes directly in this run. Add --option clients=cut"
+                    "connect to the nodes directly in this run. Add --option clients=cut to "
+                    "route them through the proxies that inject network faults"
                 )
             raise Unsupported(
-                f"cannot inject a fault on link {link_name(link)}, because it has no proxy "
-                "in this run. Remove --option proxies=false"
+                f"cannot inject a fault on link {link_name(link)}, because the proxies that "
+                "inject network faults are disabled in this run. Remove --option "
+                "proxies=false"
             )
 
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:

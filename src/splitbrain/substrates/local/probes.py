@@ -110,7 +110,10 @@ def _dump(states: int) -> Iterator[bytes]:
                     return
                 if kind == _ERROR:
                     code = -struct.unpack_from("=i", data, 16)[0]
-                    raise OSError(code, "the kernel rejected a sock_diag request")
+                    raise OSError(
+                        code,
+                        "cannot list the open sockets: the kernel rejected a sock_diag request",
+                    )
                 yield data[16:length]
                 data = data[(length + 3) & ~3 :]
 

@@ -46,8 +46,9 @@ class LocalOptions(RealOptions, owner="local"):
     )
     clients: Literal["cut"] | None = option(
         None,
-        "Set to cut to route client traffic through proxies as well, so that network faults "
-        "can affect client links.",
+        "With clients=cut, network faults can also affect the connections between clients "
+        "and nodes, which are then routed through proxies. By default, clients connect "
+        "directly.",
     )
     cut_mode: str = option(
         "mixed",
@@ -70,8 +71,9 @@ class LocalOptions(RealOptions, owner="local"):
             )
         if spec.topology and not self.proxies:
             raise RequestError(
-                f"--topology {spec.topology} needs proxies to add latency between sites. "
-                "Remove --topology or the option proxies=false"
+                f"--topology {spec.topology} needs proxies to add latency between data "
+                "centers, but the proxies are disabled. Remove --topology or the option "
+                "proxies=false"
             )
         if self.port_base and not 1024 <= self.port_base <= 65536 - len(spec.nodes):
             raise RequestError(
@@ -241,6 +243,7 @@ class LocalSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
         if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
             raise HostError(
-                "--on local requires Linux 5.3 or newer. Use --on sim or --on docker instead"
+                "--on local requires Linux 5.3 or newer, which this machine does not run. "
+                "Use --on sim or --on docker instead"
             )
         return LocalTestbed(run, LocalOptions.from_spec(run.spec))

@@ -232,7 +232,10 @@ class PacketNet(RealNet):
             raise UnknownName("node", node, self._nodes)
         agent = self._nodes[node].agent
         if agent is None:
-            raise HostError(f"node {node} has no agent in its network namespace")
+            raise HostError(
+                f"cannot inject network faults on node {node}, because no fault injection "
+                "agent is running in its network namespace"
+            )
         async with self._lock:
             self._hellos[node] = await _call_agent(agent, "hello")
             ip = self._nodes[node].ip

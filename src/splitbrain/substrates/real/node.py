@@ -468,8 +468,9 @@ class RealNode(Generic[H]):
             return await self.host.disk.sync_counts()
         if not self.controllable:
             raise Unsupported(
-                f"cannot send {verb!r} to node {self.name}, because its program has no "
-                "control socket. Use a system whose nodes provide one"
+                f"cannot send the control request {verb!r} to node {self.name}, because its "
+                "program has no control socket. Use a system whose nodes provide one, such "
+                "as minitikv"
             )
         if self._instance is None or self._instance.returncode is not None:
             raise ConnectionRefusedError(f"node {self.name} is down")
@@ -571,7 +572,8 @@ class RealNode(Generic[H]):
                 await self.kill()
                 raise NodeFailed(
                     self.name,
-                    f"its control socket did not respond within {READY_S:.0f} s",
+                    "the program started, but its control socket did not respond within "
+                    f"{READY_S:.0f} s",
                     tail,
                 )
             await asyncio.sleep(0.02)

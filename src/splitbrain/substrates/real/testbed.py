@@ -79,9 +79,9 @@ class ReservedPort:
         except OSError as error:
             if port:
                 raise HostError(
-                    f"port {port} on {HOST} is not available: {error.strerror}. Run 'ss "
-                    f"-tanp sport = :{port}' to see what is using it, or choose another "
-                    "port-base"
+                    f"port {port} on {HOST} is not available: {error.strerror}. Run 'ss -tanp "
+                    f"sport = :{port}' to see what is using it, or choose other ports with "
+                    "--option port-base=PORT"
                 ) from error
             raise HostError(
                 f"no free port on {HOST}: {error.strerror}. Run 'ss -tan' to list the "

@@ -357,4 +357,7 @@ def _undo_replace(request: _DiskRequest) -> None:
 
 
 def _without_node(completion: tuple[DiskDone, Exception | None]) -> None:
-    raise AssertionError("a request completed on a disk that is not attached to a node")
+    raise AssertionError(
+        "internal error in the simulator: an I/O request completed on a disk that is not "
+        "attached to a node"
+    )

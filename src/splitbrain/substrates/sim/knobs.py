@@ -42,9 +42,10 @@ class KnobOptions(Options, owner="sim"):
     )
     sim_order: Literal["time", "shuffled"] | None = option(
         None,
-        "Order of simulated events. With time, events run in time order. With shuffled, "
-        "times are rounded to 1 ms and simultaneous events run in random order, although "
-        "each link's messages stay in order. By default it is derived from the seed.",
+        "Order of simulated events. With sim-order=time, events run in time order. With "
+        "sim-order=shuffled, times are rounded to 1 ms and simultaneous events run in random "
+        "order, although each link's messages stay in order. By default, the seed determines "
+        "which order is used.",
     )
 
 
@@ -53,20 +54,21 @@ class SimOptions(Options, owner="sim"):
 
     sim_duplicates: float = option(
         0.0,
-        "Maximum fraction of messages that a link between nodes duplicates. Each link gets "
-        "a random rate up to this value.",
+        "Maximum fraction of the messages between two nodes that are delivered twice. Each "
+        "link gets its own random fraction, up to this value.",
         between=(0.0, 1.0),
     )
     sim_reordering: float = option(
         0.0,
-        "Maximum fraction of messages that a link between nodes reorders. Each link gets a "
-        "random rate up to this value.",
+        "Maximum fraction of the messages between two nodes that are delivered out of order. "
+        "Each link gets its own random fraction, up to this value.",
         between=(0.0, 1.0),
     )
     sim_client_loss: float = option(
         0.0,
-        "Maximum fraction of messages that a link between clients and a node loses. Each "
-        "link gets a random rate up to this value, and delivers a similar fraction late.",
+        "Maximum fraction of the messages between clients and a node that are lost. Each "
+        "link gets its own random fraction, up to this value. A similar fraction of the "
+        "messages is delayed by up to 2 seconds.",
         between=(0.0, 0.5),
     )
     clocks_ahead: str = option(

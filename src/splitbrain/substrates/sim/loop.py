@@ -319,8 +319,8 @@ class SimLoop(_UnsupportedOperations):
         """Like ``call_soon``, for use in signal handlers. Calls from other threads are rejected."""
         if threading.get_ident() != self._thread:
             raise HarnessError(
-                "the simulation was called from another thread, but it runs all code in one "
-                "thread. Use an async client, or run with --on local"
+                "code in another thread called the simulation's event loop, but a simulation "
+                "supports only one thread. Use an async client, or run with --on local"
             )
         return self.call_soon(callback, *args, context=context)
 

@@ -165,8 +165,8 @@ class Access:
         report = msgspec.json.decode(result.out, type=SweepReport)
         if report.busy:
             raise HostError(
-                f"host {self.destination}: {report.busy}. Wait for that run to finish, or "
-                "run splitbrain heal on the machine that started it"
+                f"host {self.destination}: {report.busy}. Wait for the other run to finish, "
+                "or run 'splitbrain heal' on the machine that started it"
             )
         return report.no_mounts
 

@@ -210,9 +210,9 @@ def reject_unconfirmed(entries: Iterable[Entry]) -> None:
     for entry in entries:
         if not entry.own:
             raise RequestError(
-                f"using host {entry.destination} requires confirmation, because faults "
-                "affect everything that runs on it. Pass --yes-i-own-these-hosts, or list "
-                "the host in a file and pass --hosts FILE"
+                f"using host {entry.destination} requires confirmation, because injected "
+                "faults affect everything that runs on the host. Pass "
+                "--yes-i-own-these-hosts, or list the host in a file and pass --hosts FILE"
             )
 
 
@@ -227,15 +227,16 @@ def _read(file: str) -> tuple[Entry, ...]:
         if line.split("#")[0].strip()
     ]
     if not entries:
-        raise RequestError(f"--hosts {file} lists no hosts: {_SYNTAX} on each line")
+        raise RequestError(f"--hosts {file} lists no hosts: {_SYNTAX}, one host per line")
     return tuple(entries)
 
 
 class SshOptions(PortOptions, owner="ssh"):
     hosts: str = option(
         "",
-        "SSH hosts to run the nodes on, such as 'n1=user@host own=yes; n2=...'. It is "
-        "normally set by --node and --hosts.",
+        "SSH hosts to run the nodes on, such as 'n1=user@host own=yes; n2=...', where "
+        "own=yes confirms that faults may be injected on the host. You normally set this "
+        "option indirectly, with --node or --hosts.",
     )
     remote_dir: str = option(
         "",
@@ -265,8 +266,8 @@ class SshOptions(PortOptions, owner="ssh"):
         """
         if not self.hosts.strip():
             raise RequestError(
-                "--on ssh requires hosts. Give each one with --node HOST, or list them in a "
-                "file and pass --hosts FILE"
+                "--on ssh requires hosts, but none were given. Give each one with --node "
+                "HOST, or list them in a file and pass --hosts FILE"
             )
         hosts = split_hosts(self.hosts)
         reject_unconfirmed(hosts)

@@ -275,7 +275,7 @@ class RpcClient:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
-            raise TimeoutError(f"{self.name} did not respond to {verb!r}") from None
+            raise TimeoutError(f"{self.name} did not respond to the request {verb!r}") from None
         except ConnectionError:
             raise
         except OSError as error:

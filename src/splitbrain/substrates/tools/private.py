@@ -47,7 +47,7 @@ def _parent() -> str:
             return directory
     raise HostError(
         "cannot find a writable temporary directory with a path short enough for Unix "
-        "sockets. Set TMPDIR to one, such as /tmp"
+        "sockets. Set TMPDIR to a directory with a short path, such as /tmp"
     )
 
 

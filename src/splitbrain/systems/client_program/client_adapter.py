@@ -32,8 +32,8 @@ _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
 class ClientProgramOptions(Options, owner="client-program"):
     client_program: str | None = option(
         None,
-        "Command that runs a program in place of the system's clients. Equivalent to "
-        "--client-program.",
+        "Command that starts your own client program, which then performs the test's "
+        "operations instead of splitbrain's built-in client. Equivalent to --client-program.",
     )
 
 
@@ -131,9 +131,10 @@ class _Adapter:
             and not spec.load
         ):
             raise Unsupported(
-                f"a client program cannot run the workload {spec.workload!r}, because its "
-                "writes depend on reads in the same transaction. Supported transactional "
-                f"workloads: {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+                f"a client program cannot run the workload {spec.workload!r}. The program "
+                "receives each transaction as one request, but this workload's writes depend "
+                "on reads in the same transaction. Supported transactional workloads: "
+                f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
             )
         self.inner.validate(spec)
 

@@ -116,7 +116,9 @@ class ClientProcess:
                             f"msg_id {self._requests}"
                         )
         except TimeoutError:
-            raise Undetermined("timeout", f"no response within {timeout_s:g} s") from None
+            raise Undetermined(
+                "timeout", f"the client program sent no response within {timeout_s:g} s"
+            ) from None
         return reply.body
 
     async def _read_reply(self, request: Message) -> Message:

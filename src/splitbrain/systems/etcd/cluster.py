@@ -219,7 +219,8 @@ def _credentials(endpoint: Endpoint) -> grpc.ChannelCredentials:
         return Tls(ca=ca, cert=cert, key=key).credentials()
     if cert or key:
         raise RequestError(
-            f"--endpoints {endpoint.address}: certfile and keyfile also require cafile, the "
-            "certificate of the CA that signed the members' certificates"
+            f"--endpoints {endpoint.address}: the URL sets certfile or keyfile, but not "
+            "cafile. Set cafile to the certificate of the CA that signed the members' "
+            "certificates"
         )
     return grpc.ssl_channel_credentials()

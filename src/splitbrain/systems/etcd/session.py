@@ -238,7 +238,9 @@ class LockSession:
         finally:
             self._forget(name)  # if the revocation failed, the lease will expire
         if not existed:
-            raise Definite("not-held", "the lease has expired")
+            raise Definite(
+                "not-held", "the lock was no longer held, because its lease has expired"
+            )
 
     async def _revoke(self, lease: int) -> bool:
         """Revoke a lease and return whether it existed. Raise Undetermined if it may still exist."""

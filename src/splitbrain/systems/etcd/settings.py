@@ -15,12 +15,13 @@ _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 class EtcdOptions(Options, owner="etcd"):
     lease_s: int = option(
         5,
-        "Time to live of a lock's lease in seconds, with locks=service.",
+        "Time to live, in seconds, of the etcd lease that holds a lock. Applies only with "
+        "locks=service.",
         between=(2, 3600),  # etcd's minimum is 2 s
     )
     unsafe_no_fsync: bool = option(
         False,
-        "Start the members with fsync disabled, so that a power loss may lose acknowledged "
+        "Start the etcd members with fsync disabled. A power loss may then lose acknowledged "
         "writes.",
     )
 

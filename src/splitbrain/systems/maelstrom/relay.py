@@ -72,7 +72,7 @@ def parse_message(line: bytes) -> Json:
     >>> parse_message(b"Listening")
     Traceback (most recent call last):
     ...
-    ValueError: not a JSON object
+    ValueError: the line is not a JSON object
 
     Raises:
         ValueError: the line is not a valid message.
@@ -82,14 +82,14 @@ def parse_message(line: bytes) -> Json:
     except ValueError:
         message = None
     if not isinstance(message, dict):
-        raise ValueError("not a JSON object")
+        raise ValueError("the line is not a JSON object")
     for name, json_type, type_name in (
         ("src", str, "string"),
         ("dest", str, "string"),
         ("body", dict, "object"),
     ):
         if not isinstance(message.get(name), json_type):
-            raise ValueError(f"{name!r} is missing or is not a JSON {type_name}")
+            raise ValueError(f"the field {name!r} is missing or is not a JSON {type_name}")
     return message
 
 

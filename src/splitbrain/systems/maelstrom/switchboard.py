@@ -237,12 +237,15 @@ class Session(KvByMessages, WithoutTimestamps):
         return completed(micros, await self._ask_any({"type": "txn", "txn": micros}))
 
     async def delete(self, key: str) -> NoReturn:
-        raise Definite("not-supported", "the Maelstrom protocol has no delete request")
+        raise Definite(
+            "not-supported",
+            "cannot delete a key, because the Maelstrom protocol has no delete request",
+        )
 
     async def transact(self, *arguments: Any) -> NoReturn:
         raise HarnessError(
-            "the Maelstrom protocol sends each transaction as one request, so its writes "
-            "cannot depend on its reads"
+            "cannot run a transaction whose writes depend on its reads, because the "
+            "Maelstrom protocol sends each transaction as one request"
         )
 
     async def _ask_node(self, node: str, body: Body, timeout_s: float) -> Body:

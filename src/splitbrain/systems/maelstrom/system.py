@@ -56,7 +56,9 @@ class MaelstromOptions(Options, owner="maelstrom"):
         "constant", "Distribution of the latency of messages between nodes."
     )
     neighbours: Literal["grid", "line", "tree", "tree2", "tree3", "tree4", "total"] = option(
-        "grid", "Topology that the broadcast workload sends to the nodes."
+        "grid",
+        "How the nodes are connected in the broadcast workload, which sends each node "
+        "its list of neighbors in a topology message.",
     )
 
 
@@ -94,9 +96,10 @@ class Maelstrom(ProgramSystem):
         self.refuse_control(spec)
         if spec.vocabulary == "txn" and spec.workload not in _WHOLE_TRANSACTIONS:
             raise Unsupported(
-                f"system maelstrom cannot run the workload {spec.workload!r}, because its "
-                "writes depend on reads in the same transaction. Supported transactional "
-                f"workloads: {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+                f"system maelstrom cannot run the workload {spec.workload!r}. Maelstrom sends "
+                "each transaction as one request, but this workload's writes depend on reads "
+                "in the same transaction. Supported transactional workloads: "
+                f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
             )
         if spec.workload == "kv":
             raise Unsupported(

@@ -66,8 +66,8 @@ def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
     life_s, limit_s = options.gc_life_s or 0.0, options.txn_limit_s
     if life_s < 0 or (limit_s is not None and limit_s <= 0):
         raise RequestError(
-            "option gc-life-s must be at least 0 (0: never), and txn-limit-s must be "
-            "greater than 0"
+            "invalid value for option gc-life-s or txn-limit-s: gc-life-s must be at least "
+            "0, and txn-limit-s must be greater than 0"
         )
     has_fault = "gc" in spec.nemesis or any(
         scheduled.f == "start-gc" for scheduled in spec.schedule
@@ -152,7 +152,11 @@ class GarbageCollector:
                 break
             end = part.end or None
         if end is not None:
-            raise Definite("no-archive", "a region has no leader")
+            raise Definite(
+                "no-archive",
+                "cannot save the old versions before garbage collection, because a region "
+                "has no leader",
+            )
         for part in parts:
             for record in part.writes:
                 if record.kind != "rollback" and record.commit_ts <= safe_point:
@@ -174,7 +178,10 @@ class GarbageCollector:
         try:
             reply = await regions.pd.ask(GetGcSafePoint(), regions.new_budget())
         except RetriesExhausted as error:
-            raise Definite(error.code, "cannot get the safe point from PD") from None
+            raise Definite(
+                error.code,
+                "cannot get the garbage collection safe point from the placement driver",
+            ) from None
         safe_point: int = reply.safe_point
         return safe_point
 

@@ -36,14 +36,14 @@ MEMBERS = ("pd1", "pd2", "pd3")
 class RoleOptions(Options, owner="minitikv"):
     pd: Literal["beside", "apart"] | None = option(
         None,
-        "Where the placement driver runs: in the processes of the first stores (beside), or "
-        "on the extra nodes pd1, pd2 and pd3 (apart). Workloads on raw keys have a "
-        "placement driver only if this option is set.",
+        "Where the placement driver runs: inside the processes of the first stores (beside), "
+        "or on three extra nodes named pd1, pd2 and pd3 (apart). Workloads without "
+        "transactions use a placement driver only if this option is set.",
     )
     spares: int = option(
         0,
-        "Number of spare stores. These are the last stores of --nodes, and start only when "
-        "a fault adds them.",
+        "Number of stores that are kept as spares. Spares are taken from the end of the node "
+        "list, and are not started until a fault adds them to the cluster.",
     )
 
 
@@ -67,7 +67,8 @@ def check_roles(spec: TestSpec) -> None:
     if has_pd_nodes(spec) and len(spec.nodes) <= len(MEMBERS):
         raise RequestError(
             f"option pd=apart uses the last {len(MEMBERS)} nodes for the placement driver, "
-            f"but there are only {len(spec.nodes)}. Add a node for at least one store."
+            f"but there are only {len(spec.nodes)} nodes in total, which leaves none for a "
+            "store. Add at least one more node."
         )
     spares = spares_of(spec)
     if spares and not has_pd(spec):

@@ -55,8 +55,9 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
     )
     txn_limit_s: float | None = option(
         None,
-        "Maximum duration of a transaction in seconds, which must be less than gc-life-s. "
-        "The default is 30, or two thirds of gc-life-s if that is less.",
+        "Maximum duration of a transaction, in seconds. It must be less than gc-life-s, the "
+        "age at which old versions are garbage-collected. The default is the smaller of 30 "
+        "and two thirds of gc-life-s.",
         between=(0, math.inf),
     )
 
@@ -64,9 +65,9 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
 class SessionOptions(TxnClientOptions, owner="minitikv clients"):
     route: Literal["bound", "always", "leader-cache"] = option(
         "bound",
-        "When a raw-key client sends a request to its own store instead of the cached "
-        "leader: once per election timeout (bound), for every operation (always), or only "
-        "after an error (leader-cache).",
+        "How often a non-transactional client sends its request to the store that it is "
+        "assigned to, instead of to the last known leader: once per election timeout "
+        "(bound), for every operation (always), or only after an error (leader-cache).",
     )
     requests: Literal["single", "varied"] = option(
         "single",
@@ -74,16 +75,19 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
         "requests (varied).",
     )
     share_client: bool = option(
-        False, "Let the sessions of a node share one client, like the threads of a program."
+        False,
+        "Let all workers that are assigned to the same node share one client object, as "
+        "the threads of an application would.",
     )
     conflict_retries: int = option(
         0, "Number of times that a transaction is retried after a conflict.", between=(0, 1000)
     )
     safe_window_ms: int = option(
         SAFE_WINDOW_MS,
-        "Maximum number of milliseconds by which the timestamp of an async or one-phase "
-        "commit may be ahead of the timestamp oracle. Beyond this limit, the client falls "
-        "back to two-phase commit.",
+        "In async and one-phase commits, the stores choose the commit timestamp. This option "
+        "limits how far that timestamp may be ahead of the placement driver's clock, in "
+        "milliseconds. If the limit would be exceeded, the client falls back to two-phase "
+        "commit.",
         between=(0, 3_600_000),
     )
     gc_life_s: float | None = option(
@@ -92,7 +96,9 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
         between=(0, math.inf),
     )
     gc_hold_s: int = option(
-        0, "Seconds for which a read of old versions protects them from garbage collection."
+        0,
+        "When a client reads at an old timestamp, protect the versions that it reads "
+        "from garbage collection for this many seconds.",
     )
 
 
@@ -120,13 +126,14 @@ class ResilienceOptions(Options, owner="minitikv clients"):
     )
     breaker: Literal["in-a-row", "share", "none"] = option(
         "in-a-row",
-        "When a transaction client opens the circuit breaker for a store: after 5 "
-        "consecutive failures (in-a-row), when the fraction of failures among the last 10 "
-        "responses reaches breaker-share (share), or never (none).",
+        "When a transactional client stops sending requests to a failing store (opens its "
+        "circuit breaker): after 5 consecutive failures (in-a-row), when the fraction of "
+        "failures among the last 10 responses reaches breaker-share (share), or never (none).",
     )
     breaker_share: float = option(
         0.5,
-        "Fraction of failed responses that opens a circuit breaker, with breaker=share.",
+        "With breaker=share, a client opens its circuit breaker for a store when this "
+        "fraction of the store's last 10 responses were failures.",
         between=(0.1, 1.0),
     )
     breaker_open_s: float = option(
@@ -140,7 +147,9 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         between=(0.0, 3600.0),
     )
     balancer: BalancingStrategy = option(
-        "turns", "How a transaction chooses among the replicas that read-from allows."
+        "turns",
+        "How a transaction chooses a replica to read from when the read-from option "
+        "allows more than one.",
     )
     balancer_weights: str = option(
         "", "Weights of the stores for balancer=weighted, such as n1=5,n2=1."
@@ -191,8 +200,8 @@ def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
     for name, value in spec.options.items():
         if name in _GC_OPTIONS and spec.vocabulary != "txn":
             raise RequestError(
-                f"option {name} does not apply to the workload {spec.workload}, whose raw "
-                "keys have no older versions"
+                f"option {name} does not apply to the workload {spec.workload}, which does "
+                "not use transactions and therefore leaves no old versions to garbage-collect"
             )
         if conflict := _conflict(name, spec, op_timeout_s):
             raise RequestError(f"cannot use option {name}={value}: {conflict}")

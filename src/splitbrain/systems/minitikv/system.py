@@ -187,7 +187,8 @@ class Minitikv(System):
         if mode not in modes:
             raise RequestError(
                 f"invalid value {mode} for option read-from: the workload {spec.workload} "
-                f"uses {_KINDS[spec.vocabulary]}, which support {', '.join(modes)}"
+                f"uses {_KINDS[spec.vocabulary]}, for which the valid values are "
+                f"{', '.join(modes)}"
             )
         check_client_options(spec, self.op_timeout_s(spec))
         for node in spec.nodes:

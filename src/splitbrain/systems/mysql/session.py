@@ -206,7 +206,10 @@ class Connection:
 
     def _ask(self, statement: str, values: tuple[object, ...]) -> Answer:
         if self.closed:
-            raise Definite("no-connection", "the connection was already lost")
+            raise Definite(
+                "no-connection",
+                "the statement was not sent, because the connection was already lost",
+            )
         try:
             with self._inner.cursor() as cursor:
                 matched_rows = cursor.execute(statement, values or None)

@@ -97,9 +97,9 @@ class MySqlOptions(ReplicationOptions, owner="mysql"):
     )
     wsrep_sync_wait: int = option(
         0,
-        "Which statements wait until their node has applied all earlier commits, with "
-        "replication=galera. Add 1 for reads, 2 for UPDATE and DELETE, 4 for INSERT and 8 "
-        "for SHOW.",
+        "With replication=galera, which kinds of statements wait until their node has "
+        "applied all earlier commits. The value is a bit mask: the sum of 1 for reads, 2 for "
+        "UPDATE and DELETE, 4 for INSERT and 8 for SHOW.",
         between=(0, 15),
     )
     innodb_flush_log_at_trx_commit: int | None = option(
@@ -112,8 +112,9 @@ class MySqlOptions(ReplicationOptions, owner="mysql"):
     )
     log_bin: Literal["on", "off"] = option(
         "off",
-        "Whether the servers that splitbrain starts write a binary log. Without it, other "
-        "clients may read a commit that a kill can still lose.",
+        "Whether the servers that splitbrain starts write a binary log. Without a binary "
+        "log, clients can read a committed write before it is on disk, and that write is "
+        "lost if the server is then killed.",
     )
 
 
@@ -233,8 +234,9 @@ class MySql(DatabaseSystem):
             reject_value("replication", replication, "mysql", _REPLICATION)
         if read_from not in READ_FROM or (read_from == "eventual" and replication == _GALERA):
             raise RequestError(
-                f"invalid value {read_from} for option read-from: mysql supports leader, and "
-                "eventual if it has replicas. A Galera node always reads its own data."
+                f"invalid value {read_from} for option read-from: mysql supports leader and "
+                "eventual, and eventual requires replicas. With replication=galera, eventual "
+                "is not available, because every node already serves reads from its own data."
             )
         self.refuse_control(spec)
         self.refuse_missing(spec)

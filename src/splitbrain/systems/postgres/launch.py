@@ -341,8 +341,9 @@ def become_nobody(data_fd: int, *names: str) -> None:
         user = pwd.getpwnam("nobody")
     except KeyError:
         raise SystemExit(
-            "PostgreSQL cannot run as root, and the user nobody does not exist. Create it "
-            "with: useradd -r nobody"
+            "PostgreSQL cannot run as root, and the unprivileged user 'nobody', which "
+            "splitbrain would use instead, does not exist. Create that user with: useradd -r "
+            "nobody"
         ) from None
     os.fchown(data_fd, user.pw_uid, user.pw_gid)
     for name in names:

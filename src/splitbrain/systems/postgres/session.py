@@ -162,7 +162,9 @@ class Connection:
         cursor = await self._execute("COMMIT")
         if cursor.statusmessage != "COMMIT":
             raise Definite(
-                "aborted", f"the server responded to COMMIT with {cursor.statusmessage}"
+                "aborted",
+                "the transaction did not commit: the server responded to COMMIT with "
+                f"{cursor.statusmessage}",
             )
 
     async def _execute(

@@ -167,7 +167,11 @@ class _Txn(OptimisticTxn):
         ]
         *queue_replies, results = await self._ask(*writes, ("EXEC",))
         if results is None:
-            raise Definite("write-conflict", "a key that was read has changed")
+            raise Definite(
+                "write-conflict",
+                "the transaction was aborted, because a key that it had read was modified "
+                "before the commit",
+            )
         rejections = [reply for reply in queue_replies if isinstance(reply, ResponseError)]
         if isinstance(results, ResponseError):
             await self._client.close()  # discards the queued commands

@@ -147,7 +147,11 @@ class TxnSession(WithoutTimestamps):
                 await connection.ask(statement)
             result = await body(txn)
             if txn.first_error:
-                raise Definite("aborted", f"a statement was rejected: {txn.first_error}")
+                raise Definite(
+                    "aborted",
+                    "the transaction was aborted, because a statement was rejected: "
+                    f"{txn.first_error}",
+                )
             await connection.confirm()
         except Undetermined as error:  # the server rolls back an uncommitted transaction
             await self._disconnect()
@@ -213,7 +217,11 @@ class _Txn:
 
     async def _ask(self, statement: str, *values: object) -> Answer:
         if self.first_error is not None:
-            raise Definite("aborted", f"an earlier statement was rejected: {self.first_error}")
+            raise Definite(
+                "aborted",
+                "the transaction cannot continue, because an earlier statement was rejected: "
+                f"{self.first_error}",
+            )
         try:
             return await self._connection.ask(statement, *values)
         except (Definite, Undetermined) as error:

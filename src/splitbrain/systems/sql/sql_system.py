@@ -59,14 +59,16 @@ class SqlSystem(ProgramSystem):
 
         SYSTEMS = {"shop": Shop}
 
-    Run it with ``splitbrain run append --load shop.py --system shop --endpoints ADDRESS``.
-    splitbrain creates a table, runs key-value or transactional workloads on it, and drops it at the
-    end. No client class is needed. The driver may block, because each connection has its own
-    thread.
+    To test this example system, save it as ``shop.py`` and run ``splitbrain run append --load
+    shop.py --system shop --endpoints ADDRESS``. splitbrain creates a table, runs key-value or
+    transactional workloads on it, and drops the table at the end. No client class is needed. Calls
+    to the driver may block, because each connection has its own thread.
 
-    To let splitbrain start the servers and inject faults, also implement ``program`` as described
-    for ``ProgramSystem``. You can then override ``serves`` to report when a node is ready, and
-    ``primaries`` to report the leaders. The table is created on the first leader.
+    By default, a ``SqlSystem`` tests servers that are already running. To let splitbrain start the
+    servers and inject faults, also implement the ``program`` method, as described for
+    ``ProgramSystem``. You can then override ``serves`` to report when a node is ready, and
+    ``primaries`` to report the leaders. splitbrain creates its test table on the first node that
+    ``primaries`` returns.
 
     Attributes:
         dialect: the SQL statements that differ between databases.
@@ -237,7 +239,10 @@ class _Connection:
     async def ask(self, statement: str, *values: object) -> Answer:
         """Execute one statement. After a timeout, the driver's call continues in its thread."""
         if self.closed:  # prevent the driver from reconnecting silently
-            raise Definite("no-connection", "the connection was already lost")
+            raise Definite(
+                "no-connection",
+                "the statement was not sent, because the connection was already lost",
+            )
         try:
             async with asyncio.timeout(self._timeout_s):
                 answer: Answer = await self._inner.execute(statement, values)

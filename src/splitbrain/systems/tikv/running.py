@@ -74,7 +74,11 @@ class RunningTikv:
                 problem = str(error)
             await self._pacer.sleep(0.2)
         first_store = next(iter(self._cluster.stores))
-        raise NodeFailed(first_store, f"no read succeeded within {_READY_S:g} s: {problem}")
+        raise NodeFailed(
+            first_store,
+            f"the TiKV cluster is not ready: no read succeeded within {_READY_S:g} s: "
+            f"{problem}",
+        )
 
     async def server_versions(self) -> Sequence[str]:
         name = "minitikv (as TiKV {})" if self._cluster.is_minitikv else "TiKV {}"
@@ -182,7 +186,9 @@ def reject_old_version(stores: Iterable[StoreMeta]) -> None:
 
 async def _no_records() -> NoReturn:
     raise Definite(
-        "no-dump", "cannot read the internal records of a cluster given with --endpoints"
+        "no-dump",
+        "cannot read the internal transaction records (locks and versions) of an "
+        "existing TiKV cluster given with --endpoints",
     )
 
 

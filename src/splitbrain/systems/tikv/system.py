@@ -43,7 +43,8 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
             )
     if not addresses:
         raise RequestError(
-            "--system tikv requires the addresses of PD: --endpoints HOST:PORT,..."
+            "--system tikv requires the addresses of the cluster's placement driver (PD), "
+            "but none were given. Add --endpoints HOST:PORT,..."
         )
     return addresses
 
@@ -71,8 +72,8 @@ class Tikv(System):
         options = TikvOptions.of(spec)
         if options.ca is None and (options.cert, options.key) != (None, None):
             raise RequestError(
-                "options cert and key also require the option ca, the certificate of the CA "
-                "that signed them"
+                "option cert or key is set, but option ca is not. Set ca to the certificate "
+                "file of the CA that signed the servers' certificates"
             )
         reject_faults(spec)
 

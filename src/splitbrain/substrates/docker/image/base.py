@@ -165,13 +165,13 @@ def _pull(client: DockerClient, reference: str) -> str:
 def _check_debootstrap(client: DockerClient) -> None:
     """Raise HostError if debootstrap cannot build a base image for this Docker engine."""
     alternative = (
-        "or use --base IMAGE with an image that has Python 3.11 or newer and either apt or "
-        "all required tools"
+        "or use --base IMAGE to choose your own base image. That image needs Python 3.11 or "
+        "newer, and also apt unless it already contains the tools that the nodes require"
     )
     if shutil.which("debootstrap") is None:
         raise HostError(
-            "debootstrap is needed to build a base image, but is not installed. Run apt-get "
-            f"install debootstrap, {alternative}"
+            "debootstrap is needed to build a base image, but is not installed. Run 'apt-get "
+            f"install debootstrap', {alternative}"
         )
     if os.geteuid() != 0:
         raise HostError(
@@ -182,9 +182,9 @@ def _check_debootstrap(client: DockerClient) -> None:
         engine_machine = client.info().get("Architecture")
     if engine_machine != platform.machine():
         raise HostError(
-            f"the Docker engine runs on {engine_machine}, but debootstrap would build a base "
-            f"image for {platform.machine()}. Pull a base image on the engine's machine, "
-            f"{alternative}"
+            f"the Docker engine runs on the {engine_machine} architecture, but debootstrap "
+            f"would build a base image for {platform.machine()}. Pull a base image on the "
+            f"engine's machine, {alternative}"
         )
 
 

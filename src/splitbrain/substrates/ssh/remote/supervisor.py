@@ -121,7 +121,7 @@ def claim(lock_directory: str, label: str) -> IO[str]:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
                 file.seek(0)
-                raise Rejected(f"in use by the run {file.read()}") from None
+                raise Rejected(f"the host is in use by the run {file.read()}") from None
             if os.stat(path).st_ino == os.fstat(file.fileno()).st_ino:
                 file.truncate(0)
                 file.write(label)
@@ -282,7 +282,9 @@ class Supervisor:
     def launch(self, request: Request) -> Request:
         """Write the program's files and run it under a keeper."""
         if self.program is not None:
-            raise Rejected("the previous program is still running")
+            raise Rejected(
+                "cannot start the node's program, because the previous program is still running"
+            )
         check_port(request["port"])
         for name, content in request["files"].items():
             path = os.path.join(self.paths.config, name)

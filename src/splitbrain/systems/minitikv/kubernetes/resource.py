@@ -153,7 +153,8 @@ def read_resource_spec(raw: Mapping[str, Any]) -> ResourceSpec:
     spec = spec_of(raw, ResourceSpec)
     if spec.cpus and "cpu" in spec.resources.limits:
         raise InvalidSpec(
-            ("cpus",), "resources.limits.cpu sets the same limit; remove one of them"
+            ("cpus",),
+            "the CPU limit is set by both cpus and resources.limits.cpu; remove one of them",
         )
     _check_resources("resources", spec.container_resources("n1"))
     _check_resources("placement_driver_resources", spec.container_resources("pd1"))

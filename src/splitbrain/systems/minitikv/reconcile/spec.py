@@ -246,9 +246,9 @@ def check_change(old: ClusterSpec, new: ClusterSpec) -> None:
         if old_value != new_value:
             raise InvalidSpec(
                 (name,),
-                f"cannot change from {_value_text(old_value)} to {_value_text(new_value)} "
-                "after the cluster was created. Restore the old value, or create a new "
-                "cluster.",
+                f"this setting cannot change from {_value_text(old_value)} to "
+                f"{_value_text(new_value)} after the cluster was created. Restore the old "
+                "value, or create a new cluster.",
             )
 
 

@@ -109,7 +109,7 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
         if not path.exists():
             if (directory / "data").exists():
                 raise RequestError(
-                    f"{directory} contains data that does not belong to splitbrain up. "
+                    f"{directory} contains data that was not created by 'splitbrain up'. "
                     "Choose another --dir."
                 )
             path.write_bytes(msgspec.json.encode(self) + b"\n")
@@ -236,8 +236,8 @@ def bring_up(
     servers.check(shape.mode)
     if on != "local":
         raise Unsupported(
-            f"splitbrain up runs only local processes, so it does not support --on {on}. "
-            "Remove --on."
+            "the command 'splitbrain up' runs only local processes, so it does not support "
+            f"--on {on}. Remove --on."
         )
     options = LocalOptions.named(proxies=False, keep_data=directory is not None)
     if port_base:
@@ -321,8 +321,8 @@ def _user_directory(directory: Path, shape: Form) -> Iterator[str]:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             raise HostError(
-                f"{directory} is in use by another splitbrain up. Stop that command, or "
-                "choose another --dir."
+                f"{directory} is in use by another 'splitbrain up' command. Stop that "
+                "command, or choose another --dir."
             ) from error
         heal()
         shape.claim(path)
@@ -418,7 +418,9 @@ async def _watch(shape: Form, testbed: Testbed, viewer: Viewer, stop: asyncio.Ev
             viewer.ended(crash.node, crash.reason)
             if all(node.state().status == "exited" for node in testbed.nodes.values()):
                 raise NodeFailed(
-                    crash.node, f"exited, as did all other nodes: {crash.reason}", crash.log
+                    crash.node,
+                    f"this node exited ({crash.reason}), and no other node is still running",
+                    crash.log,
                 )
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), _POLL_S)

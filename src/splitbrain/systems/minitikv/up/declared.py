@@ -94,8 +94,8 @@ class Declared:
     def _check(self, spec: ClusterSpec) -> None:
         if spec.cpus:
             raise Unsupported(
-                f"{self._path}: cpus is not supported, because local processes have no CPU "
-                "limit. Remove it."
+                f"{self._path}: the setting cpus is not supported, because splitbrain cannot "
+                "limit the CPU use of local processes. Remove the setting."
             )
         if spec.keep_versions and self.mode == "raw":
             raise RequestError(
@@ -119,8 +119,8 @@ class Declared:
         if record is None:
             if (directory / "data").exists():
                 raise RequestError(
-                    f"{directory} holds a cluster that was created without --spec. Choose "
-                    "another --dir."
+                    f"{directory} holds a cluster that was created without --spec, so it "
+                    "cannot be started with --spec. Choose another --dir."
                 )
             self._save()
             return
