@@ -378,7 +378,7 @@ def test_scheduled_faults_run_at_their_times_and_are_healed(toy):
 
 def test_schedule_with_an_unknown_fault_is_rejected(toy):
     run = toy(schedule=(ScheduledFault(time_ns=1, f="start-flood"),))
-    with pytest.raises(HarnessError, match=r"start-flood.*Known functions: start-jump"):
+    with pytest.raises(HarnessError, match=r"start-flood.*Available operations: start-jump"):
         run.run()
     assert run.testbed.closed
 
@@ -582,7 +582,7 @@ def test_stuck_time_is_reported_instead_of_hanging(toy, toys, monkeypatch):
 
     run = toy(rate_hz=0.0)
     run.workload = msgspec.structs.replace(run.workload, client=Instant)
-    with pytest.raises(HarnessError, match="time is stuck"):
+    with pytest.raises(HarnessError, match="clock is stuck"):
         run.run()
 
 

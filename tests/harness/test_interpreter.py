@@ -198,7 +198,9 @@ def test_next_generator_continues_with_the_same_processes_and_indexes():
 
 
 def test_completion_without_an_invocation_is_reported():
-    with pytest.raises(HarnessError, match="thread 1 completed 'r', but had no operation"):
+    with pytest.raises(
+        HarnessError, match=r"thread 1 .* 'r', but .* not running any operation"
+    ):
         Recorded(None).complete(1, Op(process=1, type="ok", f="r"), 0)
 
 

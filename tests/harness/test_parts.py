@@ -54,7 +54,7 @@ def test_operations_are_routed_to_the_nemesis_that_handles_them():
         await composed.setup()
         for f in ("start-partition", "stop-kill"):
             await composed.invoke(Op(process=NEMESIS, type="info", f=f))
-        with pytest.raises(HarnessError, match=r"no nemesis handles 'start-flood'\. Known"):
+        with pytest.raises(HarnessError, match=r"no nemesis .* 'start-flood'\. Available"):
             await composed.invoke(Op(process=NEMESIS, type="info", f="start-flood"))
 
     asyncio.run(main())
@@ -63,7 +63,7 @@ def test_operations_are_routed_to_the_nemesis_that_handles_them():
 
 
 def test_two_nemeses_with_the_same_function_are_rejected():
-    with pytest.raises(HarnessError, match="more than one nemesis handles a, b"):
+    with pytest.raises(HarnessError, match=r"more than one nemesis .* operations: a, b"):
         ComposedNemesis([Nemesis("a", "b", "c"), Nemesis("b", "a")])
 
 

@@ -150,12 +150,13 @@ def test_all_problems_of_a_generator_are_reported_together(plugin):
         "f must be a string, not 3",
         "time_ns must be at least 0, not -1 (the current time is 0)",
         "value cannot be written as JSON",
-        "the successor must be a generator, not 'nothing'",
+        "the second argument of Emit must be a generator, not 'nothing'",
     ):
         assert part in text
     text = message_of(invocations, module.Own())
     message = (
-        f"generator Own ({path}:3) returned 7. It must return PENDING, None, or Emit(op, next)"
+        f"generator Own ({path}:3) returned 7, which is not a valid result. A generator's "
+        "op() method must return PENDING, None, or Emit(op, next)"
     )
     assert message in text
     assert message in message_of(invocations, clients(stagger(1, module.Own()))), (
@@ -166,8 +167,8 @@ def test_all_problems_of_a_generator_are_reported_together(plugin):
 @pytest.mark.parametrize(
     ("following", "becomes", "problem"),
     [
-        ("nothing", None, "the successor must be a generator, not 'nothing'"),
-        (None, "rust", "returned 'rust' from update for the event Op("),
+        ("nothing", None, "the second argument of Emit must be a generator, not 'nothing'"),
+        (None, "rust", "returned 'rust' from its update() method for the event Op("),
     ],
 )
 def test_invalid_successor_is_attributed_to_its_generator_inside_combinators(

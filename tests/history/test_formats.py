@@ -219,10 +219,12 @@ def test_invocations_of_reads_show_whether_values_are_tuples(tmp_path, text, exp
 
 def test_a_file_that_mixes_tuples_and_plain_values_needs_the_flag(tmp_path):
     text = call_text("read", "[1 nil]", "[1 2]") + call_text("write", "5", "5")
-    with pytest.raises(MalformedFile, match=r"history:3: some values are .*--no-independent"):
+    with pytest.raises(
+        MalformedFile, match=r"history:3: the history mixes values .*--no-independent"
+    ):
         ops_of(tmp_path, text)
     with pytest.raises(
-        MalformedFile, match=r"history:3: .*\[key value\] pair, which --independent requires"
+        MalformedFile, match=r"history:3: .*\[key value\] pair, although --independent requires"
     ):
         ops_of(tmp_path, text, independent=True)
     assert ops_of(tmp_path, text, independent=False)[1] == ("read", None, [1, 2])
@@ -242,7 +244,7 @@ INVOKED = '{"process":%d,"type":"invoke","f":"read","time":%s}\n'
         ),
         (
             (INVOKED % (0, "null")).replace("{", '{"index":0,') * 2,
-            ":2: index 0 already occurred at line 1",
+            ":2: index 0 was already used at line 1",
         ),
         (INVOKED % (0, '"noon"'), ":1: .*invalid value 'noon' .*integer number of nanoseconds"),
         (INVOKED % (0, 1 << 70) + INVOKED % (1, 1), ":1: .*does not fit in 64 bits"),
@@ -358,7 +360,7 @@ def test_kv_text_implies_its_model_and_initial_value(tmp_path):
         (ETCD + "rubbish\n", "etcd-log", 7, "not an event"),
         (ETCD.replace("[3 4]", "3", 1), "etcd-log", 2, "for a cas: expected \\[old new\\]"),
         (ETCD + "INFO  jepsen.util - 9\t:ok\t:read\t1\n", "etcd-log", 7, "without an open"),
-        (KV + "{:process 0}\n", "kv-text", 3, "is missing :type"),
+        (KV + "{:process 0}\n", "kv-text", 3, "is missing the required key :type"),
         (KV + "\n\n[1]\n", "kv-text", 5, "not an operation"),
         (KV + "{:process 0, :type :invoke", "kv-text", 3, "never closed"),
     ],

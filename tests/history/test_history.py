@@ -73,10 +73,10 @@ def test_columns_intern_values_and_distinguish_true_from_one():
         ([op(0, "ok")], "without an open invocation"),
         ([op(0, "invoke"), op(0, "invoke")], "is still open"),
         ([op(0, "invoke"), op(0, "ok", "write")], "it invoked read"),
-        ([op(0, "invoke", index=3)], "index is 3, but expected 0"),
+        ([op(0, "invoke", index=3)], "has index 3, but is at position 0"),
         (
             [op(-1, "ok", "write", value=1)],
-            "Number clients from 0",
+            "Give clients process numbers of 0 or higher",
         ),  # otherwise it would be silently ignored
     ],
 )

@@ -91,7 +91,7 @@ def test_a_batch_is_one_write_and_a_short_write_is_continued(tmp_path, monkeypat
         (
             [b"", *[b'{"index":4,"process":0,"type":"invoke","f":"r"}'] * 2],
             3,
-            "index 4 already occurred",
+            "index 4 was already used",
         ),
         ([b'{"process":0,"type":"invoke","f":"\xff"}'], 1, "invalid UTF-8"),
     ],

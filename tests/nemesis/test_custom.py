@@ -405,7 +405,7 @@ async def test_new_and_old_keywords_work_without_a_warning(stand: Stand, keyword
 )
 def test_function_given_under_both_keywords_is_rejected(new: str, old: str) -> None:
     with pytest.raises(
-        TypeError, match=f"{old} is an older name for {new}, but both were given"
+        TypeError, match=f"both the {new} and {old} arguments, but {old} is only an older"
     ):
         splitbrain.fault("x", print, print, print, **{old: print})
 

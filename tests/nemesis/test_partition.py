@@ -176,9 +176,15 @@ def test_shape_applies_only_without_an_explicit_cut() -> None:
             {"grudge": {"n1": ["xyz"]}},
             "partition: unknown node in grudge 'xyz'; choose from client, n1, n2, n3, n4, n5",
         ),
-        ({"grudge": {"n1": ["n1"]}}, "partition: grudge cuts the link from n1 to itself"),
+        (
+            {"grudge": {"n1": ["n1"]}},
+            "grudge parameter of the partition fault contains a link from n1 to itself",
+        ),
         ({"cut": [["n1", "n2", "n3"]]}, r'expected [["n1", "n2"], ...]'),
-        ({"cut": 7}, r'invalid value 7 for cut: expected [["n1", "n2"], ...]'),
+        (
+            {"cut": 7},
+            r'7 for the cut parameter of the partition fault: expected [["n1", "n2"], ...]',
+        ),
         ({"grudge": {"n1": "n2"}}, r'expected {"n1": ["n2", ...], ...}'),
         ({"grudge": [["n1", "n2"]]}, r'expected {"n1": ["n2", ...], ...}'),
     ],

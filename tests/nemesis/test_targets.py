@@ -113,5 +113,5 @@ def test_unknown_target_is_reported_with_the_valid_ones() -> None:
 
 
 def test_operation_that_is_not_a_start_or_stop_is_rejected() -> None:
-    with pytest.raises(HarnessError, match="'dance' is neither start-<fault> nor stop-<fault>"):
+    with pytest.raises(HarnessError, match=r"'dance': .* form start-<fault> or stop-<fault>"):
         injection_of(Op(process=NEMESIS, type="invoke", f="dance", value={}))

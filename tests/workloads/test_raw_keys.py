@@ -155,7 +155,7 @@ def test_unknown_operations_and_unopened_clients_raise_harness_errors(name: str)
     with pytest.raises(HarnessError, match="'frobnicate'"):
         do(workload_of(name), Session(), ("frobnicate", 1))
     unopened = workload_of(name).client(lambda node: None)
-    with pytest.raises(HarnessError, match="has not been opened"):
+    with pytest.raises(HarnessError, match="before the client was opened"):
         asyncio.run(unopened.invoke(Op(process=0, type="invoke", f="read")))
 
 

@@ -244,8 +244,8 @@ class _Driver:
         if shift_ns:
             scheduled_steps = "faults and operations" if spec.operations else "faults"
             self.setup.record_message(
-                f"ready late: all scheduled {scheduled_steps} are delayed by "
-                f"{shift_ns / 1e9:.3f} s"
+                f"the system became ready late, so all scheduled {scheduled_steps} are "
+                f"delayed by {shift_ns / 1e9:.3f} s"
             )
         if spec.operations:
             work: Generator = make_script(spec.operations, shift_ns)
@@ -435,9 +435,10 @@ class _Driver:
             last_ns = now
             if stalled_steps > _STALLED_STEPS_MAX:
                 raise HarnessError(
-                    f"time is stuck at {now} ns: the clock did not advance in "
-                    f"{_STALLED_STEPS_MAX} steps. Set a rate limit, or make the client's "
-                    "operations take time"
+                    f"the test's clock is stuck at {now} ns: it did not advance during "
+                    f"{_STALLED_STEPS_MAX} consecutive scheduling steps, probably because "
+                    "operations complete instantly. Limit the rate of operations, or make "
+                    "the client's operations take time"
                 )
             action = interpreter.poll(now)
             kind = type(action)
@@ -647,7 +648,10 @@ class _Driver:
             except (TypeError, LookupError, ValueError, AttributeError) as exc:
                 # The checker will encounter the same malformed value and report it.
                 self._ledger = None
-                self.setup.record_message(f"final reads will not be retried: {one_line(exc)}")
+                self.setup.record_message(
+                    "the final reads will not be retried, because an operation has a "
+                    f"malformed value: {one_line(exc)}"
+                )
         if not self._flushing:
             self._flushing = True
             self._flush_timer = self._loop.call_later(_FLUSH_DELAY_S, self._flush)

@@ -154,7 +154,8 @@ class Interpreter:
         invocation = self._in_flight.pop(thread, None)
         if invocation is None:
             raise HarnessError(
-                f"thread {thread} completed {op.f!r}, but had no operation in flight"
+                f"thread {thread} reported the completion of operation {op.f!r}, but that "
+                "thread was not running any operation"
             )
         if invocation.f in PSEUDO:
             event = op

@@ -55,8 +55,9 @@ class ComposedNemesis:
                 self._by_function[f] = nemesis
         if duplicates:
             raise HarnessError(
-                f"more than one nemesis handles {', '.join(sorted(set(duplicates)))}. Rename "
-                "the functions of one of them"
+                "more than one nemesis (fault injector) handles these operations: "
+                f"{', '.join(sorted(set(duplicates)))}. Rename the operations so that each "
+                "belongs to only one nemesis"
             )
 
     @property
@@ -72,7 +73,10 @@ class ComposedNemesis:
         nemesis = self._by_function.get(op.f)
         if nemesis is None:
             functions = ", ".join(sorted(self._by_function)) or "none"
-            raise HarnessError(f"no nemesis handles {op.f!r}. Known functions: {functions}")
+            raise HarnessError(
+                f"no nemesis (fault injector) handles the operation {op.f!r}. Available "
+                f"operations: {functions}"
+            )
         return await nemesis.invoke(op)
 
     async def teardown(self) -> None:
@@ -186,7 +190,7 @@ class Setup:
         if opener is None:
             raise HarnessError(
                 f"workload {test.workload.name!r} needs {test.workload.vocabulary!r} "
-                f"sessions, which system {test.system.name!r} does not provide"
+                f"operations, which system {test.system.name!r} does not support"
             )
         factory = test.workload.client(opener)
         workers: dict[int, Worker] = {}
@@ -243,8 +247,8 @@ class Setup:
         if unknown_functions:
             functions = ", ".join(sorted(self.nemesis.functions)) or "none"
             raise HarnessError(
-                f"the schedule contains {', '.join(unknown_functions)}, which no nemesis "
-                f"handles. Known functions: {functions}"
+                f"the fault schedule contains {', '.join(unknown_functions)}, which no "
+                f"nemesis (fault injector) handles. Available operations: {functions}"
             )
 
     async def _run_step(self, description: str, step: Awaitable[None]) -> None:

@@ -55,15 +55,16 @@ def check_offer(offer: Any, generator: Any, ctx: Context) -> None:
             else short_repr(offer)
         )
         raise HarnessError(
-            f"{_generator_text(generator)} returned {text}. It must return PENDING, None, or "
-            "Emit(op, next) where op is an Op"
+            f"{_generator_text(generator)} returned {text}, which is not a valid result. A "
+            "generator's op() method must return PENDING, None, or Emit(op, next), where op "
+            "is an Op"
         )
     if hasattr(offer.next, "op") and hasattr(offer.next, "update"):
         check_emitted(offer.op, generator, ctx)
         return
     problems = [
         *_emit_problems(offer.op, ctx),
-        f"the successor must be a generator, not {short_repr(offer.next)}",
+        f"the second argument of Emit must be a generator, not {short_repr(offer.next)}",
     ]
     raise _offer_error(offer.op, generator, problems)
 
@@ -73,8 +74,9 @@ def check_update(next_generator: Any, generator: Any, event: Op) -> Generator:
         checked_generator: Generator = next_generator
         return checked_generator
     raise HarnessError(
-        f"{_generator_text(generator)} returned {short_repr(next_generator)} from update for "
-        f"the event {short_repr(event)}. update must return a generator, such as self"
+        f"{_generator_text(generator)} returned {short_repr(next_generator)} from its "
+        f"update() method for the event {short_repr(event)}. That method must return a "
+        "generator, such as self"
     )
 
 

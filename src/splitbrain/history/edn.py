@@ -142,7 +142,7 @@ def _ops(
         yield op
         token = reader.significant()
     if closer is not None and token is None:
-        raise EdnError(opening_line, "the bracket that opens the history is never closed")
+        raise EdnError(opening_line, "the opening bracket of the history is never closed")
     if closer is not None and reader.significant() is not None:
         raise EdnError(reader.line, "unexpected text after the history's closing bracket")
 

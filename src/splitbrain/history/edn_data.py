@@ -159,7 +159,8 @@ def _number(text: str) -> Any:
             return _decimal(text[:-1])
         if math.isinf(float(text)):
             raise ValueError(
-                f"the number {text[:40]} is too large for a 64-bit float. Add the suffix M"
+                f"the number {text[:40]} is too large for a 64-bit float. Add the suffix M to "
+                "write it as an arbitrary-precision decimal"
             )
         return float(text)
     if _RATIO.fullmatch(text) and int(text.partition("/")[2]):
@@ -210,7 +211,10 @@ def character(name: str) -> Atom:
     else:
         raise ValueError(f"invalid character \\{name[:40]}")
     if "\ud800" <= letter <= "\udfff":
-        raise ValueError(f"invalid character \\{name}: it is half of a surrogate pair")
+        raise ValueError(
+            f"invalid character \\{name}: it is half of a UTF-16 surrogate pair, and not a "
+            "complete Unicode character"
+        )
     name = _CHARACTER_NAMES.get(
         letter, letter if letter.isprintable() else f"u{ord(letter):04x}"
     )
@@ -238,7 +242,10 @@ def unquoted(text: str) -> str:
         try:
             text = text.encode("utf-16", "surrogatepass").decode("utf-16")
         except UnicodeDecodeError:
-            raise ValueError("a string contains an unpaired \\u surrogate") from None
+            raise ValueError(
+                "a string contains a \\u escape for half of a UTF-16 surrogate pair, without "
+                "the other half"
+            ) from None
     return text
 
 
@@ -407,7 +414,9 @@ class Reader:
         line = self.line
         token = self.significant(depth)
         if token is None:
-            raise EdnError(line, f"expected a value after {prefix}")
+            raise EdnError(
+                line, f"the file ends after {prefix}, which must be followed by a value"
+            )
         return self.value(token, depth + 1)
 
     def _collection(self, opener: str, depth: int) -> Any:
@@ -416,12 +425,15 @@ class Reader:
         while True:
             token = self.significant(depth)
             if token is None:
-                raise EdnError(line, f"{opener} is never closed")
+                raise EdnError(line, f"the opening bracket {opener} is never closed")
             if token[0] == "close":
                 break
             items.append(self.value(token, depth + 1))
         if token[1] != closer:
-            raise EdnError(self.line, f"{token[1]} does not match the {opener} on line {line}")
+            raise EdnError(
+                self.line,
+                f"the closing {token[1]} does not match the opening {opener} on line {line}",
+            )
         if opener == "{":
             if len(items) % 2:
                 raise EdnError(line, "a map has a key without a value")

@@ -264,11 +264,19 @@ def op_of_value(
             return op
         split = split_key(op)
         if split is None:
-            raise EdnError(line, "expected the value to be a [key value] pair")
+            raise EdnError(
+                line,
+                "the operation's :value is not a [key value] pair, which is required in a "
+                "history with independent keys",
+            )
         return split
     map_ = value.value if isinstance(value, Tagged) else value
     if not isinstance(map_, EdnMap):
-        raise EdnError(line, "not an operation: expected a map with :process, :type and :f")
+        raise EdnError(
+            line,
+            "this entry is not an operation: expected a map with the keys :process, :type "
+            "and :f",
+        )
     fields = _fields(map_)
     if is_transaction(fields.get("value")):  # Elle requires neither :f nor :process
         if fields.get("f") is None:
@@ -277,7 +285,7 @@ def op_of_value(
             fields["process"] = names("")
     for name in ("process", "type", "f"):
         if name not in fields:
-            raise EdnError(line, f"the operation is missing :{name}")
+            raise EdnError(line, f"the operation is missing the required key :{name}")
     process, time_ns = _process(fields["process"], names), _integer(fields.get("time", -1))
     kind = fields["type"] if isinstance(fields["type"], str) else None
     for name, is_valid, expected in (

@@ -177,8 +177,9 @@ def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
         if op.type == "invoke" and open_name is not None:
             raise Mispaired(
                 number - 1,
-                f"this transaction overlaps {open_name}, and neither has a process, so their "
-                "completions cannot be matched. Add a process to each event",
+                f"this transaction overlaps in time with {open_name}, and neither has a "
+                "process field, so their invocations cannot be matched with their "
+                "completions. Add a process field to each event",
             )
         name = open_name or f"operation {number}"
         open_name = name if op.type == "invoke" else None

@@ -179,7 +179,7 @@ def _op(value: Any, names: ProcessNames) -> Op:
         ValueError: the object is not an operation. The message identifies the field.
     """
     if not isinstance(value, dict):
-        raise ValueError("expected an object with process, type and f")
+        raise ValueError("the entry is not a JSON object with the fields process, type and f")
     process, name = _process(value, names)
     kind = str(_required_field(value, "type")).strip().removeprefix(":").lower()
     if kind not in _TYPES:
@@ -375,8 +375,8 @@ def _date_times(values: Sequence[str]) -> Sequence[int]:
         match = _DATE.fullmatch(value)
         if match is None or (match[3] is not None) != zoned:
             raise ValueError(
-                f"the time {value[:40]} of event {position} has a different format than the "
-                f"first one, {values[0][:40]}"
+                f"the timestamp {value[:40]} of event {position} is not in the same format as "
+                f"the file's first timestamp, {values[0][:40]}"
             )
         date = datetime.fromisoformat(match[1] + (match[3] or "Z").upper())
         seconds = int(date.timestamp())

@@ -191,8 +191,8 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
         if not detect_tuples(source):
             return source
         note = (
-            f"{path}: values are treated as [key value] pairs, because reads are invoked "
-            "with a key; use --no-independent to turn this off"
+            f"{path}: each value is treated as a [key value] pair, because the invocations of "
+            "reads in this file contain a key. Use --no-independent to turn this off"
         )
         source = msgspec.structs.replace(source, notes=(*source.notes, note))
     return split_tuples(source, recognised=independent is None)

@@ -86,7 +86,7 @@ class Columns(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 class History(Sequence[Op]):
-    """An immutable sequence of ops, with each invocation paired with its completion.
+    """An immutable sequence of events (``Op``), in which invocations are paired with completions.
 
     Args:
         ops: the events in order. Each index must be the op's position, or -1 to have it assigned.
@@ -140,7 +140,7 @@ class History(Sequence[Op]):
 
     def at(self, index: int) -> Op:
         if index < 0:
-            raise IndexError(f"no event has index {index}")
+            raise IndexError(f"the history has no event with index {index}")
         return self._whole._ops[index]
 
     def completion(self, index: int) -> int | None:
@@ -307,8 +307,9 @@ def _numbered(ops: tuple[Op, ...]) -> tuple[Op, ...]:
     for position in mismatches:
         if ops[position].index != -1:
             problem = (
-                f"the index is {ops[position].index}, but expected {position}. To use part "
-                "of a history, take a view (filter or slice) or call renumbered()"
+                f"the event has index {ops[position].index}, but is at position {position} in "
+                "the history. To use part of a history, filter or slice the History object, "
+                "or call renumbered()"
             )
             raise Mispaired(position, problem)
         numbered[position] = msgspec.structs.replace(ops[position], index=position)
@@ -362,7 +363,7 @@ def _pair_fault(
             f"process {NEMESIS} is reserved for the nemesis, whose events must have type "
             f"info, not {op.type}"
         )
-        raise Mispaired(position, f"{problem}. Number clients from 0")
+        raise Mispaired(position, f"{problem}. Give clients process numbers of 0 or higher")
     if op.f in UNPAIRED_EVENTS:
         return
     fault_id = op.value.get("id") if isinstance(op.value, Mapping) else None

@@ -60,14 +60,14 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
             ops.append(op)  # a completion inherits the key of its invocation
         else:
             remedy = (
-                "although reads are invoked with a key. Add the key to every value"
+                "although reads elsewhere in the file are invoked with such pairs"
                 if recognised
-                else "which --independent requires. Add the key to every value"
+                else "although --independent requires such pairs"
             )
             raise source.malformed(
                 position,
-                f"the value of this {op.f} is not a [key value] pair, {remedy}, or use "
-                "--no-independent",
+                f"the value of this {op.f} operation is not a [key value] pair, {remedy}. Add "
+                "the key to every value, or use --no-independent",
             )
     return msgspec.structs.replace(source, ops=ops)
 
@@ -100,9 +100,10 @@ def detect_tuples(source: FileEvents) -> bool:
     with_key, plain = ops[tuple_position], ops[plain_position]
     raise source.malformed(
         max(tuple_position, plain_position),
-        f"some values are [key value] pairs ({with_key.f} {value_text(with_key.value)}) and "
-        f"some are not ({plain.f} {value_text(plain.value)}). Add the key to every value, or "
-        "use --no-independent",
+        f"the history mixes values that are [key value] pairs ({with_key.f} "
+        f"{value_text(with_key.value)}) with values that are not ({plain.f} "
+        f"{value_text(plain.value)}). Add the key to every value, or use --no-independent to "
+        "stop treating values as pairs",
     )
 
 

@@ -145,7 +145,7 @@ def _map_of_fields(fields: tuple[str, str, str, str], index: int) -> EdnMap:
     reader = Reader.of(fields[3])
     token = reader.significant()
     if token is None:
-        raise EdnError(1, "the value is missing")
+        raise EdnError(1, "the line has no value after its process, type and function")
     entries: dict[str, Any] = {"index": index, "value": reader.value(token)}
     for name, text in zip(("process", "type", "f"), fields, strict=False):
         entries[name] = next(Reader.of(text).values())

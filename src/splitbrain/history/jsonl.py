@@ -231,7 +231,9 @@ def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
     while block := file.read(_BLOCK):
         end = block.rfind(b"\n") + 1
         if not end and len(block) == _BLOCK:
-            raise msgspec.DecodeError("the file has no line breaks")
+            raise msgspec.DecodeError(
+                "the file has a line that is too long for the fast JSON Lines reader"
+            )
         if end:
             yield rest + block[:end]
             rest = b""
@@ -310,7 +312,10 @@ def _require_own_form(data: bytes) -> None:
     """Fall back to the slower reader if the file has Jepsen flags or is nested too deeply."""
     check_json_depth(data, _DEPTH_MAX)
     if _JEPSEN_FLAG.search(data):
-        raise msgspec.DecodeError("the file has a Jepsen flag")
+        raise msgspec.DecodeError(
+            "the file contains a Jepsen-specific field that the fast JSON Lines reader does "
+            "not support"
+        )
 
 
 def _set_times(ops: list[Op], times: list[_TimeField]) -> None:

@@ -23,10 +23,11 @@ NEMESIS = -1
 
 
 class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """One event.
+    """One event in a history: the invocation or the completion of an operation.
 
-    Events are not tracked by the garbage collector (``gc=False``), because there are millions of
-    them and JSON data has no reference cycles.
+    Python's cycle-detecting garbage collector does not track ``Op`` objects (``gc=False``). A
+    history can contain millions of them, so tracking would be slow, and it is unnecessary because
+    their JSON data cannot contain reference cycles.
 
     Attributes:
         index: the position in the history, starting at 0 with no gaps.

@@ -152,8 +152,8 @@ def _value(
         raise MalformedFile(
             path,
             access.line,
-            f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen the initial "
-            f"value of key {access.key} or the write on line {write_line}. Use a different "
-            "value for that write and its reads",
+            f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen either the "
+            f"initial value of key {access.key} or the write of the same value on line "
+            f"{write_line}. Change the value of that write, and of the reads that saw it",
         )
     return None

@@ -46,9 +46,9 @@ def possible_orders(source: FileEvents) -> OrderedEvents:
         return OrderedEvents((Order(in_file_order(source)),), source.notes)
     raise source.malformed(
         first_early,
-        "this event is earlier than a previous line, but the events cannot be sorted "
-        f"because {_location(source, int(np.argmin(times)))} has no time. Put the lines in "
-        "order, or give every event a time",
+        "this event has an earlier time than an event above it in the file, and the events "
+        f"cannot be sorted by time because {_location(source, int(np.argmin(times)))} has no "
+        "time. Put the lines in order, or give every event a time",
     )
 
 
@@ -88,10 +88,10 @@ def _reject_unordered(source: FileEvents, indexes: Ints) -> None:
         if index >= 0 and index in first_positions:
             raise source.malformed(
                 position,
-                f"index {index} already occurred at "
-                f"{_location(source, first_positions[index])}, and the events have no times "
-                "to order them by. Check the histories separately, or give every event a "
-                "time",
+                f"index {index} was already used at "
+                f"{_location(source, first_positions[index])}, and the events have no times, "
+                "so their order is unknown. If the file combines several histories, check "
+                "each one separately. Otherwise, give every event a time",
             )
         first_positions[index] = position
 

@@ -118,7 +118,8 @@ def head_of(path: str | os.PathLike[str]) -> str:
         raise MalformedFile(
             path,
             None,
-            "the file is in Jepsen's binary format. Use the history.edn in the same directory",
+            "the file is in Jepsen's binary format, which splitbrain cannot read. Use the "
+            "history.edn file in the same directory instead",
         )
     compression = next(
         (name for mark, name in _COMPRESSIONS.items() if head.startswith(mark)), None
@@ -172,7 +173,8 @@ def _undecodable(
         return MalformedFile(
             path,
             None,
-            f"the file starts like {error.encoding} text, but is not valid in that encoding",
+            f"the file appears to be encoded as {error.encoding}, but contains bytes that are "
+            "invalid in that encoding",
         )
     line = data.count(b"\n", 0, error.start) + 1
     byte = f"byte 0x{data[error.start]:02x}"

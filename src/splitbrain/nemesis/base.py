@@ -43,18 +43,18 @@ _CAUSE_OF_STATUS = {"killed": "kill", "paused": "pause", "exited": "node-crash",
 
 
 class FaultInjector:
-    """The base class of faults. It chooses targets, injects a fault, proves it and heals it.
+    """The base class of faults. It picks targets, injects a fault, confirms it and heals it.
 
-    A subclass must define ``name`` and ``start``. Everything else has a default. Each run creates
-    one instance of each subclass.
+    A subclass must define the attribute ``name`` and the method ``start``. All other attributes and
+    methods have defaults. Each test run creates one instance of each subclass.
 
     Attributes:
         name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
         description: one sentence for ``splitbrain list faults``.
         legend: a short label for the legend of a report.
-        one_shot: whether the fault is over when ``start`` returns, so that it has no stop.
-        members: if set, the class is a group. A group injects nothing itself, and draws one of
-            these faults each time.
+        one_shot: whether the fault is over when ``start`` returns, so that ``stop`` is not needed.
+        members: a tuple of fault classes, which makes this class a group of faults. Each time the
+            group is injected, one of its members is chosen at random and injected instead.
         scheduled_only: whether the fault can be used only in a schedule, and not in ``--nemesis``.
         kind: the kind of fault that the substrate must support.
         admin_action: the admin action that the system must support. Override ``missing`` to add
@@ -65,15 +65,18 @@ class FaultInjector:
         options: the values of those options in this run.
         run: the running test, with its ``spec``, its ``testbed`` and the ``running`` system. It is
             also available under the older name ``world``.
-        harm: how this fault can mask the effects of other faults.
-        first_alone: whether other faults tend to mask this one. If so, its first injection in a
-            wave waits until no other fault is active.
-        slowness: a value from 1 to 5 if ``start`` spends most of its time waiting for the effect.
-            Other faults may start during that wait.
+        harm: what this fault does that can hide the effects of other faults, such as killing a
+            node.
+        first_alone: whether other faults tend to hide the effect of this one. If so, and faults are
+            scheduled to overlap (``rotation=waves``), its first injection waits until no other
+            fault is active.
+        slowness: how long ``start`` waits for the fault to take effect, on a scale from 1 (briefly)
+            to 5, or 0 if it does not wait. Other faults may start during that wait.
         is_instant: whether injection takes no time, which allows the fault to wait for a trigger
             point.
         preferred_moments: the trigger points that the fault waits for most often.
-        caused_moments: the trigger points that the fault causes, which other faults can wait for.
+        caused_moments: the trigger points that nodes reach as a result of this fault. Other faults
+            can wait for them.
     """
 
     name: ClassVar[str] = ""
@@ -136,8 +139,8 @@ class FaultInjector:
     def draw(self, stream: Stream) -> Injection:
         """Choose the targets and parameters of a random injection, using only ``stream``.
 
-        By default the target is a random role, most often the leader. A group delegates to one of
-        its supported members.
+        By default, the target is a randomly chosen role, most often the leader. A group of faults
+        picks one of its supported members, and calls that member's ``draw``.
         """
         if not self.members:
             return Injection(self.name, (stream.choice(_DEFAULT_ROLES),))
@@ -206,7 +209,7 @@ class FaultInjector:
         )
 
     def entry(self, injection: Injection) -> Entry | None:
-        """Return the ledger entry of an active injection, if it was given ``start_data``."""
+        """Return what ``record`` stored for an active injection with ``start_data``, or None."""
         entries = reversed(self.ledger.active_entries(self.name, id=injection.id))
         return next((entry for entry in entries if entry.start_data is not None), None)
 
@@ -221,9 +224,10 @@ class FaultInjector:
     def proof(
         self, target: str, effective: bool | None, observed: str, *, nodes: Collection[str] = ()
     ) -> Proof:
-        """Return a proof, masked if another fault has killed or paused the observed nodes.
+        """Return a ``Proof`` that records whether the fault was observed to affect ``target``.
 
-        The observed nodes are ``nodes``, or by default the target.
+        If another fault has killed or paused one of ``nodes`` (by default, the target), the
+        observation is meaningless. The proof then names that fault in its ``masked`` field instead.
         """
         for node in nodes or (target,):
             if cause := self.down(node):

@@ -57,10 +57,12 @@ def fault(
 ) -> type[FaultInjector]:
     """Define a custom node fault from three async functions.
 
-    Register the result in the ``NEMESES`` table of a ``--load`` file. Each function is called with
-    ``(run, node)``. ``run`` is the running test, which provides ``run.testbed`` and ``run.spec``,
-    and ``node`` is a node name such as ``"n1"``. The older keywords ``hurt``, ``mend`` and ``seen``
-    are accepted as aliases for ``inject``, ``heal`` and ``probe``.
+    To make the fault available, add the result of ``fault()`` to the ``NEMESES`` dictionary of a
+    plugin file that you pass to ``--load``. The functions ``inject``, ``heal`` and ``probe`` are
+    each called with the arguments ``(run, node)``. ``run`` is the running test, which provides
+    ``run.testbed`` and ``run.spec``, and ``node`` is a node name such as ``"n1"``. The older
+    keywords ``hurt``, ``mend`` and ``seen`` are accepted as aliases for ``inject``, ``heal`` and
+    ``probe``.
 
     Args:
         name: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
@@ -91,8 +93,9 @@ def fault(
     ):
         if function is not None and old_function is not None:
             raise TypeError(
-                f"fault {name!r}: {old_name} is an older name for {function_name}, but both were "
-                f"given. Pass only {function_name}"
+                f"fault {name!r} was given both the {function_name} and {old_name} arguments, "
+                f"but {old_name} is only an older name for {function_name}. Pass only "
+                f"{function_name}"
             )
         function = old_function if function is None else function
         if not _takes_run_and_node(function):
@@ -232,7 +235,10 @@ class FunctionFault(FaultInjector):
             return proof
         if visible is False and not was_detected:
             return self.proof(
-                node, None, "the probe did not detect the fault either before or after healing"
+                node,
+                None,
+                "the fault's probe function detected the fault neither before nor after "
+                "it was healed",
             )
         observed_text = observed_text or (
             "the probe still detects the fault after healing"

@@ -27,7 +27,7 @@ import msgspec
 
 
 class Harm(Flag):
-    """The ways in which a fault can mask the effects of other faults. Flags can be combined."""
+    """Flags for the side effects of a fault, such as dead nodes, that can hide other faults."""
 
     NONE = 0
     DEAD = auto()

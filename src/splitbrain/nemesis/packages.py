@@ -75,7 +75,7 @@ class FaultNemesis:
         injection = injection_of(op)
         if op.f not in self.functions:
             raise HarnessError(
-                f"unknown fault {injection.fault!r}. Known operations: "
+                f"unknown fault {injection.fault!r}. Available fault operations: "
                 f"{', '.join(sorted(self.functions))}"
             )
         injector, key = self._injectors[injection.fault], (injection.fault, injection.id)
@@ -149,7 +149,8 @@ def injection_of(op: Op) -> Injection:
     verb, _, fault = op.f.partition("-")
     if verb not in ("start", "stop") or not fault:
         raise HarnessError(
-            f"nemesis operation {op.f!r} is neither start-<fault> nor stop-<fault>"
+            f"invalid fault operation {op.f!r}: its name must have the form start-<fault> or "
+            "stop-<fault>"
         )
     targets, parameters = tuple(value.get("targets") or ()), dict(value.get("parameters") or {})
     return Injection(fault, targets, parameters, id=str(value.get("id", op.f)))

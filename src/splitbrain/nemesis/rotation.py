@@ -50,15 +50,15 @@ from splitbrain.nemesis.targets import ROLES
 class RotationOptions(Options, owner="nemesis"):
     rotation: Literal["turns", "waves", "storm"] | None = option(
         None,
-        "How random faults are scheduled: turns (mostly one at a time), waves (several "
-        "overlapping faults, then a quiet period) or storm (denser waves that never test a "
-        "fault in isolation). The default is turns, except that --nemesis all uses waves on "
-        "systems that support them.",
+        "How random faults are scheduled. With turns, faults mostly occur one at a time. "
+        "With waves, several faults overlap, and a quiet period follows. With storm, the "
+        "waves are denser, and no fault is deliberately run alone. The default is turns, "
+        "except that --nemesis all uses waves on systems that support them.",
     )
     targets: tuple[str, ...] | None = option(
         None,
-        f"Comma-separated roles that random faults target in rotation: {', '.join(ROLES)}, "
-        "or a role that the system defines.",
+        "Comma-separated list of the node roles that random faults target, one role after "
+        f"another: {', '.join(ROLES)}, or a role that the system defines.",
     )
     quiet: float | None = option(
         None,
@@ -68,14 +68,15 @@ class RotationOptions(Options, owner="nemesis"):
     )
     required_faults: tuple[str, ...] | None = option(
         None,
-        "Comma-separated faults that must each be proven to take effect. With the value "
-        "none, proof of any one fault is enough. The default is the faults that --nemesis "
-        "names explicitly, not through all.",
+        "Comma-separated list of the faults that must each have a confirmed effect, or else "
+        "the verdict is unknown. With the value none, it is enough that any one fault has a "
+        "confirmed effect. The default is every fault that --nemesis lists by name, which "
+        "excludes those that are selected only by --nemesis all.",
     )
     follow_leader: bool | None = option(
         None,
-        "When replaying a schedule, redirect faults that targeted the leader of the "
-        "original run to the current leader.",
+        "When a fault schedule is replayed, inject each fault that targeted the leader in "
+        "the original run on whichever node is the leader now.",
     )
 
     @property

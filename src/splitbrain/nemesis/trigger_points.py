@@ -31,14 +31,16 @@ from splitbrain.env.coverage import CoveragePoint
 class TriggerOptions(Options, owner="nemesis"):
     moments: float = option(
         0,
-        "Fraction of random faults that wait to be injected until a node reaches a trigger "
-        "point, which is a rare state of the protocol (simulation only).",
+        "Fraction of random faults whose injection is postponed until a node reaches a "
+        "trigger point, which is a rare state of the protocol (simulation only).",
         between=(0, 1),
     )
     at: tuple[str, ...] | None = option(
         None,
-        "Comma-separated trigger points that random faults wait for (see splitbrain list "
-        "trigger-points). By default, each fault chooses a few at random.",
+        "Comma-separated list of the trigger points (rare protocol states) that random "
+        "faults wait for when the trigger-points option is above 0. See splitbrain list "
+        "trigger-points for the names. By default, a few trigger points are chosen at random "
+        "for each fault.",
     )
 
 

@@ -45,8 +45,8 @@ def bank(spec: TestSpec) -> Workload:
     """Transfers between accounts must preserve the total balance (requires transactions).
 
     Clients transfer small amounts between random accounts, and read all balances in one
-    transaction. Every read must add up to the initial total. No balance may be negative unless
-    ``overdraft`` is set.
+    transaction. The balances in every such read must add up to the initial total. No balance may be
+    negative unless the ``overdraft`` option is set.
     """
     options, guarantee = BankOptions.of(spec), Guarantee.of(spec)
     accounts, opening, overdraft = options.accounts, options.opening, options.overdraft
@@ -61,7 +61,9 @@ def bank(spec: TestSpec) -> Workload:
         source_balance = await balance(txn, source, locking=locking) - amount
         if source_balance < 0 and not overdraft:
             raise Definite(
-                "overdraft", f"account {source} has a balance of {source_balance + amount}"
+                "overdraft",
+                f"the transfer would overdraw account {source}, whose balance is "
+                f"{source_balance + amount}",
             )
         target_balance = await balance(txn, target, locking=locking) + amount
         await txn.put(names[source], source_balance)

@@ -31,8 +31,8 @@ OPTIONS = CasRegisterOptions.declarations()
 def cas_register(spec: TestSpec) -> Workload:
     """Reads, writes and compare-and-swaps on single keys must be linearizable.
 
-    Values are drawn from a small set (five by default), so that a compare-and-swap sometimes
-    succeeds. Each key is checked separately.
+    Clients use only a few distinct values (five by default), so that a compare-and-swap sometimes
+    finds the value that it expects and succeeds. Each key is checked separately.
     """
     options = CasRegisterOptions.of(spec)
     values = options.values

@@ -34,7 +34,9 @@ class SessionClient:
     async def invoke(self, op: Op) -> Op:
         """Run the operation, and return a completion with the result of ``_do``."""
         if self._session is None:
-            raise HarnessError("invoke was called on a client that has not been opened")
+            raise HarnessError(
+                "the client's invoke() method was called before the client was opened"
+            )
         return msgspec.structs.replace(op, type="ok", value=await self._do(self._session, op))
 
     async def _do(self, session: Any, op: Op) -> Any:
@@ -54,7 +56,7 @@ async def close_session(session: Any) -> None:
 
 
 class KvClient(SessionClient):
-    """Maps each read, write, cas and delete to one call on a ``Kv`` session."""
+    """A workload client that runs read, write, cas and delete operations on a key-value session."""
 
     def __init__(self, open_kv: OpenKv, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
@@ -140,7 +142,11 @@ async def change(
             current = await session.get(key) if is_unreported else rejection.observed
         else:
             return new_value
-    raise Definite(CONTENDED, f"the value changed during each of {tries} attempts")
+    raise Definite(
+        CONTENDED,
+        f"the update was abandoned after {tries} compare-and-swap attempts, because another "
+        "client changed the value each time",
+    )
 
 
 class Rpc(Protocol):

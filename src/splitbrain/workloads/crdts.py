@@ -252,22 +252,22 @@ def g_set(spec: TestSpec) -> Workload:
 
 
 def g_counter(spec: TestSpec) -> Workload:
-    """Increments of a grow-only counter at any node must be counted once by every node.
+    """Every node must count each increment of a shared, grow-only counter exactly once.
 
-    Clients add non-negative amounts at individual nodes. Within ``converge-seconds``, every node
-    must return the sum of all acknowledged increments, plus any subset of those with an unknown
-    outcome.
+    Clients add non-negative amounts to the counter through individual nodes. Within
+    ``converge-seconds`` of the last change, every node must return the sum of all acknowledged
+    increments. An increment whose outcome is unknown may or may not be included in the sum.
     """
     fields = RequestFields("add", "delta", "value", int)
     return _workload("g-counter", spec, fields, lambda stream, _: stream.randint(0, _DELTA_MAX))
 
 
 def pn_counter(spec: TestSpec) -> Workload:
-    """Increments and decrements of a counter must be counted once by every node.
+    """Every node must count each increment and decrement of a shared counter exactly once.
 
-    Clients add positive and negative amounts at individual nodes. Within ``converge-seconds``,
-    every node must return the sum of all acknowledged amounts, plus any subset of those with an
-    unknown outcome.
+    Clients add positive and negative amounts to the counter through individual nodes. Within
+    ``converge-seconds`` of the last change, every node must return the sum of all acknowledged
+    amounts. An addition whose outcome is unknown may or may not be included in the sum.
     """
     fields = RequestFields("add", "delta", "value", int)
     return _workload(

@@ -30,8 +30,9 @@ class DurabilityOptions(Options, owner="workloads"):
     )
     catch_up_seconds: float = option(
         10.0,
-        "Seconds to wait for a replica that makes no progress before counting the writes "
-        "missing from its final reads as lost.",
+        "Seconds to wait for a lagging replica that has stopped catching up at the end of "
+        "the test. After this time, acknowledged writes that are still missing from the "
+        "replica are reported as lost.",
     )
 
 

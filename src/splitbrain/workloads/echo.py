@@ -26,8 +26,8 @@ class EchoClient(SessionClient):
 def echo(spec: TestSpec) -> Workload:
     """Every node must echo back the messages that it receives.
 
-    Clients send random messages, and each response must equal its request. Use it to verify that a
-    new program starts and speaks the protocol.
+    Clients send random messages, and each response must contain the same message. Use this workload
+    to verify that a new program starts and speaks the protocol.
     """
 
     def make_request(test: object, ctx: Context) -> dict[str, str]:

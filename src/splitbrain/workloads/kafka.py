@@ -49,8 +49,8 @@ class LogClient(SessionClient):
             response = await session.call("send", "offset", key=log, msg=op.value)
             if type(response["offset"]) is not int:
                 raise HarnessError(
-                    f"send returned the invalid offset {response['offset']!r}: expected an "
-                    "integer"
+                    "the response to a send request contains the invalid offset "
+                    f"{response['offset']!r}: expected an integer"
                 )
             return [response["offset"], op.value]
         if op.f == "poll":
@@ -93,14 +93,19 @@ async def _read_all(session: Rpc, log: str) -> list[Any]:
         if not next_messages or (messages and next_messages[-1][0] <= messages[-1][0]):
             return [0, messages + next_messages]
         messages += next_messages
-    raise Undetermined("endless", f"log {log} did not end after {_POLLS_MAX} polls")
+    raise Undetermined(
+        "endless",
+        f"cannot read log {log} to its end: it was still returning new messages after "
+        f"{_POLLS_MAX} polls",
+    )
 
 
 def kafka(spec: TestSpec) -> Workload:
     """Messages in Kafka-style logs must keep their offsets, and consumers must not skip any.
 
-    Clients send unique messages to several logs, poll them and commit offsets. The check reports
-    lost, duplicated and reordered messages, and offsets that hold different messages.
+    Clients send unique messages to several logs, poll the logs, and commit offsets. The checker
+    reports messages that are lost, duplicated or reordered, and any offset at which two different
+    messages were seen.
     """
     options = KafkaOptions.of(spec)
     reads = options.read_share

@@ -30,7 +30,9 @@ class KeyCount(Options, owner="workloads"):
 class Window(KeyCount):
     key_skew: float = option(
         0.0,
-        "How strongly operations favor the oldest keys in use (0: all keys are equally likely).",
+        "How unevenly operations are spread over the keys in use. With 0, all keys are "
+        "equally likely. Higher values send more operations to the keys that have been in "
+        "use longest.",
         between=(0.0, 10.0),
     )
 
@@ -38,12 +40,12 @@ class Window(KeyCount):
 class KeyWindow(Window):
     ops_per_key_min: int = option(
         100,
-        "Minimum number of operations on a key before it is replaced by a new one.",
+        "Minimum number of operations on a key before the workload replaces it with a new key.",
         between=(1, NUMBER_MAX),
     )
     ops_per_key_max: int = option(
         200,
-        "Maximum number of operations on a key before it is replaced by a new one.",
+        "Maximum number of operations on a key before the workload replaces it with a new key.",
         between=(1, NUMBER_MAX),
     )
 
@@ -66,8 +68,8 @@ class StalenessOptions(Options, owner="workloads"):
     # An integer is not converted to a float, because results record the bound as it was given.
     staleness_bound: int | float = option(
         5.0,
-        "Maximum staleness of a read in seconds, with promise=bounded-staleness or "
-        "read-from=stale.",
+        "Maximum number of seconds by which a read may be out of date. Applies with "
+        "guarantee=bounded-staleness or read-from=stale.",
         between=(0.0, NUMBER_MAX),
     )
 
@@ -180,8 +182,8 @@ def sliding_keys(draw: DrawOp, options: KeyWindow) -> SlidingKeys:
     least, most = options.ops_per_key_min, options.ops_per_key_max
     if least > most:
         raise RequestError(
-            f"option ops-per-key-min={least} must not exceed ops-per-key-max={most}. Set "
-            "both options"
+            f"option ops-per-key-min={least} is greater than ops-per-key-max={most}. Lower "
+            "the minimum or raise the maximum"
         )
     return SlidingKeys(
         draw=draw, width=options.keys, least=least, most=most, skew=options.key_skew

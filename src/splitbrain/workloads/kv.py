@@ -93,8 +93,8 @@ class KvTextClient(KvClient):
 def kv(spec: TestSpec) -> Workload:
     """Reads, writes, deletes, compare-and-swaps and appends on keys must be linearizable.
 
-    Every update uses a unique string, so a value shows which operations produced it. Each key is
-    checked separately.
+    Every update writes or appends a unique string, so the checker can determine which operations
+    produced each value that is read. Each key is checked separately.
     """
     options = KvOptions.of(spec)
     reads, tries = options.read_share, options.tries
@@ -121,10 +121,10 @@ WORKLOADS = {"kv": kv}
 
 
 def kv_ops(*, keys: int = 6, **shares: int) -> Generator:
-    """Generate endless ``KvClient`` operations on a sliding window of keys, for a custom workload.
+    """Return an endless generator of random ``KvClient`` operations, for use in a custom workload.
 
-    Each write and cas uses a number that is unique in the test. A cas expects the last known value
-    of its key, so that it often succeeds.
+    Each write and each compare-and-swap (cas) stores a number that is unique in the test. A cas
+    uses the last known value of its key as the expected value, so that it often succeeds.
 
     >>> from splitbrain.harness.generator import invocations, limit
     >>> ops = invocations(limit(1000, kv_ops(read=3, write=1, keys=2)))
@@ -132,7 +132,8 @@ def kv_ops(*, keys: int = 6, **shares: int) -> Generator:
     (True, {0, 1})
 
     Args:
-        keys: the number of keys in use at a time. Each gets 100 to 200 operations.
+        keys: the number of keys in use at a time. After 100 to 200 operations, a key is replaced
+            with a new one.
         shares: the relative frequencies of read, write, cas and delete.
 
     Raises:

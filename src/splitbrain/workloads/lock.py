@@ -129,8 +129,9 @@ def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any,
 def lock(spec: TestSpec) -> Workload:
     """A lock must never have two holders (requires a lock service or transactions).
 
-    Clients acquire a random lock and release it in their next operation. The workload uses the
-    system's lock service if there is one, and otherwise builds locks from transactions.
+    Each client acquires a randomly chosen lock, and releases it in its next operation. The workload
+    uses the system's lock service if there is one. Otherwise, it implements the locks with
+    transactions.
     """
     options, guarantee = LockOptions.of(spec), Guarantee.of(spec)
     generator = release_held_locks(sliding_txns(_draw, options))

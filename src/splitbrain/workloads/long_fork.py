@@ -39,8 +39,8 @@ OPTIONS = LongForkOptions.declarations()
 def long_fork(spec: TestSpec) -> Workload:
     """No two readers may see two writes in opposite orders (requires transactions).
 
-    Each key is written once, and readers read whole groups of keys. A long fork occurs if one
-    reader sees write A without B, while another sees B without A.
+    Each key is written once, and each read covers a whole group of keys. The anomaly called a long
+    fork occurs if one reader sees write A but not write B, while another reader sees B but not A.
     """
     options, guarantee = LongForkOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("long-fork")

@@ -14,7 +14,8 @@ from splitbrain.workloads.txn_micros import append, wr
 def lin_kv(spec: TestSpec) -> Workload:
     """Alias of cas-register for Maelstrom nodes: register operations must be linearizable.
 
-    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    This workload also counts the messages that the nodes send to each other over Maelstrom's
+    protocol.
     """
     return _renamed("lin-kv", cas_register(spec))
 
@@ -22,7 +23,8 @@ def lin_kv(spec: TestSpec) -> Workload:
 def txn_list_append(spec: TestSpec) -> Workload:
     """Alias of append for Maelstrom nodes: checks isolation with lists (requires transactions).
 
-    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    This workload also counts the messages that the nodes send to each other over Maelstrom's
+    protocol.
     """
     return _renamed("txn-list-append", append(spec))
 
@@ -30,7 +32,8 @@ def txn_list_append(spec: TestSpec) -> Workload:
 def txn_rw_register(spec: TestSpec) -> Workload:
     """Alias of wr for Maelstrom nodes: checks isolation with registers (requires transactions).
 
-    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    This workload also counts the messages that the nodes send to each other over Maelstrom's
+    protocol.
     """
     return _renamed("txn-rw-register", wr(spec))
 

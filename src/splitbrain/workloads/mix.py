@@ -33,8 +33,8 @@ from splitbrain.workloads.txn_micros import MicroOptions, final_reads
 class MixOptions(MicroOptions):
     value_bytes: int = option(
         400,
-        "Length in bytes of the long values in the mix workload, which make up a third of "
-        "all values.",
+        "In the mix workload, a third of the written values are long. This is their length "
+        "in bytes.",
     )
 
 
@@ -49,10 +49,12 @@ _LAST_SCAN_SHARE: Final = 0.3
 
 
 def mix(spec: TestSpec) -> Workload:
-    """All kinds of transactional operations on the same keys (requires transaction timestamps).
+    """Runs all kinds of transactional operations on shared keys (requires transaction timestamps).
 
-    Transactions combine reads, locking reads, writes, deletes, inserts and scans, with long values
-    and reads of older versions. Every read must return the version that its timestamp requires.
+    Transactions combine reads, locking reads, writes, deletes, inserts and scans. Some values are
+    long, and some transactions read older versions of the data. The checker replays all
+    transactions in timestamp order, and requires every read to return the value that the key had at
+    the read's timestamp.
     """
     require_timestamps("mix", spec)
     options = MixOptions.of(spec)

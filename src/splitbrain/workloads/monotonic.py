@@ -37,8 +37,10 @@ OPTIONS = MonotonicOptions.declarations()
 def monotonic(spec: TestSpec) -> Workload:
     """Counters and timestamps must never go backward (requires transactions).
 
-    Clients increment and read counters. The results must increase in real-time order and in commit
-    order. If the system has timestamps, they must be unique and increase in real-time order.
+    Clients increment and read counters. An increment must return a higher value than any increment
+    of that counter that finished before it began, or that committed earlier. If the system issues
+    timestamps, they must be unique, and each must be higher than any that was issued before it was
+    requested.
     """
     options, guarantee = MonotonicOptions.of(spec), Guarantee.of(spec)
 

@@ -178,9 +178,10 @@ def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any,
 def queue(spec: TestSpec) -> Workload:
     """Queues must not lose, duplicate or reorder elements (requires queues or transactions).
 
-    Clients enqueue unique elements and dequeue them, and all queues are drained at the end. Native
-    queues are checked against the guarantee that the system declares, which may allow duplicates or
-    reordering. Otherwise, FIFO queues are built from transactions.
+    Clients enqueue unique elements and dequeue them, and all queues are drained at the end. If the
+    system has its own queues, they are checked against the guarantee that the system declares,
+    which may allow duplicates or reordering. If it has none, the workload implements first-in,
+    first-out queues with transactions.
     """
     if spec.vocabulary == "queue":
         checkers: dict[str, Checker] = {"queue": checker_of_promise(spec.level or "fifo")}

@@ -55,9 +55,9 @@ OPTIONS = RegisterOptions.declarations()
 def register(spec: TestSpec) -> Workload:
     """Reads and writes on single keys must be linearizable, or meet a weaker guarantee.
 
-    Every write has a unique value, which makes the check fast. Use the ``promise`` option to check
-    bounded staleness or eventual consistency instead of linearizability. Acknowledged writes must
-    never be lost.
+    Every write has a unique value, which makes the check fast. Use the ``guarantee`` option to
+    check bounded staleness or eventual consistency instead of linearizability. Whichever guarantee
+    is checked, acknowledged writes must never be lost.
     """
     options = RegisterOptions.of(spec)
     reads = options.read_share

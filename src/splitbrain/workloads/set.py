@@ -27,7 +27,8 @@ class SetReads(ReadShare):
     read_share = 0.4
     linearizable: bool = option(
         True,
-        "Require each read of a set to include all elements that were added before it began.",
+        "Require each read of a set to include every element that was added before the read "
+        "began.",
     )
 
 
@@ -63,8 +64,10 @@ class SetClient(SessionClient):
 def set_workload(spec: TestSpec) -> Workload:
     """Elements added to a set must never be lost, duplicated or fabricated.
 
-    Clients add unique integers with compare-and-swap, and read whole sets. At the end, every worker
-    reads every set. Stale reads are also anomalies, unless ``linearizable`` is false.
+    Clients use compare-and-swap to add unique integers to sets, and read whole sets. At the end of
+    the test, every client reads every set to detect lost elements. A read that temporarily misses
+    an element that was already added is also an anomaly, unless the ``linearizable`` option is
+    false.
     """
     options = SetOptions.of(spec)
     reads, tries = options.read_share, options.tries

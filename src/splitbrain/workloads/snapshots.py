@@ -50,8 +50,9 @@ class SnapshotOptions(TxnWorkloadOptions, TxnWindow, StalenessOptions, ReadShare
     key_life = 100
     stay_s: float = option(
         0.0,
-        "Seconds for which all reads in the versioned workload use the same old version (0: "
-        "each read chooses a version independently).",
+        "In the versioned workload, the number of seconds for which reads of old versions "
+        "all use the same timestamp before they move to a newer one (0: each read chooses "
+        "its own timestamp).",
     )
 
 
@@ -65,8 +66,9 @@ _TIMESTAMPS_MAX: Final = 1000
 def snapshot_reads(spec: TestSpec) -> Workload:
     """Keys written together must be read as one consistent snapshot (requires transactions).
 
-    Writers set all keys of a group to the same value. Readers read the group twice in one
-    transaction, with gets and with a scan, and all values must be equal.
+    Each writing transaction sets all keys in a group to the same value. Each reading transaction
+    reads the group twice, once key by key and once with a scan. All the values that one transaction
+    reads must be equal.
     """
     options, guarantee = _options(spec), Guarantee.of(spec)
     size, reads = options.group_size, options.read_share
@@ -195,7 +197,7 @@ def at_older_versions(
 
 
 def versioned(spec: TestSpec) -> Workload:
-    """Reads at an old timestamp must return that version (requires transaction timestamps).
+    """Reads at a past timestamp must see the data as it was then (requires transaction timestamps).
 
     Clients write single keys, and read them at the timestamps of earlier transactions. The value of
     a key at a given timestamp must never change. A read of a garbage-collected version must be

@@ -62,8 +62,8 @@ class TxnWorkloadOptions(ConsistencyOptions, owner="workloads"):
         "", "2pc", "by-region", "parallel", "async", "1pc", "group", "mixed"
     ] = option(
         "",
-        "Commit protocol for transactions; mixed rotates through several protocols. By "
-        "default, the system chooses.",
+        "The protocol with which transactions commit. The value mixed cycles through several "
+        "protocols. By default, the system under test chooses the protocol.",
     )
 
 
@@ -108,7 +108,9 @@ class TxnClient(SessionClient):
         """Run the operation, and attach the transaction's footprint to its completion."""
         session, foot = self._session, Footprint()
         if session is None:
-            raise HarnessError("invoke was called on a client that has not been opened")
+            raise HarnessError(
+                "the client's invoke() method was called before the client was opened"
+            )
         value: Any
         try:
             if op.f == "dump":
@@ -153,7 +155,10 @@ class TxnClient(SessionClient):
 
 async def _dump_of(session: Transactions) -> Mapping[str, Any]:
     if not hasattr(session, "dump"):
-        raise Definite("no-dump", "the client has no dump method")
+        raise Definite(
+            "no-dump",
+            "cannot read the node's stored records, because the client has no dump() method",
+        )
     return await session.dump()
 
 
@@ -273,9 +278,9 @@ class Guarantee(msgspec.Struct, frozen=True):
         """Raise RequestError if the level allows lost updates, which the workload cannot tolerate."""
         if self.allows_lost_updates:
             raise RequestError(
-                f"the {workload} workload cannot run at {self.level}, because that level "
-                "allows lost updates. Use isolation=serializable, or another level or "
-                "locking mode that prevents them"
+                f"the {workload} workload cannot run at isolation level {self.level}, because "
+                "that level allows lost updates. Use --option isolation=serializable, or "
+                "another isolation level or locking mode that prevents lost updates"
             )
 
 

@@ -48,7 +48,9 @@ from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, TxnWindow, sliding
 class MicroOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     keys = 5
     txn_length: int = option(
-        4, "Maximum number of micro-operations in one transaction.", between=(1, NUMBER_MAX)
+        4,
+        "Maximum number of steps, such as reads and writes, in one transaction.",
+        between=(1, NUMBER_MAX),
     )
 
 
@@ -65,9 +67,9 @@ _READS: Final = {"append": ("r",), "wr": ("r",), "txn-kv": ("r", "r", "lock", "s
 def append(spec: TestSpec) -> Workload:
     """Checks the isolation level with reads and appends on lists (requires transactions).
 
-    Random transactions read lists and append unique elements, as in Elle's list-append. The reads
-    reveal the dependencies between transactions, which must not form a cycle that the isolation
-    level forbids.
+    Random transactions read lists and append unique elements to them, as in the list-append test of
+    Jepsen's Elle checker. The order of the elements in each list shows which transactions depend on
+    which. The checker reports any cycle of dependencies that the isolation level forbids.
     """
     return _workload("append", spec)
 
@@ -75,18 +77,19 @@ def append(spec: TestSpec) -> Workload:
 def wr(spec: TestSpec) -> Workload:
     """Checks the isolation level with reads and writes on registers (requires transactions).
 
-    Random transactions read registers and write unique values, as in Elle's rw-register. The
-    checker searches for an order of the writes under which the history satisfies the isolation
-    level.
+    Random transactions read registers and write unique values, as in the rw-register test of
+    Jepsen's Elle checker. The checker searches for an order of the writes under which the history
+    satisfies the isolation level.
     """
     return _workload("wr", spec)
 
 
 def txn_kv(spec: TestSpec) -> Workload:
-    """Random gets, scans, puts, inserts, deletes and compares (requires transaction timestamps).
+    """Checks random key-value transactions, including scans (requires transaction timestamps).
 
-    Every read must return the version that its timestamp requires, and no two writers of a key may
-    overlap.
+    Transactions perform random gets, scans, puts, inserts, deletes and comparisons. Every read must
+    return the value that the key had at the read's timestamp. Two concurrent transactions must not
+    both commit a write to the same key.
     """
     require_timestamps("txn-kv", spec)
     return _workload("txn-kv", spec)
@@ -95,8 +98,9 @@ def txn_kv(spec: TestSpec) -> Workload:
 def mini(spec: TestSpec) -> Workload:
     """Checks the isolation level with short read-then-write transactions (requires transactions).
 
-    Each transaction reads one or two registers before it writes them. The reads determine the order
-    of all writes, so even long histories are checked quickly.
+    Each transaction reads one or two registers before it writes them. Each write therefore reveals
+    which value it replaced. The checker does not have to search for the order of the writes, so it
+    is fast even on long histories.
     """
     return _workload("mini", spec)
 

@@ -37,8 +37,9 @@ OPTIONS = TxnSetOptions.declarations()
 def txn_set(spec: TestSpec) -> Workload:
     """Elements inserted as separate keys must all appear in later scans (requires transactions).
 
-    Each element is a key, so a set can span several shards. No acknowledged element may be lost,
-    and stale scans are anomalies if the isolation level requires current reads.
+    Each element of a set is stored under its own key, so a set can span several shards. No element
+    may be lost after its insertion was acknowledged. If the isolation level requires reads to be up
+    to date, a scan that temporarily misses an element is also an anomaly.
     """
     options, guarantee = TxnSetOptions.of(spec), Guarantee.of(spec)
     # A store that ignores locks may temporarily miss acknowledged writes.

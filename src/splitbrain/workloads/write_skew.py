@@ -38,9 +38,10 @@ OPTIONS = WriteSkewOptions.declarations()
 def write_skew(spec: TestSpec) -> Workload:
     """Two concurrent updates must not jointly break a constraint (requires transactions).
 
-    One doctor of each pair must stay on call, and each checks the other before leaving. If both
-    leave, that is write skew, which is an anomaly under serializability but allowed under snapshot
-    isolation.
+    The workload models pairs of doctors, where at least one doctor of each pair must stay on call.
+    A doctor leaves in a transaction that first checks that the other doctor is still on call. If
+    both doctors leave, the result is write skew, which serializability forbids but snapshot
+    isolation allows.
     """
     options, guarantee = WriteSkewOptions.of(spec), Guarantee.of(spec)
 
@@ -55,7 +56,11 @@ def write_skew(spec: TestSpec) -> Workload:
     async def leave(txn: Txn, op: Op, locking: bool) -> Any:
         members_on_call = await on_call(txn, op, locking)
         if not members_on_call[1 - op.value]:
-            raise Definite("alone", "the other doctor is off call")
+            raise Definite(
+                "alone",
+                "this doctor must stay on call, because the other doctor of the pair has "
+                "already left",
+            )
         await txn.put(doctor(op, op.value), "off")
         return op.value
 

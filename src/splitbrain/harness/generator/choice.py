@@ -96,7 +96,7 @@ class AnyOf(msgspec.Struct, frozen=True):
 
 
 def any_of(*generators: Any) -> Generator:
-    """Interleave generators by always taking the earliest operation, until all are exhausted.
+    """Interleave generators until all are exhausted, always taking the operation that is due first.
 
     >>> from splitbrain.harness.generator import delay, invocations
     >>> ops = invocations(any_of(delay(2, [{"f": "a"}] * 2), delay(3, [{"f": "b"}] * 2)))
@@ -155,7 +155,8 @@ class Mix(msgspec.Struct, frozen=True):
 def mix(*generators: Any) -> Generator:
     """Take each operation from a generator chosen uniformly at random.
 
-    Exhausted generators are dropped. The generators do not receive events.
+    A generator that is exhausted is no longer chosen. ``mix`` does not pass events, such as the
+    completion of an operation, to its generators, so they cannot react to results.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(mix(repeat({"f": "r"}), repeat({"f": "w"})), max_ops=1000)
@@ -186,7 +187,7 @@ class FlipFlop(msgspec.Struct, frozen=True):
 
 
 def flip_flop(first: Any, second: Any) -> Generator:
-    """Alternate between two generators, and stop when the next one in turn is exhausted.
+    """Take operations from two generators alternately, until one has none left on its turn.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(flip_flop(repeat({"f": "start"}), [{"f": "stop"}] * 2))

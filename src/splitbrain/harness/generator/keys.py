@@ -118,8 +118,8 @@ class ConcurrentKeys(msgspec.Struct, frozen=True):
                 return offer, keys, generator
             generator = None
         raise HarnessError(
-            f"concurrent_keys: the generators of {_KEY_LIMIT} consecutive keys produced no "
-            "operations"
+            f"concurrent_keys cannot continue, because the generators for {_KEY_LIMIT} keys "
+            "in a row produced no operations"
         )
 
     def _groups(self, ctx: Context) -> Layout:
@@ -152,9 +152,10 @@ def concurrent_keys(
 ) -> Generator:
     """Divide the threads into groups that work on different keys concurrently.
 
-    Each group runs the generator ``make(key)``, with ``op.key`` set on its operations, and moves to
-    the next key when that generator is exhausted. The number of threads must be a multiple of
-    ``threads_per_key``. Wrap the result in ``clients`` so that the nemesis is not counted.
+    Each group of threads takes a key and runs the generator ``make(key)``. The ``key`` field of its
+    operations is set to that key. When the generator is exhausted, the group takes the next key.
+    The number of threads must be a multiple of ``threads_per_key``. Wrap the result in ``clients``
+    so that the nemesis thread, which injects faults, is not counted as one of the threads.
 
     >>> from splitbrain.harness.generator import clients, invocations, limit
     >>> gen = concurrent_keys(2, ["x", "y", "z"], lambda key: limit(3, lambda: {"f": "r"}))

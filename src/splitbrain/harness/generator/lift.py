@@ -134,8 +134,8 @@ class Calls(msgspec.Struct, frozen=True):
                     return Emit(offer.op, self)
                 return Emit(offer.op, Concat(offer.next, Lazy(iter((self,)))))
         raise HarnessError(
-            f"{describe_origin(self.function)} returned {_EMPTY_LIMIT} empty generators in a "
-            "row. Return None to stop"
+            f"the generator function {describe_origin(self.function)} returned {_EMPTY_LIMIT} "
+            "empty generators in a row. Make it return None when it has no more operations"
         )
 
     def _lift(self, value: Any) -> Generator:
@@ -205,8 +205,8 @@ class Concat(msgspec.Struct, frozen=True):
                 return None
             first, rest = lift(head_and_tail[0]), head_and_tail[1]
         raise HarnessError(
-            f"a sequence contains {_EMPTY_LIMIT} empty generators in a row. End the sequence "
-            "when it has no more operations"
+            f"a list or iterator that is used as a generator yielded {_EMPTY_LIMIT} empty "
+            "generators in a row. Make it end when it has no more operations"
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
@@ -216,10 +216,10 @@ class Concat(msgspec.Struct, frozen=True):
 
 
 class Promise:
-    """A placeholder that is pending until ``keep(generator)`` supplies the generator to run.
+    """A placeholder that yields nothing until you supply a generator with ``keep(generator)``.
 
-    Use it when operations depend on something that another part of the test discovers, such as
-    final reads of the keys that were written.
+    Use a ``Promise`` when operations depend on information that becomes available only during the
+    test. For example, the final reads may depend on which keys were written.
 
     >>> from splitbrain.harness.generator import any_of, invocations, map
     >>> reads = Promise()
@@ -242,8 +242,8 @@ class Promise:
         """
         if self._generator is not None:
             raise HarnessError(
-                "Promise.keep() can be called only once. Create a new Promise for another "
-                "generator"
+                "keep() was called twice on the same Promise, but it can be called only "
+                "once. Create a new Promise for each generator"
             )
         self._generator = lift(generator)
 
@@ -276,7 +276,7 @@ class Lazily:
 
 
 def lazily(function: Callable[[], Any]) -> Generator:
-    """Call ``function()`` once, when the first operation is needed, and run its result.
+    """Create a generator by calling ``function()`` once, when its first operation is needed.
 
     >>> from splitbrain.harness.generator import invocations, map, phases
     >>> written = []
@@ -318,7 +318,10 @@ class Checked(msgspec.Struct, frozen=True):
         ):
             return Emit(offer.op, _with_check(offer.next))
         check_offer(offer, self.generator, ctx)
-        raise AssertionError(f"check_offer accepted the invalid offer {offer!r}")
+        raise AssertionError(
+            f"internal error: a generator returned the invalid result {offer!r}, and "
+            "validation did not reject it"
+        )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         next_generator = self.generator.update(test, ctx, event)
@@ -331,8 +334,8 @@ def elements_of(elements: Iterable[Any]) -> Lazy:
     """Return an immutable sequence. A list is copied, and other iterables are read on demand."""
     if isinstance(elements, Set):
         raise HarnessError(
-            f"the set {elements!r} has no fixed order, so the run would not be reproducible. "
-            "Use sorted(...) instead"
+            f"cannot use the set {elements!r} as a generator: a set has no fixed order, so "
+            "the run would not be reproducible. Convert it to a list with sorted()"
         )
     if isinstance(elements, MutableSequence):
         elements = tuple(elements)
@@ -391,7 +394,9 @@ def _from_callable(function: Callable[..., Any]) -> Calls:
 def lift(source: Any) -> Generator:
     """Convert None, a mapping, a callable or an iterable to a generator.
 
-    An existing generator keeps its behavior. All combinators apply ``lift`` to their arguments.
+    If ``source`` is already a generator, the result behaves in the same way. You rarely need to
+    call ``lift``, because every function that takes a generator, such as ``limit``, calls it for
+    you.
 
     >>> from splitbrain.harness.generator import invocations
     >>> ops = invocations([{"f": "write", "value": 1}, None, {"f": "read"}])

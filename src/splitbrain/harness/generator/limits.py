@@ -128,9 +128,9 @@ class TimeLimit(Wrapper, frozen=True):
 
 
 def time_limit(seconds: float, generator: Any) -> Generator:
-    """Stop yielding operations ``seconds`` after the first one.
+    """Stop yielding operations once ``seconds`` have passed since the first operation.
 
-    Operations that are still in flight at that time are not interrupted.
+    Operations that are still running when the time limit is reached are not interrupted.
 
     >>> from splitbrain.harness.generator import delay, invocations, repeat
     >>> ops = invocations(time_limit(3, delay(1, repeat({"f": "read"}))))
@@ -154,11 +154,12 @@ class ProcessLimit(Wrapper, frozen=True):
 
 
 def process_limit(count: int, generator: Any) -> Generator:
-    """Stop before the operations would use more than ``count`` distinct processes.
+    """Stop the generator before it uses more than ``count`` distinct processes (logical clients).
 
-    Each operation with an unknown outcome retires its process and stays concurrent with all later
-    operations. A checker's work grows exponentially with the number of such operations, and this
-    limit bounds that number.
+    When the outcome of an operation is unknown, its process (logical client) is replaced with a new
+    one. The operation could still take effect at any later time, so a checker's work grows
+    exponentially with the number of such operations. Limiting the number of processes also limits
+    the number of these operations, which keeps the check fast.
 
     >>> from splitbrain.harness.generator import clients, invocations, perfect_info, repeat
     >>> gen = clients(process_limit(5, repeat({"f": "read"})))
@@ -210,7 +211,8 @@ def _busy(ctx: Context, process: int) -> bool:
 def concurrency_limit(count: int, generator: Any) -> Generator:
     """Keep at most ``count`` of the generator's operations in flight at the same time.
 
-    Use it for operations that are expensive or must not overlap, such as scans or schema changes.
+    Use ``concurrency_limit`` for operations that are expensive or must not overlap, such as scans
+    or schema changes.
 
     >>> from splitbrain.harness.generator import clients, repeat, simulate
     >>> gen = clients(concurrency_limit(2, repeat({"f": "scan"}, times=4)))

@@ -51,7 +51,8 @@ def stagger(seconds: float, generator: Any) -> Generator:
 
     Each interval is uniform between 0 and 2 x ``seconds``. The rate applies to all threads
     together, so ``stagger(1 / 100, g)`` yields about 100 operations per second at any concurrency.
-    The generator does not catch up after a period in which all threads were busy.
+    If operations are delayed because all threads are busy, the generator does not speed up
+    afterward to make up for them.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(stagger(0.1, repeat({"f": "read"})), max_ops=1000)
@@ -79,7 +80,8 @@ class Delay(Wrapper, frozen=True):
 def delay(seconds: float, generator: Any) -> Generator:
     """Schedule operations at fixed intervals of ``seconds``.
 
-    If one operation is late, the following ones keep their original times.
+    If one operation starts late, the following operations are not postponed. They remain due at
+    their originally scheduled times.
 
     >>> from splitbrain.harness.generator import invocations
     >>> [op.time_ns / 10**9 for op in invocations(delay(0.5, [{"f": "read"}] * 4))]
@@ -154,7 +156,10 @@ class CycleTimes(msgspec.Struct, frozen=True):
             end_ns += span_ns
             if passed_ns < end_ns:
                 return window, end_ns
-        raise AssertionError("the windows must cover the whole period")
+        raise AssertionError(
+            "internal error: cycle_times could not determine which generator should run at "
+            "the current time"
+        )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         next_generators = tuple(
@@ -167,8 +172,8 @@ def cycle_times(*turns: Any) -> Generator:
     """Rotate among generators, running each for a fixed number of seconds.
 
     ``cycle_times(5, a, 10, b)`` runs ``a`` for 5 seconds and ``b`` for 10 seconds, and then resumes
-    ``a`` where it left off. The window of an exhausted generator (or None) is idle. The rotation
-    ends when all generators are exhausted.
+    ``a`` where it left off. If a generator is exhausted or is None, no operations are produced
+    during its turn. The rotation ends when all generators are exhausted.
 
     >>> from splitbrain.harness.generator import invocations
     >>> gen = cycle_times(2, {"f": "a"}, 3, None, 5, [{"f": "b"}] * 2)
@@ -178,8 +183,9 @@ def cycle_times(*turns: Any) -> Generator:
     spans = tuple(round(seconds * _SECOND) for seconds in turns[0::2])
     if not turns or len(turns) % 2 or min(spans) <= 0:
         raise HarnessError(
-            "cycle_times takes pairs of a positive duration and a generator, but got "
-            f"{len(turns)} arguments with the durations {turns[0::2]!r}"
+            "invalid arguments for cycle_times: expected alternating positive durations and "
+            f"generators, as in cycle_times(5, a, 10, b), but got {len(turns)} arguments with "
+            f"the durations {turns[0::2]!r}"
         )
     return CycleTimes(spans, tuple(lift(generator) for generator in turns[1::2]))
 
@@ -232,9 +238,10 @@ class Cache(msgspec.Struct, frozen=True):
 def cache(seconds: float, generator: Any) -> Generator:
     """Cache the generator's next operation for up to ``seconds``.
 
-    Normally, an operation that is due in the future is recomputed after every event in the test.
-    Use ``cache`` if that is expensive, for example because it draws from many keys. Events do not
-    change an operation while it is cached.
+    While a generator's next operation is not yet due, splitbrain normally calls the generator again
+    after every event in the test, in case the event changes that operation. Use ``cache`` if these
+    calls are expensive, for example because the generator chooses among many keys. While an
+    operation is cached, events do not change it.
 
     >>> from splitbrain.harness.generator import any_of, delay, invocations, repeat
     >>> calls = []

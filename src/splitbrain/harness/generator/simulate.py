@@ -27,7 +27,7 @@ _IDLE_POLLS_MAX = 100_000
 
 
 def instant(op: Op, random: Stream) -> tuple[int, Op]:
-    """A completion function for ``simulate`` in which every operation succeeds instantly.
+    """Pass this as ``completion`` to ``simulate`` to make every operation succeed instantly.
 
     >>> [op.time_ns for op in simulate([{"f": "a"}, {"f": "b"}], completion=instant)]
     [0, 0, 0, 0]
@@ -36,7 +36,7 @@ def instant(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def perfect(op: Op, random: Stream) -> tuple[int, Op]:
-    """A completion function for ``simulate`` in which every operation succeeds after 10 ns.
+    """Pass this as ``completion`` to ``simulate`` to make every operation succeed after 10 ns.
 
     >>> [(op.time_ns, op.type) for op in simulate({"f": "a"}, completion=perfect)]
     [(0, 'invoke'), (10, 'ok')]
@@ -45,7 +45,7 @@ def perfect(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def perfect_info(op: Op, random: Stream) -> tuple[int, Op]:
-    """A completion function for ``simulate`` in which every outcome is unknown after 10 ns.
+    """Make each operation in ``simulate`` end after 10 ns with an unknown outcome (``info``).
 
     >>> [(op.time_ns, op.type) for op in simulate({"f": "a"}, completion=perfect_info, seed=3)]
     [(0, 'invoke'), (10, 'info')]
@@ -54,7 +54,7 @@ def perfect_info(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def imperfect(op: Op, random: Stream) -> tuple[int, Op]:
-    """A completion function for ``simulate`` that picks ok, fail or info at random after 10 ns.
+    """Make each operation in ``simulate`` end after 10 ns, randomly as ok, fail or info.
 
     >>> history = simulate([{"f": "a"} for _ in range(99)], completion=imperfect)
     >>> sorted({op.type for op in history})

@@ -56,7 +56,7 @@ class OnThreads(msgspec.Struct, frozen=True):
 
 
 def on_threads(threads: Predicate | Collection[int], generator: Any) -> Generator:
-    """Restrict a generator to a set of threads, or to the threads that satisfy a predicate.
+    """Run a generator only on the threads that are in a given set or satisfy a given predicate.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(on_threads({1, 2}, repeat({"f": "r"}, times=9)), concurrency=4)
@@ -74,7 +74,8 @@ def on_threads(threads: Predicate | Collection[int], generator: Any) -> Generato
 def clients(generator: Any, nemesis_generator: Any = None) -> Generator:
     """Restrict a generator to the client threads.
 
-    If ``nemesis_generator`` is given, it runs concurrently on the nemesis thread.
+    If ``nemesis_generator`` is given, it runs at the same time on the nemesis thread, which is the
+    thread that injects faults.
 
     >>> from splitbrain.harness.generator import invocations, limit
     >>> ops = invocations(clients([{"f": "r"}] * 3, {"f": "start-kill"}), concurrency=2)
@@ -88,7 +89,7 @@ def clients(generator: Any, nemesis_generator: Any = None) -> Generator:
 
 
 def nemesis(generator: Any, client_generator: Any = None) -> Generator:
-    """Restrict a generator to the nemesis thread.
+    """Restrict a generator to the nemesis thread, which is the thread that injects faults.
 
     If ``client_generator`` is given, it runs concurrently on the client threads.
 
@@ -213,11 +214,11 @@ class EachProcess(msgspec.Struct, frozen=True):
 
 
 def each_process(generator: Any) -> Generator:
-    """Run an independent copy of the generator on each process.
+    """Run an independent copy of the generator for each process (each logical client).
 
-    A thread switches to a new process after an operation whose outcome is unknown, and the new
-    process starts the generator from the beginning. Use this for steps that every new client must
-    repeat, such as logging in.
+    After an operation whose outcome is unknown, the thread that ran it continues as a new logical
+    client, called a process. The new process runs the generator from the beginning. Use
+    ``each_process`` for steps that every new client must repeat, such as logging in.
 
     >>> from splitbrain.harness.generator import clients, invocations, limit, perfect_info
     >>> gen = clients(limit(6, each_process([{"f": "login"}, {"f": "read"}])))
@@ -291,8 +292,9 @@ def reserve(*shares: Any) -> Generator:
     """
     if len(shares) % 2 == 0:
         raise HarnessError(
-            "reserve takes pairs of a thread count and a generator, followed by one "
-            f"generator for the remaining threads, but got {len(shares)} arguments"
+            f"reserve was called with {len(shares)} arguments, but needs an odd number: pairs "
+            "of a thread count and a generator, and then one generator for the remaining "
+            "threads, as in reserve(2, a, rest)"
         )
     sizes = shares[0:-1:2]
     for size in sizes:

@@ -112,10 +112,11 @@ class OnUpdate(msgspec.Struct, frozen=True):
 
 
 def on_update(handler: Handler, generator: Any) -> Generator:
-    """Call ``handler(this, test, ctx, event)`` on each event, and continue with its result.
+    """On each event, replace the generator with the result of ``handler(this, test, ctx, event)``.
 
-    ``this`` is the current generator, already updated with the event and still attached to the
-    handler. Return it to continue unchanged, or return another generator to replace it.
+    The handler's argument ``this`` is the current generator, which has already received the event.
+    If the handler returns ``this``, the generator continues unchanged, and the handler is called
+    again for the next event. If it returns another generator, that generator runs instead.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> stop = lambda this, test, ctx, event: None if event.type == "ok" else this
@@ -162,7 +163,8 @@ def trace(
 ) -> Generator:
     """Log every call to the generator and its result, for debugging.
 
-    Messages go to ``sink``, or by default to the ``splitbrain.generator`` logger.
+    Each log message is passed to the function ``sink``. If no ``sink`` is given, messages go to the
+    ``splitbrain.generator`` logger.
 
     >>> from splitbrain.harness.generator import invocations, on_threads
     >>> gen = on_threads({0}, trace("x", {"f": "read"}, sink=print))

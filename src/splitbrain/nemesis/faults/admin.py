@@ -12,16 +12,17 @@ _POLLS = 10
 
 
 class AdminAction(FaultInjector):
-    """Runs an admin action of the system on each target.
+    """Runs one of the system's administrative actions, such as a leader transfer, on each target.
 
-    The ``action`` parameter names the action, and the other parameters are its arguments. A leader
-    transfer is proven by observing the new leader. Other actions only record the system's response.
-    There is nothing to heal.
+    In a fault schedule, the ``action`` parameter names the action to run, and the other parameters
+    are passed to the action as arguments. After a leader transfer, splitbrain checks that the
+    requested node became the leader. For other actions, it only records the system's response.
+    Actions are not undone afterward.
     """
 
     name = "admin"
     description = (
-        "Runs an admin action of the system, such as a leader transfer (schedules only)."
+        "Runs an administrative action, such as a leader transfer (only in a fault schedule)."
     )
     legend = "admin action"
     one_shot = True

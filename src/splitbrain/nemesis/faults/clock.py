@@ -33,8 +33,9 @@ _TOLERANCE_MS = 5.0
 class DriftOptions(Options, owner="nemesis"):
     drift: float | None = option(
         None,
-        "Maximum clock drift under the clock fault, as a fraction of the true speed. The "
-        "default is the drift that the system tolerates.",
+        "Maximum amount by which the clock fault makes a clock run fast or slow, as a "
+        "fraction of its normal speed (0.1 means 10%). The default is the largest drift that "
+        "the system claims to tolerate.",
         between=(0.001, 0.9),
     )
 
@@ -146,7 +147,9 @@ class _ClockFault(FaultInjector):
             return self.proof(name, None, "the node's clock could not be read")
         offset_ms = (observation.wall_ns - observation.base_wall_ns) / 1e6
         is_correct = abs(offset_ms) <= _TOLERANCE_MS + error_ns / 1e6
-        return self.proof(name, is_correct, f"the wall clock is off by {offset_ms:.1f} ms")
+        return self.proof(
+            name, is_correct, f"the node's wall clock is off by {offset_ms:.1f} ms"
+        )
 
     async def _correct_clocks(self, names: tuple[str, ...]) -> None:
         await gather_in_order([self._correct_clock(name) for name in names])
@@ -166,11 +169,12 @@ class _ClockFault(FaultInjector):
 
 
 class ClockJump(_ClockFault):
-    """Moves the wall clock of each target forward or backward by ``delta_ms``.
+    """Moves the wall clock of each target node forward or backward by ``delta_ms`` milliseconds.
 
-    The proof is the change in the offset between the node's wall clock and its monotonic clock. A
-    jump has no stop, so the offset remains until the node's clocks are reset, at the latest in the
-    heal phase.
+    To confirm that the fault took effect, splitbrain checks that the node's wall clock has moved
+    relative to its monotonic clock. A jump is not undone after a set time. The wall clock stays
+    wrong until the node's clocks are reset, which happens at the latest when all faults are healed
+    near the end of the test.
     """
 
     name = "clock-jump"
@@ -196,13 +200,14 @@ class ClockJump(_ClockFault):
         moved_ms = new_offset_ms - old_offset_ms
         tolerance_ms = min(max(_TOLERANCE_MS, abs(delta_ms) * 0.2), abs(delta_ms) * 0.5)
         effective = abs(moved_ms - delta_ms) <= tolerance_ms
-        return self.proof(name, effective, f"the wall clock moved by {moved_ms:.1f} ms")
+        return self.proof(name, effective, f"the node's wall clock moved by {moved_ms:.1f} ms")
 
 
 class ClockStrobe(_ClockFault):
-    """Shifts the wall clock of each target by ``delta_ms`` and back, every ``period_ms``.
+    """Shifts each target node's wall clock by ``delta_ms`` and back again, every ``period_ms``.
 
-    The proof is that repeated readings of the clock show both offsets. Healing resets the clocks.
+    To confirm that the fault took effect, splitbrain reads the node's clock repeatedly, and checks
+    that it sees both shifted and unshifted times. When the fault ends, the node's clocks are reset.
     """
 
     name = "clock-strobe"
@@ -248,10 +253,11 @@ class ClockStrobe(_ClockFault):
 
 
 class ClockDrift(_ClockFault):
-    """Runs the wall and monotonic clocks of each target at (1 + ``rate``) times the true speed.
+    """Makes the clocks of each target node run at (1 + ``rate``) times their normal speed.
 
-    The proof is the speed of the node's monotonic clock, measured against the harness's clock.
-    Healing resets the clocks.
+    The fault affects both the wall clock and the monotonic clock. To confirm that the fault took
+    effect, splitbrain compares the speed of the node's monotonic clock with a clock that the fault
+    does not affect. When the fault ends, the node's clocks are reset.
     """
 
     name = "clock-drift"
@@ -284,7 +290,11 @@ class ClockDrift(_ClockFault):
             if first.monotonic_ns is None or last.monotonic_ns is None:
                 return self.proof(name, None, "the node's clock could not be read")
             if first.started != last.started:
-                return self.proof(name, None, "the node restarted during the measurement")
+                return self.proof(
+                    name,
+                    None,
+                    "the node restarted while the speed of its clock was being measured",
+                )
             true_ns = max(1, last.base_ns - first.base_ns)
             speed = (last.monotonic_ns - first.monotonic_ns) / true_ns - 1
             uncertainty = (first_error_ns + last_error_ns) / true_ns
@@ -299,7 +309,8 @@ class ClockDrift(_ClockFault):
 class Clock(FaultInjector):
     """Injects ``clock-jump``, ``clock-strobe`` or ``clock-drift``, chosen at random each time.
 
-    Each is proven by reading the node's clocks, and healed by resetting them.
+    To confirm that the fault took effect, splitbrain reads the clocks of the affected nodes. The
+    clocks are reset when the fault ends or, after a jump, at the latest near the end of the test.
     """
 
     name = "clock"

@@ -29,10 +29,11 @@ class _StartState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CpuLimit(FaultInjector):
-    """Limits each target to the number of CPU cores in the parameter ``cores``.
+    """Limits the CPU use of each target node to the number of cores given by ``cores``.
 
-    The proof is the time for which the kernel throttled the node while the fault was active. No
-    proof is required for a node that used less than its quota. Healing removes the limit.
+    To confirm that the fault took effect, splitbrain checks how long the kernel throttled the node.
+    A node that used less CPU than the limit is not expected to be throttled. When the fault ends,
+    the limit is removed.
     """
 
     name = "cpu"
@@ -91,7 +92,12 @@ class CpuLimit(FaultInjector):
                 observed="the node's process exited or restarted",
             )
         if before.throttled_ns is None or after.throttled_ns is None:
-            return self.proof(name, None, "the kernel does not report throttling")
+            return self.proof(
+                name,
+                None,
+                "the fault cannot be confirmed, because the kernel does not report CPU "
+                "throttling statistics",
+            )
         throttled_ns = after.throttled_ns - before.throttled_ns
         observed_text = f"throttled for {throttled_ns / 1e9:.2f} s"
         if throttled_ns >= _PROOF_MIN_NS:

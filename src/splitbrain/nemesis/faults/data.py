@@ -252,11 +252,15 @@ class _DataFault(FaultInjector):
 
 
 class BitFlip(_DataFault):
-    """Kills each target, flips one bit in one of its data files, and restarts it.
+    """Kills each target node, flips one bit in one of its data files, and restarts the node.
 
-    The proof is that the file differs when it is read back. If the system's fault model includes
-    this fault, the node is also partitioned from the others. Healing restores the original data and
-    restarts the node, unless an unpartitioned node has overwritten the corrupted page.
+    To confirm that the fault took effect, splitbrain reads the file back and checks that it has
+    changed. If the system claims to tolerate this fault, the node is also partitioned from the
+    other nodes while its data is corrupted.
+
+    When the fault ends, splitbrain restores the original data and restarts the node. It skips this
+    repair if the node was not partitioned and has already overwritten the corrupted part of the
+    file.
     """
 
     name = "bit-flip"
@@ -272,11 +276,14 @@ class BitFlip(_DataFault):
 
 
 class Truncate(_DataFault):
-    """Kills each target, truncates one of its data files, and restarts it.
+    """Kills each target node, truncates one of its data files, and restarts the node.
 
-    The proof is that the file is shorter when it is read back. If the system's fault model includes
-    this fault, the node is also partitioned from the others. Healing restores the original data and
-    restarts the node, unless an unpartitioned node has since written to the file.
+    To confirm that the fault took effect, splitbrain reads the file back and checks that it is
+    shorter than before. If the system claims to tolerate this fault, the node is also partitioned
+    from the other nodes while its data is corrupted.
+
+    When the fault ends, splitbrain restores the original file and restarts the node. It skips this
+    repair if the node was not partitioned and has written to the file since it was truncated.
     """
 
     name = "truncate"

@@ -115,10 +115,10 @@ class _DiskFault(FaultInjector):
 
 
 class SlowDisk(_DiskFault):
-    """Adds ``extra_ms`` to every fsync on the targets.
+    """Makes every fsync on the target nodes take ``extra_ms`` milliseconds longer.
 
-    The proof is the mean fsync duration during the fault, compared with the mean before it. Healing
-    removes the delay.
+    To confirm that the fault took effect, splitbrain compares the mean duration of an fsync before
+    and during the fault. When the fault ends, the delay is removed.
     """
 
     name = "disk-slow"
@@ -188,11 +188,11 @@ class SlowDisk(_DiskFault):
 
 
 class DiskError(_DiskFault):
-    """Makes every write and fsync on the targets fail with EIO.
+    """Makes every disk write and fsync on the target nodes fail with an I/O error (EIO).
 
-    The proof is a failed write in the node's log or in the disk's statistics. A node may exit in
-    response, which does not count as a crash. Healing repairs the disk and restarts the nodes that
-    exited.
+    To confirm that the fault took effect, splitbrain looks for a failed write in the node's log or
+    in the disk's statistics. A node that exits because of the failed writes is not reported as a
+    crash. When the fault ends, writes succeed again, and any nodes that exited are restarted.
     """
 
     name = "disk-error"
@@ -298,11 +298,12 @@ class DiskError(_DiskFault):
 
 
 class FullDisk(DiskError):
-    """Makes writes and fsyncs on the targets fail with ENOSPC.
+    """Makes writes and fsyncs on the target nodes fail as if the disk were full (ENOSPC).
 
-    The proof is a failed write in the node's log or in the disk's statistics. No proof is required
-    for a node that needed no more space. A node may exit in response, which does not count as a
-    crash. Healing repairs the disk and restarts the nodes that exited.
+    To confirm that the fault took effect, splitbrain looks for a failed write in the node's log or
+    in the disk's statistics. No failed write is expected on a node that did not need more disk
+    space. A node that exits because of the failed writes is not reported as a crash. When the fault
+    ends, writes succeed again, and any nodes that exited are restarted.
     """
 
     name = "disk-full"

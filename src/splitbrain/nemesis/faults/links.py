@@ -418,10 +418,13 @@ def _hit_counts(
 
 
 class Delay(_LinkFault):
-    """Adds ``delay_ms``, plus up to ``jitter_ms``, to each message on the targets' links.
+    """Delays messages between the targets and other nodes by ``delay_ms`` plus up to ``jitter_ms``.
 
-    The proof is the round-trip time of an echo before and during the fault, or the mean message
-    latency if there is no time for echoes. Healing restores the links.
+    To confirm that the fault took effect, splitbrain compares the round-trip time of a test message
+    before and during the fault. No test messages are sent if the fault must start instantly, for
+    example because a schedule lists the exact links to delay. A simulation then measures the mean
+    latency of the system's own messages instead. When the fault ends, messages are delivered
+    normally again.
     """
 
     name = "delay"
@@ -431,10 +434,10 @@ class Delay(_LinkFault):
 
 
 class Loss(_LinkFault):
-    """Drops each message on the targets' links with the probability ``loss``.
+    """Drops each message between a target and another node with probability ``loss``.
 
-    The proof is the number of lost messages, taken from counters at both ends of each link. Healing
-    restores the links.
+    To confirm that the fault took effect, splitbrain compares the numbers of messages sent and
+    received on each link. When the fault ends, messages are delivered normally again.
     """
 
     name = "loss"
@@ -446,10 +449,10 @@ class Loss(_LinkFault):
 
 
 class Duplication(_LinkFault):
-    """Delivers each message on the targets' links twice with the probability ``duplicate``.
+    """Duplicates each message between a target and another node with probability ``duplicate``.
 
-    The proof is the number of duplicated messages, taken from counters at both ends of each link.
-    Healing restores the links.
+    To confirm that the fault took effect, splitbrain counts the messages that were delivered twice.
+    When the fault ends, messages are delivered normally again.
     """
 
     name = "duplication"
@@ -459,10 +462,11 @@ class Duplication(_LinkFault):
 
 
 class Reordering(_LinkFault):
-    """Holds back each message on the targets' links with the probability ``reorder``.
+    """Holds back some messages between the targets and other nodes, so that later ones pass them.
 
-    The proof is the number of overtaken messages, taken from counters at both ends of each link.
-    Healing restores the links.
+    Each message is held back with probability ``reorder``. To confirm that the fault took effect,
+    splitbrain counts the messages that arrived out of order. When the fault ends, messages are
+    delivered normally again.
     """
 
     name = "reordering"
@@ -472,10 +476,11 @@ class Reordering(_LinkFault):
 
 
 class Corruption(_LinkFault):
-    """Corrupts each message on the targets' links with the probability ``corrupt``.
+    """Corrupts each message between a target and another node with probability ``corrupt``.
 
-    The proof is the number of messages that receivers rejected because of their checksums. Healing
-    restores the links.
+    To confirm that the fault took effect, splitbrain counts the messages that their receivers
+    rejected because of a wrong checksum. When the fault ends, messages are delivered normally
+    again.
     """
 
     name = "corruption"
@@ -491,10 +496,10 @@ class Corruption(_LinkFault):
 
 
 class LowBandwidth(_LinkFault):
-    """Limits each of the targets' links to ``rate_kbps`` kilobits per second.
+    """Limits each link between a target and another node to ``rate_kbps`` kilobits per second.
 
-    The proof is the time that a burst of bytes takes before and during the fault. Healing restores
-    the links.
+    To confirm that the fault took effect, splitbrain compares how long it takes to send a block of
+    test data before and during the fault. When the fault ends, the limit is removed.
     """
 
     name = "rate"
@@ -508,11 +513,12 @@ class LowBandwidth(_LinkFault):
 
 
 class StaleMessages(_LinkFault):
-    """Delays single messages, or copies of them, by up to ``stale_ms`` while later ones pass.
+    """Delivers some messages, or copies of them, up to ``stale_ms`` milliseconds late.
 
-    Each message on the targets' links is affected with the probability ``stale``. The proof is the
-    number of overtaken or duplicated messages, taken from counters at both ends of each link.
-    Healing restores the links.
+    Each message between a target and another node is affected with probability ``stale``. Later
+    messages are not held up, so they can arrive first. To confirm that the fault took effect,
+    splitbrain counts the messages that arrived out of order or twice. When the fault ends, messages
+    are delivered normally again.
     """
 
     name = "stale-messages"
@@ -539,8 +545,9 @@ class StaleMessages(_LinkFault):
 class Network(FaultInjector):
     """Injects ``delay``, ``loss``, ``duplication`` or ``reordering``, chosen at random each time.
 
-    A delay is proven by round-trip times, and the others by message counters. Healing restores the
-    links.
+    splitbrain confirms a delay by measuring round-trip times. It confirms the other three faults by
+    counting the messages that were lost, duplicated or reordered. When the fault ends, messages are
+    delivered normally again.
     """
 
     name = "network"
@@ -550,10 +557,11 @@ class Network(FaultInjector):
 
 
 class OneWayDelay(FaultInjector):
-    """Injects ``delay`` on only the incoming or only the outgoing links of one node.
+    """Delays either the incoming or the outgoing messages of one node, but not both.
 
-    The proof is the mean message latency, on substrates whose counters can be read instantly.
-    Healing restores the links.
+    In a simulation, splitbrain confirms that the fault took effect by measuring the mean message
+    latency. On a real cluster, the fault is injected but its effect cannot be confirmed. When the
+    fault ends, messages are delivered normally again.
     """
 
     name = "one-way-delay"
@@ -685,10 +693,11 @@ class _ClientLinkFault(_LinkFault):
 
 
 class ClientDelay(_ClientLinkFault):
-    """Delays the messages between clients and the targets by ``delay_ms`` plus jitter.
+    """Delays messages between clients and the target nodes by ``delay_ms``, plus random jitter.
 
-    The proof is the mean message latency in simulation, and the time to open a connection on real
-    substrates. Healing restores the links.
+    To confirm that the fault took effect, splitbrain measures the mean message latency in a
+    simulation, or the time to open a connection on a real cluster. When the fault ends, messages
+    are delivered normally again.
     """
 
     name = "client-delay"
@@ -698,10 +707,10 @@ class ClientDelay(_ClientLinkFault):
 
 
 class ClientLoss(_ClientLinkFault):
-    """Drops messages between clients and the targets with the probability ``loss``.
+    """Drops each message between a client and a target node with probability ``loss``.
 
-    The proof is the number of lost messages, taken from counters at both ends of each link. Healing
-    restores the links.
+    To confirm that the fault took effect, splitbrain compares the numbers of messages sent and
+    received on each link. When the fault ends, messages are delivered normally again.
     """
 
     name = "client-loss"
@@ -713,10 +722,10 @@ class ClientLoss(_ClientLinkFault):
 
 
 class ClientDuplication(_ClientLinkFault):
-    """Duplicates messages between clients and the targets with the probability ``duplicate``.
+    """Duplicates each message between a client and a target node with probability ``duplicate``.
 
-    The proof is the number of duplicated messages, taken from counters at both ends of each link.
-    Healing restores the links.
+    To confirm that the fault took effect, splitbrain counts the messages that were delivered twice.
+    When the fault ends, messages are delivered normally again.
     """
 
     name = "client-duplication"
@@ -728,8 +737,10 @@ class ClientDuplication(_ClientLinkFault):
 class ClientNetwork(FaultInjector):
     """Injects ``client-delay``, ``client-loss`` or ``client-duplication``, chosen at random.
 
-    In simulation, the proof comes from message counters. Real substrates support only the delay,
-    which is proven by the time to open a connection. Healing restores the links.
+    In a simulation, all three faults are available, and splitbrain confirms their effect from
+    statistics about the messages on each link. On a real cluster, only ``client-delay`` is
+    available, and splitbrain confirms it by measuring the time to open a connection. When the fault
+    ends, messages are delivered normally again.
     """
 
     name = "client-net"

@@ -18,10 +18,11 @@ _NAMES_MAX = 3
 
 
 class Kill(FaultInjector):
-    """Kills every process of the target nodes with SIGKILL. All written data is preserved.
+    """Kills every process of the target nodes with SIGKILL. Data written to files is not lost.
 
-    The proof is that the processes are gone. Healing restarts the nodes, unless another fault is
-    still keeping them down.
+    To confirm that the fault took effect, splitbrain checks that the nodes' processes no longer
+    exist. When the fault ends, the nodes are restarted, unless another active fault is keeping them
+    down.
     """
 
     name = "kill"
@@ -100,9 +101,10 @@ class Kill(FaultInjector):
 class PowerLoss(Kill):
     """Kills the target nodes and discards the data that they have not synced to disk.
 
-    The proof is that the processes are gone. It also lists the lost data, if the disk tracks that.
-    A program that had synced everything correctly loses nothing, but one that never wrote to the
-    disk proves nothing. Healing restarts the nodes.
+    To confirm that the fault took effect, splitbrain checks that the nodes' processes no longer
+    exist. It also records which data was lost, if the disk tracks that. The fault counts as
+    confirmed even on a node that lost nothing because it had synced all of its data, but not on a
+    node that had never written to its disk. When the fault ends, the nodes are restarted.
     """
 
     name = "power"
@@ -120,8 +122,9 @@ class PowerLoss(Kill):
 class OutOfMemory(Kill):
     """Lowers the memory limit of the target nodes until the kernel kills them.
 
-    The proof is that the processes are gone and that the kernel reports an out-of-memory kill.
-    Healing restarts the nodes with their original limit.
+    To confirm that the fault took effect, splitbrain checks that the nodes' processes no longer
+    exist, and that the kernel reports an out-of-memory kill. When the fault ends, the nodes are
+    restarted with their original memory limit.
     """
 
     name = "oom"
@@ -142,7 +145,8 @@ class OutOfMemory(Kill):
 class Pause(Kill):
     """Suspends every process of the target nodes with SIGSTOP.
 
-    The proof is that all processes are in the stopped state. Healing resumes them.
+    To confirm that the fault took effect, splitbrain checks that all of the nodes' processes are in
+    the stopped state. When the fault ends, the processes are resumed.
     """
 
     name = "pause"

@@ -140,8 +140,9 @@ FOUR_NODE_SHAPES = frozenset({"bridge", "majorities-ring"})
 class PartitionOptions(Options, owner="nemesis"):
     shapes: tuple[str, ...] | None = option(
         None,
-        "Comma-separated shapes that random partitions use in rotation: "
-        f"{', '.join(sorted(SHAPES))}, or a shape that the system defines.",
+        "Comma-separated list of the partition shapes (ways of splitting the network) that "
+        f"random partitions cycle through: {', '.join(sorted(SHAPES))}, or a shape that the "
+        "system defines.",
     )
 
 
@@ -196,8 +197,8 @@ def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | N
             links = _links_of_parameter(key, parameters[key])
         except (AttributeError, TypeError, ValueError) as error:
             raise HarnessError(
-                f"partition: invalid value {parameters[key]!r} for {key}: expected "
-                f"{_SYNTAX[key]}"
+                f"invalid value {parameters[key]!r} for the {key} parameter of the partition "
+                f"fault: expected {_SYNTAX[key]}"
             ) from error
         for source, target in links:
             for end in (source, target):
@@ -205,7 +206,10 @@ def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | N
                     unknown_name = UnknownName(f"node in {key}", str(end), (*nodes, CLIENT))
                     raise HarnessError(f"partition: {unknown_name}")
             if source == target:
-                raise HarnessError(f"partition: {key} cuts the link from {source} to itself")
+                raise HarnessError(
+                    f"the {key} parameter of the partition fault contains a link from "
+                    f"{source} to itself. A link must connect two different nodes"
+                )
         pairs.update(dict.fromkeys(links))
     return tuple(pairs) if given_keys else None
 
@@ -219,17 +223,24 @@ def _links_of_parameter(key: str, value: Any) -> list[tuple[str, str]]:
         return [(i, j) for i, j in value]
     for senders in value.values():
         if isinstance(senders, str):
-            raise TypeError("expected a list of names, not a single name")
+            raise TypeError("expected a list of node names, but got a single string")
     return [(i, j) for j, senders in value.items() for i in senders]
 
 
 class Partition(FaultInjector):
-    """Partitions the network according to a shape, a list of links, or a group of targets.
+    """Cuts network links between nodes, so that some nodes cannot reach others.
 
-    Each cut link is proven by a probe that arrives before the cut but not after it. Healing
-    restores the links and probes them again. Probes take time, so a tight schedule can disable them
-    with the parameter ``{"proof": false}``. The cut can then be proven only on substrates whose
-    message counters can be read instantly.
+    The links to cut can be given as a named shape such as ``halves``, as an explicit list of links,
+    or as a group of target nodes to separate from the rest.
+
+    To confirm that the fault took effect, splitbrain sends a test message over each link before and
+    after cutting it, and checks that only the first message arrives. When the fault ends, the links
+    are restored and tested again.
+
+    splitbrain normally sends test messages to confirm a partition, which takes time. A schedule
+    that needs precise timing can turn them off with the parameter ``{"proof": false}``. Without
+    test messages, a partition can be confirmed only in a simulation, where splitbrain counts the
+    messages on each link instead.
     """
 
     name = "partition"

@@ -15,10 +15,10 @@ _RECOVERY_T = 3.0
 
 
 class RollingRestart(FaultInjector):
-    """Shuts down each target cleanly and restarts it, one node at a time.
+    """Shuts down each target node cleanly and restarts it, one node at a time.
 
-    Nodes that another fault has killed or paused are skipped. The proof is that the node's process
-    was first gone and then running. There is nothing to heal.
+    The rolling restart skips nodes that another fault has killed or paused. To confirm that the
+    fault took effect, splitbrain checks that each node's process exited and then ran again.
     """
 
     name = "restart"

@@ -88,7 +88,10 @@ class EdgeChecker:
         problems: list[Anomaly] = []
         for read in devices.reads:
             if budget.exceeded():
-                return unknown("budget", "the budget ran out before all reads were checked")
+                return unknown(
+                    "budget",
+                    "the checker ran out of time or memory before it had checked all reads",
+                )
             problems += chain(devices.wrong_elements(read), devices.missing_elements(read))
         anomalies = _first_of_each_element(problems)
         acknowledged = [w for w in devices.writes.values() if w.acknowledged < _NEVER]
@@ -266,7 +269,12 @@ def _anomaly(
     steps = [_write_step(write) for write in writes if write is not None]
     ops = [line.op for line in steps]
     if known_by is not None:
-        steps.append(step(known_by, f"another read found {element} in the cluster"))
+        steps.append(
+            step(
+                known_by,
+                f"another read showed that element {element} was already stored in the cluster",
+            )
+        )
     source = "the cluster"
     if read.age_ns is not None:
         source = f"its proxy, which claimed an age of at most {read.age_ns / 1e6:g} ms"

@@ -114,10 +114,13 @@ class _ClientFault(MinitikvFault):
 
 
 class ClientPause(_ClientFault):
-    """Pauses the next few transactions that reach one of the named steps.
+    """Makes clients pause in the middle of their next few transactions.
 
-    Most pauses outlast the lock TTL, so other transactions roll the paused ones back before they
-    resume. The proof is the number of paused transactions. Healing disarms the steps.
+    The parameter ``steps`` lists the points at which a transaction pauses, such as
+    ``after-prewrite``. Most pauses last longer than the time to live (TTL) of the transaction's
+    locks, so other transactions can roll the paused transaction back before it resumes. To confirm
+    that the fault took effect, splitbrain counts the paused transactions. After the fault ends, no
+    further transactions are paused.
     """
 
     name = "client-pause"
@@ -137,10 +140,12 @@ class ClientPause(_ClientFault):
 
 
 class ClientDrop(_ClientFault):
-    """Makes the clients of the next few transactions disappear at one of the named steps.
+    """Makes clients abandon their next few transactions midway, as if the clients had crashed.
 
-    Their locks remain, and the outcome of each transaction is unknown. The proof is the number of
-    dropped transactions. Healing disarms the steps.
+    The parameter ``steps`` lists the points at which a transaction is abandoned, such as
+    ``after-prewrite``. An abandoned transaction leaves its locks behind, and its outcome is
+    unknown. To confirm that the fault took effect, splitbrain counts the abandoned transactions.
+    When the fault ends, clients stop abandoning transactions.
     """
 
     name = "client-drop"

@@ -12,10 +12,11 @@ from splitbrain.systems.minitikv.faults.base import AdminActionFault
 
 
 class Compact(AdminActionFault):
-    """Makes the target stores snapshot each of their regions and truncate its log.
+    """Makes the target stores snapshot each of their regions and truncate the region's Raft log.
 
-    The proof is a newer snapshot. No proof is expected if the regions have applied nothing since
-    their last snapshots. There is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that at least one region on the store
+    has a newer snapshot than before. No new snapshot is expected if the store's regions have
+    applied no log entries since their last snapshots.
     """
 
     name = "compact"

@@ -47,13 +47,17 @@ _WAIT_T = 2.0
 
 
 class FailPoint(FaultInjector):
-    """Arms a fail point, so that each target exits when it reaches that step.
+    """Makes each target node exit when it reaches a fail point, which is a named step in its code.
 
-    The parameter ``point`` names the step (see ``splitbrain list failpoints``), and ``after`` is
-    the number of times that the step must be reached (1: the next time). The proof is the state of
-    the node's process. In simulation the process is gone, and on a real operating system it stops
-    itself and is then killed. If no node reaches the armed step, the fault is neither proven nor
-    disproven. Healing restarts the nodes that exited and disarms the others.
+    The parameter ``point`` names the fail point (see ``splitbrain list failpoints``). The parameter
+    ``after`` sets how many times the node must reach the fail point before it exits. With ``after``
+    set to 1, the node exits the next time that it gets there.
+
+    To confirm that the fault took effect, splitbrain checks that the node's process has exited. On
+    a real operating system, the process suspends itself at the fail point, and splitbrain then
+    kills it. If no node reaches the fail point, the fault counts as neither effective nor
+    ineffective. When the fault ends, the nodes that exited are restarted, and the fail point is
+    disabled on the other nodes.
     """
 
     name = "failpoint"
@@ -93,7 +97,8 @@ class FailPoint(FaultInjector):
         after = int(injection.parameters.get("after", 1))
         if after < 0:
             raise RequestError(
-                f"fault failpoint: invalid value {after} for after: expected 0 or more"
+                f"invalid value {after} for the parameter 'after' of the failpoint fault: "
+                "expected 0 or more"
             )
         names = injection.targets = await self._nodes_with_step(injection, point)
         proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self.down(n))}

@@ -19,15 +19,17 @@ _ATTEMPTS = 5
 
 
 class GarbageCollection(AdminActionFault):
-    """Runs one round of garbage collection immediately.
+    """Immediately runs one round of garbage collection, which removes old versions of keys.
 
-    The parameter ``life_s`` is the minimum age of the versions to collect. By default it is longer
-    than any transaction may run. A random fault uses such a short age that running transactions are
-    affected: their later reads and locks are rejected because the versions have been collected.
+    The parameter ``life_s`` is the minimum age, in seconds, of the versions to remove. If a
+    schedule does not set it, the age is longer than any transaction may run, so no transaction is
+    affected. When the fault is injected at random, the age is so short that versions are removed
+    while running transactions still need them. The later reads and lock requests of those
+    transactions are rejected.
 
-    The proof is the number of versions that each store reports as removed. A store that advanced
-    its safe point without finding garbage neither proves nor disproves the fault. There is nothing
-    to heal.
+    To confirm that the fault took effect, splitbrain checks that each store reports having removed
+    some versions. If a store ran the collection but found nothing to remove, the fault counts as
+    neither effective nor ineffective on that store.
     """
 
     name = "gc"

@@ -16,7 +16,8 @@ from splitbrain.systems.minitikv.faults.cluster_view import Region
 class LeaderTransfer(RegionFault):
     """Makes the leader of one region transfer its leadership to another peer.
 
-    The proof is that the chosen peer reports being the leader. There is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that the replica that was chosen as the
+    new leader now reports itself as the leader. The leadership is not transferred back afterward.
     """
 
     name = "transfer"
@@ -59,9 +60,10 @@ class LeaderTransfer(RegionFault):
 
 
 class ShuffleLeaders(LeaderTransfer):
-    """Makes the leader of every region transfer its leadership to a random other peer.
+    """Makes the leader of every region hand its leadership to another, randomly chosen replica.
 
-    The proof is that at least one region has a new leader. There is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that at least one region has a new
+    leader. The leadership is not transferred back afterward.
     """
 
     name = "shuffle-leaders"
@@ -97,8 +99,9 @@ class ShuffleLeaders(LeaderTransfer):
 class EvictLeader(RegionFault):
     """Makes the placement driver move all region leaders off one store and keep them off.
 
-    The proof is that the store, which led a region before, no longer leads any. Healing allows the
-    store to lead again.
+    To confirm that the fault took effect, splitbrain checks that the store led at least one region
+    before the fault, and now leads none. When the fault ends, the store is allowed to lead regions
+    again.
     """
 
     name = "evict-leader"
@@ -178,7 +181,8 @@ class EvictLeader(RegionFault):
 class PdTransfer(AdminActionFault):
     """Makes the placement driver's leader transfer its leadership to another member.
 
-    The proof is that the chosen member reports being the leader. There is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that the chosen member of the placement
+    driver now reports itself as the leader. The leadership is not transferred back afterward.
     """
 
     name = "pd-transfer"

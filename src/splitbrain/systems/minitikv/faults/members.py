@@ -74,9 +74,11 @@ def steps(
 
 
 class ChangeMembers(RegionFault):
-    """Changes the voters of the first region, either one at a time or in one joint change.
+    """Changes which replicas are voting members of the first region's Raft group.
 
-    The proof is that the leader reports exactly the requested voters. There is nothing to heal.
+    The voters are added and removed either one at a time, or all together through joint consensus.
+    To confirm that the fault took effect, splitbrain checks that the region's leader reports
+    exactly the requested voters. The change is not undone afterward.
     """
 
     name = "change-members"

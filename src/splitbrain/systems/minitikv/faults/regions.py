@@ -81,8 +81,8 @@ def _between(start: bytes, end: bytes, share: float) -> bytes:
 class Split(RegionFault):
     """Makes the placement driver split a region in two.
 
-    The proof is that both parts have leaders and are registered with the placement driver. There is
-    nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that both of the resulting regions have
+    a leader and are registered with the placement driver. The split is not undone afterward.
     """
 
     name = "split"
@@ -162,9 +162,10 @@ class Split(RegionFault):
 class Merge(Split):
     """Makes the placement driver merge a region into an adjacent one.
 
-    The region's peers first move to the neighbor's stores. A region without a neighbor is split
-    first. The proof is that the region is gone and its neighbor has taken over its range. There is
-    nothing to heal.
+    Before the merge, the region's replicas are moved to the stores that hold the adjacent region.
+    If there is no adjacent region, the region is first split to create one. To confirm that the
+    fault took effect, splitbrain checks that the region no longer exists, and that the adjacent
+    region has taken over its key range. The merge is not undone afterward.
     """
 
     name = "merge"
@@ -235,14 +236,14 @@ class Merge(Split):
 
 
 class MovePeer(RegionFault):
-    """Makes the placement driver replace one of a region's peers with a peer on another store.
+    """Makes the placement driver move one of a region's replicas (peers) to another store.
 
-    The proof is that the region's leader reports the new peer and not the old one. There is nothing
-    to heal.
+    To confirm that the fault took effect, splitbrain checks that the region's leader lists the new
+    replica, and no longer lists the old one. The replica is not moved back afterward.
     """
 
     name = "move-peer"
-    description = "Moves one peer of a region to another store."
+    description = "Moves one replica of a region to another store."
     legend = "peer replaced"
     admin_action = "pd-move-peer"
     needs_pd = True
@@ -321,13 +322,14 @@ class MovePeer(RegionFault):
 
 
 class ShufflePeers(MovePeer):
-    """Makes the placement driver move one random peer of every region to another store.
+    """Makes the placement driver move one random replica of every region to another store.
 
-    The proof is that at least one region has different peers. There is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that a replica of at least one region
+    has moved to another store. The replicas are not moved back afterward.
     """
 
     name = "shuffle-peers"
-    description = "Moves one peer of every region to another store."
+    description = "Moves one replica of every region to another store."
     legend = "peers shuffled"
 
     async def _change(

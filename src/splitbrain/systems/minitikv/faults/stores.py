@@ -95,14 +95,17 @@ class _StoreFault(AdminActionFault):
             return "settled" if store.get("state") in ("up", "tombstone") else None
 
         if await self._repeat_until(partial(self._set_state, node, "up"), observe) is None:
-            raise TimeoutError(f"{node} was neither removed nor returned to service")
+            raise TimeoutError(
+                f"timed out while canceling the removal of store {node}: the store is neither "
+                "back in service nor fully removed"
+            )
 
 
 class AddStore(_StoreFault):
     """Starts a spare store and lets it join the cluster.
 
-    The proof is that the placement driver reports the new store as up. The store remains in the
-    cluster, so there is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that the placement driver reports the
+    new store as up. The store stays in the cluster afterward.
     """
 
     name = "add-store"
@@ -135,14 +138,15 @@ class AddStore(_StoreFault):
 
 
 class RemoveStore(_StoreFault):
-    """Makes the placement driver move all peers off a store and mark it as a tombstone.
+    """Makes the placement driver move all replicas off a store, and then mark it as removed.
 
-    The proof is that the placement driver reports the store as a tombstone without peers. A
-    completed removal is permanent, and one that does not finish in time is canceled.
+    To confirm that the fault took effect, splitbrain checks that the placement driver reports the
+    store as removed (in the tombstone state) and as holding no replicas. A completed removal is
+    permanent. A removal that does not finish in time is canceled.
     """
 
     name = "remove-store"
-    description = "Moves all peers off a store, and then removes the store from the cluster."
+    description = "Moves all replicas off a store, and then removes the store from the cluster."
     legend = "store removed"
 
     _keeps_pd_members: ClassVar[bool] = False
@@ -207,15 +211,15 @@ class RemoveStore(_StoreFault):
 
 
 class ReplaceStore(RemoveStore):
-    """Kills a store permanently, starts a spare if there is one, and removes the dead store.
+    """Kills a store permanently, starts a spare store if there is one, and removes the dead store.
 
-    The proof is that every region is fully replicated without the dead store. The change is
-    permanent, so there is nothing to heal.
+    To confirm that the fault took effect, splitbrain checks that every region has its full number
+    of replicas again, none of them on the dead store. The dead store is never restarted.
     """
 
     name = "replace-store"
     description = (
-        "Kills a store permanently, and waits until its peers are replaced on other stores."
+        "Kills a store permanently, and waits until its replicas are recreated on other stores."
     )
     legend = "store killed permanently"
 
@@ -267,15 +271,16 @@ class ReplaceStore(RemoveStore):
 
 
 class Resize(_StoreFault):
-    """Changes the desired number of stores, and reconciles until the cluster has that many.
+    """Picks a new number of stores, and adds or removes stores until the cluster has that many.
 
-    The proof is that the placement driver reports the new number of stores and the cluster has
-    settled. Any removal that does not finish in time is canceled.
+    To confirm that the fault took effect, splitbrain checks that the placement driver reports the
+    new number of stores, and that the resize has finished. If the removal of a store does not
+    finish in time, that removal is canceled.
     """
 
     name = "resize"
     description = (
-        "Grows the cluster by up to two stores, or shrinks it back, one safe step at a time."
+        "Grows the cluster by up to two stores, or shrinks it back to its initial size."
     )
     legend = "cluster resized"
     slowness = 5

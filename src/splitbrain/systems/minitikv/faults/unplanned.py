@@ -37,16 +37,18 @@ Change = tuple[
 
 
 class UnplannedChange(RegionFault):
-    """Sends a split, merge or demotion request directly to a region's leader.
+    """Changes a region by sending a request directly to its leader, bypassing the placement driver.
 
-    Regions that are currently the target of a merge are preferred. The proof is that the change
-    appears in the regions that the leaders report. There is nothing to heal.
+    The request splits the region, merges it with a neighbor, or makes one of its replicas
+    non-voting. If possible, the fault picks a region into which another region is currently being
+    merged. To confirm that the fault took effect, splitbrain checks that the region leaders report
+    the change. The change is not undone afterward.
     """
 
     name = "unplanned-change"
     description = (
-        "Splits or merges a region, or demotes one of its voters, without going through the "
-        "placement driver."
+        "Splits or merges a region, or makes one of its replicas non-voting, without going "
+        "through the placement driver."
     )
     legend = "region changed"
     admin_action = "split"

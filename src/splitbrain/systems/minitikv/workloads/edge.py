@@ -50,12 +50,14 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     read_share = 0.4
     link_share: float = option(
         0.3,
-        "Fraction of the time that a device's link is up, in the edge workload.",
+        "In the edge workload, the fraction of the time that each simulated device is "
+        "connected to the cluster.",
         between=(0.01, 1.0),
     )
     link_period_s: float = option(
         5.0,
-        "Length of one up-and-down cycle of a device's link in seconds, in the edge workload.",
+        "In the edge workload, each simulated device repeatedly connects to the cluster and "
+        "disconnects. This is the length of one such cycle, in seconds.",
         between=(0.01, NUMBER_MAX),
     )
     max_age_s: float = option(
@@ -64,11 +66,14 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
         between=(0.01, NUMBER_MAX),
     )
     gather_s: float = option(
-        0.2, "Seconds for which an edge proxy collects writes for its next transaction."
+        0.2,
+        "Seconds for which an edge proxy collects writes before it sends them to the "
+        "cluster in one transaction.",
     )
     restart_share: float = option(
         0.02,
-        "Fraction of operations that kill and restart a proxy, in the edge workload.",
+        "In the edge workload, the fraction of operations that kill and restart a device's "
+        "proxy instead of reading or writing.",
         between=(0.0, 1.0),
     )
 
@@ -247,7 +252,7 @@ class EdgeClient(SessionClient):
             await device.stop(restart=True)
             return msgspec.structs.replace(op, type="ok")
         if op.f != "read":
-            raise HarnessError(f"the edge workload has no operation {op.f!r}")
+            raise HarnessError(f"the edge workload does not support the operation {op.f!r}")
         if op.ext == FINAL:
             self._fleet.always_linked = True
             text = await self._read_delivered(device.proxy, name)
@@ -282,9 +287,11 @@ def _elements(text: str, name: str) -> list[int]:
 
 
 def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
-    """Write through edge proxies whose links often fail (requires transactions).
+    """Writes sent through often disconnected proxies must not be lost (requires transactions).
 
-    Every acknowledged write must be applied exactly once, in the order of its device.
+    Each simulated device writes through its own edge proxy, which queues the writes while its link
+    to the cluster is down. Every acknowledged write must be applied to the cluster exactly once,
+    and the writes of each device must be applied in the order in which the device made them.
     """
     options, guarantee = EdgeWorkloadOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("edge")
