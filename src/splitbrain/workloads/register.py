@@ -5,10 +5,10 @@ however many operations have an unknown outcome.
 
 An option selects the guarantee to check, for systems that are not linearizable:
 
-``promise=linearizable``       Each operation takes effect atomically (the default).
-``promise=bounded-staleness``  A read may return a value that was overwritten at most
-                               ``staleness-bound`` seconds earlier.
-``promise=eventual``           A read may return a value of any age.
+``guarantee=linearizable``       Each operation takes effect atomically (the default).
+``guarantee=bounded-staleness``  A read may return a value that was overwritten at most
+                                 ``staleness-bound`` seconds earlier.
+``guarantee=eventual``           A read may return a value of any age.
 
 With the last two, all nodes must also agree within ``converge-seconds`` of the last write and the
 last heal. To check this, every worker reads every key from its node at the end. Acknowledged writes
