@@ -70,11 +70,11 @@ def test_node_can_run_without_a_store() -> None:
     status = control(cluster, "n1", "status")
     assert (status["role"], status["leader"]) == ("pd", "n1")
     assert control(cluster, "n1", "regions") == {"regions": []}
-    with pytest.raises(ValueError, match="no store"):
+    with pytest.raises(ValueError, match="does not run a store"):
         control(cluster, "n1", "campaign")
     cluster.hosts["n1"]._pass_message("client-1", GetMembers())
     cluster.run_ms(5)
     assert cluster.replies["client-1"].leader == "n1"
     cluster.hosts["n1"]._pass_message("client-2", RawGet(b"k"))
-    with pytest.raises(TypeError, match="n1 has no store to handle a RawGet"):
+    with pytest.raises(TypeError, match="n1 cannot handle a RawGet message"):
         cluster.run_ms(5)

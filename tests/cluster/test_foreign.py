@@ -47,7 +47,7 @@ def test_cas_delete_is_rejected_instead_of_storing_an_empty_value() -> None:
         stand_in = StandIn()
         async with served(stand_in) as address, connect([address]) as client:
             await client.raw.cas(b"k", None, b"v")
-            with pytest.raises(Definite, match="TiKV cannot delete a key by compare-and-swap"):
+            with pytest.raises(Definite, match="cannot delete a key with compare-and-swap"):
                 await client.raw.cas(b"k", b"v", None)
             assert stand_in.raw == {b"k": b"v"}
 

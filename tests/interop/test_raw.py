@@ -98,7 +98,7 @@ def test_compare_and_swap_works_and_ttls_are_rejected(
 ) -> None:
     async def body(call: Any, _: str) -> None:
         for verb in (("put_with_ttl", b"k", b"v", 9), ("ttl", b"k")):
-            with pytest.raises(ForeignError, match="does not support a time to live"):
+            with pytest.raises(ForeignError, match="does not support keys with a time to live"):
                 await call(*verb)
         assert await call("swap", b"k", None, b"1") == [True, None]
         assert await call("swap", b"k", None, b"2") == [False, b"1".hex()]

@@ -94,22 +94,27 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     safe_ts_s: Annotated[
         float,
         knob(
-            "How often a store advances the safe timestamp for stale reads, in seconds "
-            "before scaling (0: never).",
+            "How often a store advances the newest timestamp at which it can serve stale "
+            "reads, in seconds (0: never). The value is multiplied by the `scale` option.",
             minimum=0,
         ),
     ] = 0.5  # TiKV: 20 s
     gc_poll_s: Annotated[
         float,
         knob(
-            "How often a store fetches the garbage collection safe point from the placement "
-            "driver, in seconds before scaling (0: never).",
+            "How often a store queries the placement driver to find out which old versions "
+            "it may garbage collect, in seconds (0: never). The value is multiplied by the "
+            "`scale` option.",
             minimum=0,
         ),
     ] = 3.0
     gc_keys: Annotated[
         int,
-        knob("Number of keys that a store's garbage collection examines per tick.", minimum=1),
+        knob(
+            "Number of keys that a store checks for obsolete versions in each step of "
+            "garbage collection.",
+            minimum=1,
+        ),
     ] = 256
     split_keys: Annotated[
         int, knob("Split a region that has more keys than this (0: never).", minimum=0)
@@ -120,9 +125,18 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     bugs: tuple[str, ...] = ()
     lease_reads: Annotated[
         bool,
-        knob("Serve reads locally while the leader holds a lease, without a ReadIndex round."),
+        knob(
+            "Let a leader serve reads locally while it holds a lease, instead of confirming "
+            "its leadership with a majority for each read."
+        ),
     ] = False
-    pre_vote: Annotated[bool, knob("Hold a pre-vote before each Raft election.")] = True
+    pre_vote: Annotated[
+        bool,
+        knob(
+            "Enable Raft's pre-vote phase, in which a node checks that it could win an election "
+            "before it starts one."
+        ),
+    ] = True
     entries_per_append: Annotated[
         int, knob("Maximum number of Raft entries in one append message.", minimum=1)
     ] = 64
@@ -146,7 +160,8 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     slow_apply_ms: Annotated[
         float,
         knob(
-            "Maximum random delay between committing and applying Raft entries, in milliseconds.",
+            "Maximum random delay between committing a Raft entry and applying it, in "
+            "milliseconds.",
             minimum=0,
         ),
     ] = 0.0
@@ -160,35 +175,37 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     slow_appliers: Annotated[
         Mapping[str, float],
         knob(
-            "Maximum random delay before individual stores apply Raft entries, in milliseconds. "
-            "Example: n2=50."
+            "Make the listed stores wait a random time, up to the given number of "
+            "milliseconds, before they apply Raft entries. Example: n2=50."
         ),
     ] = {}
     slow_disks: Annotated[
         Mapping[str, float],
         knob(
-            "Extra time that a disk sync takes on individual stores, in milliseconds. Example: "
-            "n3=20."
+            "Make each disk sync on the listed stores take longer by the given number of "
+            "milliseconds. Example: n3=20."
         ),
     ] = {}
     election_timeouts: Annotated[
         Mapping[str, float],
         knob(
-            "Fixed election timeouts for individual stores, as multiples of the minimum "
-            "election timeout. Example: n1=1.0,n2=1.5, or *=1.2 for all stores."
+            "Give the listed stores fixed election timeouts instead of random ones. Each "
+            "value is a multiple of the minimum election timeout. Example: n1=1.0,n2=1.5, or "
+            "*=1.2 for all stores."
         ),
     ] = {}
     assertions_off: Annotated[
         tuple[str, ...],
         knob(
-            "Comma-separated list of Raft safety assertions to disable, so that they do not "
-            "stop a node."
+            "Comma-separated list of Raft safety assertions to disable. An enabled assertion "
+            "stops the node when it fails."
         ),
     ] = ()
     max_pending: Annotated[
         int,
         knob(
-            "Number of pending requests above which a store reports that it is busy.", minimum=1
+            "Number of pending requests at which a store starts rejecting new ones as busy.",
+            minimum=1,
         ),
     ] = 10_000
     max_entry_bytes: Annotated[

@@ -291,7 +291,7 @@ class Client:
     Any number of tasks can use one client concurrently.
 
     Attributes:
-        raw: single-key operations, scans and batches, for a cluster in raw mode.
+        raw: non-transactional reads, writes, scans and batches, for a cluster in raw mode.
         txn: transactions, for a cluster in transactional mode. ``txn.run`` runs a function in a
             transaction and retries it after a conflict.
     """

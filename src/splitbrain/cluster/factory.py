@@ -100,7 +100,8 @@ class Shells:
         if type(message) not in PD_MESSAGES:
             if self._store is None:
                 raise TypeError(
-                    f"{self._node} has no store to handle a {type(message).__name__} message"
+                    f"node {self._node} cannot handle a {type(message).__name__} message, "
+                    "because it does not run a store"
                 )
             self._store.on_message(sender, message)
         elif self._pd is not None:
@@ -133,10 +134,11 @@ class Shells:
                 return self._store.control(verb, arguments)
             if verb == "regions":
                 return {"regions": []}
-            raise ValueError(f"cannot run {verb}: this node has no store")
+            raise ValueError(f"cannot run the command {verb}: this node does not run a store")
         if self._pd is None:
             raise ValueError(
-                f"cannot run {verb}: this node is not a member of the placement driver"
+                f"cannot run the command {verb}: this node is not a member of the placement "
+                "driver"
             )
         return self._pd.control(verb.removeprefix(PD_VERB_PREFIX), arguments)
 
@@ -176,7 +178,8 @@ def build_pd(config: PdConfig, env: Env) -> PdNode:
     """
     if config.node != env.node:
         raise ValueError(
-            f"a PD member configured as {config.node!r} cannot run on node {env.node!r}"
+            f"a placement driver member configured as {config.node!r} cannot run on node "
+            f"{env.node!r}"
         )
     bugs = config.bugs
     return PdNode(
@@ -195,7 +198,9 @@ def build_node(store: StoreConfig | None, pd: PdConfig | None, env: Env) -> Shel
     if store is not None and not store.pd:
         return build_store(store, env)
     if store is None and pd is None:
-        raise ValueError(f"node {env.node} is configured as neither a store nor a PD member")
+        raise ValueError(
+            f"node {env.node} is configured as neither a store nor a placement driver member"
+        )
     make_store = None if store is None else partial(build_store, store)
     make_pd = None if pd is None else partial(build_pd, pd)
     return Shells(env, make_store, make_pd)

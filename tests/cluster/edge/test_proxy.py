@@ -152,7 +152,10 @@ def test_lost_responses_and_repeated_numbers_take_effect_once(device: Device) ->
 
 
 def assert_stale(proxy: EdgeProxy, number: int, value: bytes, key: str = "log") -> None:
-    with pytest.raises(Definite, match=f"stale-number: write number {number} is not greater"):
+    with pytest.raises(
+        Definite,
+        match=f"stale-number: write number {number} was rejected because it is not greater",
+    ):
         proxy.write("append", key, value, number=number)
 
 
@@ -235,7 +238,7 @@ def test_full_queue_rejects_writes_and_keeps_existing_ones(device: Device) -> No
 
     async def fill(proxy: EdgeProxy) -> None:
         await appends(1, 2)(proxy)
-        with pytest.raises(Definite, match="queue-full: 2 writes are already waiting"):
+        with pytest.raises(Definite, match=r"queue-full: .* 2 writes are already waiting"):
             proxy.write("append", "log", b"3 ")
 
     device.run(fill, waiting_max=2)
@@ -280,7 +283,7 @@ def test_damaged_queue_delivers_its_intact_writes_before_it_is_replaced(device: 
 
     device.run(use)
     assert device.cluster.keys["log"] == b"1 3 4 "
-    assert "until the intact writes (2) have been delivered" in device.log[1]
+    assert "until the 2 undamaged writes have been delivered" in device.log[1]
     assert device.path.with_name("queue.db.damaged-1").exists()
     assert len([key for key in device.cluster.keys if key.startswith("splitbrain-edge/")]) == 2
 
@@ -318,8 +321,8 @@ def test_proxies_with_copies_of_one_queue_each_deliver_their_own_writes(
     device.run(use)
     assert device.cluster.keys["log"] == b"1 2 3 4 "
     message = (
-        "another proxy is writing from a copy of this queue, so this queue was given a new "
-        "identity"
+        "another proxy is sending writes from a copy of this queue, so this queue now uses a "
+        "new id to keep its writes separate"
     )
     assert other.log == [message]
 

@@ -263,7 +263,7 @@ def test_retried_transaction_takes_effect_once(
             "the value 5 for w in writeConcern is not supported",
         ),
         (lambda stock: stock.update_one({}, [{"$set": {"n": 1}}]), 238, "use update operators"),
-        (lambda stock: stock.database.command("insert", "x"), 2, "add this required field"),
+        (lambda stock: stock.database.command("insert", "x"), 2, "add the missing field"),
     ],
 )
 def test_unsupported_commands_are_rejected_with_a_reason(

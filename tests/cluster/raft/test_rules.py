@@ -263,7 +263,7 @@ def test_rejected_membership_change_has_no_effect() -> None:
 def test_compaction_of_unapplied_entries_is_rejected() -> None:
     raft = raft_of(1, 1)
     meta = raft.applied_meta()
-    with pytest.raises(ValueError, match="expected index <= snapshot <= applied"):
+    with pytest.raises(ValueError, match="must not go beyond the applied index"):
         raft.compact(1, Snapshot(meta, b""))
 
 
@@ -279,7 +279,7 @@ def test_loss_of_committed_entries_is_detected_at_startup() -> None:
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        ({"heartbeat_ticks": 30}, "heartbeat_ticks 30 must be from 1 to"),
+        ({"heartbeat_ticks": 30}, "invalid value 30 for heartbeat_ticks"),
         ({"election_timeout_ticks": 29}, r"must be at least election_ticks \(30\)"),
         (
             {"assertions_off": frozenset({"nonsense"})},

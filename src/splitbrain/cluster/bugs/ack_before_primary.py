@@ -1,10 +1,11 @@
-"""The client reports a commit as soon as all keys are locked, before it commits the primary key.
+"""Bug: the client reports success once all keys are locked, before it commits the primary key.
 
-A transaction is only committed once its primary key is. Until then, later readers see the old
-values. If the commit request never arrives, for example because the client is partitioned from the
-stores and its locks expire, an acknowledged transaction is lost.
+A transaction is committed only when its primary key is committed, so a correct client waits for
+that step. With this bug, a reader that starts after the acknowledgment can still see the old
+values. The acknowledged transaction is lost altogether if its commit request never arrives, for
+example because the client is partitioned from the stores until its locks expire.
 
-Requires two-phase commits. No fault is needed.
+The bug appears when transactions use two-phase commit. No fault is needed.
 
 Probe: counts commits that were acknowledged before they were sent.
 """

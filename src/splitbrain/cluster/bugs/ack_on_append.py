@@ -1,9 +1,12 @@
-"""The leader acknowledges a write as soon as it has appended the entry to its own log.
+"""Bug: the leader acknowledges a write as soon as it has appended the entry to its own log.
 
-An isolated leader keeps acknowledging writes for one to two election timeouts, and discards all of
-them when it starts following the next leader. A kill reveals the bug only if the old leader loses
-the next election. Without faults the bug is invisible, because every entry commits shortly
-afterwards and reads wait for that commit.
+A correct leader waits until a majority has stored the entry. With this bug, an isolated leader
+keeps acknowledging writes for one to two election timeouts, and discards all of those writes when
+it starts following the next leader.
+
+A partition reveals the bug. Killing the leader reveals it only if that node loses the next
+election. Without faults the bug is invisible, because every entry is committed shortly after it is
+acknowledged, and reads wait for that commit.
 
 Probe: counts writes that were acknowledged before they were committed.
 """

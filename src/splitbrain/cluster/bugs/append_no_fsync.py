@@ -1,12 +1,14 @@
-"""A follower acknowledges entries before it has synced them to disk.
+"""Bug: a follower acknowledges entries before it has synced them to disk.
 
-The leader counts that follower toward the majority. If the follower then loses power, the entry may
-remain on only a minority of nodes. The other nodes can elect a leader that does not have it, and an
-acknowledged write is lost.
+With this bug, the leader counts a follower toward the majority although the follower's copy of the
+entry is not durable. If the follower then loses power, the entry may remain on only a minority of
+nodes. The other nodes can elect a leader that does not have the entry, and an acknowledged write is
+lost.
 
-With three nodes, a power loss on a single follower is enough, provided that the old leader stays
-isolated. If the follower hears from the old leader again, the ``commit-beyond-last`` assertion
-stops the follower instead. A kill without a power loss must not reveal the bug.
+In a three-node cluster, a power loss on a single follower is enough to lose a write, provided that
+the old leader stays isolated. If the old leader reaches the follower again, the follower detects
+that its log is too short and stops (the ``commit-beyond-last`` assertion). Killing a process
+without a power loss does not reveal the bug.
 
 Probe: counts acknowledgments sent for entries that were not yet durable.
 """

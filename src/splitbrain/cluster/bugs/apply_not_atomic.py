@@ -1,10 +1,11 @@
-"""A store saves a snapshot's index and its state in two separate writes.
+"""Bug: a store saves a snapshot's log index and its data in two writes instead of one.
 
-If the store is killed between the two writes, it restarts with the old state and the new index, and
-never applies the entries in between. The replica is missing those writes, and reads miss them once
-it becomes the leader.
+With this bug, a store that is killed between saving a snapshot's index and saving its data restarts
+with the new index but the old data. It never applies the log entries between the old index and the
+new one. If this replica later becomes the leader, reads miss the writes in those entries.
 
-Requires a kill between the two writes, which frequent snapshots and a slow disk make likely.
+The bug appears when a store is killed after it has saved a snapshot's index but before it has saved
+the data. Frequent snapshots and a slow disk make that timing likely.
 
 Probe: counts snapshots that were saved with an outdated state.
 """

@@ -1,10 +1,11 @@
-"""The lock resolver treats an async commit as committed as soon as its primary key is locked.
+"""Bug: an async commit is treated as committed as soon as its primary key is locked.
 
-An async commit is committed only when all of its keys are locked, so the resolver must check every
-key. If one prewrite is still in flight, that key is committed later at a different timestamp, or
-not at all.
+A transaction that uses async commit is committed only when all of its keys are locked, so a correct
+client checks every key before it resolves one of that transaction's locks. With this bug, the
+client checks only the primary key. If the request that locks another key is still in flight, that
+key is committed later at a different timestamp, or not at all.
 
-Requires async commits whose locks expire, and other transactions that encounter those locks.
+The bug appears when the locks of an async commit expire and another transaction encounters them.
 
 Probe: counts transactions that were treated as committed without checking their secondary keys.
 """

@@ -1,10 +1,11 @@
-"""The client retries a raw put when it receives no response.
+"""Bug: the client retries a raw (non-transactional) put when it receives no response.
 
-Both attempts may be applied, with another client's put in between, so an overwritten value
-reappears. TiKV's own clients retry raw puts in this way.
+With this bug, both the original put and its retry may be applied. If another client writes the key
+between the two, the retry brings back a value that had already been overwritten. TiKV's own clients
+retry raw puts in this unsafe way.
 
-Requires late or lost responses, caused by delays on client links or by a briefly paused leader.
-Without faults, no request times out.
+The bug appears when responses are late or lost, because client links are delayed or the leader is
+briefly paused. Without faults, no request times out, so nothing is retried.
 
 Probe: counts puts that were retried.
 """

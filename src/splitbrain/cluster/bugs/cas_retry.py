@@ -1,9 +1,11 @@
-"""The client retries a compare-and-swap when it receives no response.
+"""Bug: the client retries a compare-and-swap when it receives no response.
 
-If the first attempt succeeded, the second one finds the new value instead of the expected one, and
-fails. The client then wrongly reports that nothing was changed.
+A correct client reports the outcome of an unanswered compare-and-swap as unknown. With this bug, it
+sends the request again. If the first attempt succeeded, the retry finds the new value instead of
+the expected one and fails, so the client wrongly reports that nothing was changed.
 
-Requires late or lost responses, caused by delays on client links or by a briefly paused leader.
+The bug appears when responses are late or lost, because client links are delayed or the leader is
+briefly paused.
 
 Probe: counts compare-and-swaps that were retried.
 """

@@ -1,10 +1,11 @@
-"""A commit that finds no lock succeeds without checking for a commit record.
+"""Bug: a commit request that finds no lock succeeds without checking for a commit record.
 
-If the lock is gone and there is a commit record, the transaction was already committed. If there is
-no record either, the transaction was rolled back because the client was too slow. With this bug,
-the store reports success in both cases.
+When a commit request finds that its lock is gone, a correct store looks for a commit record. If
+there is one, the transaction was already committed. If there is none, the transaction was rolled
+back because its client was too slow, and the commit must fail. With this bug, the store reports
+success in both cases.
 
-Requires a client that commits after its locks have expired.
+The bug appears when a client tries to commit after its locks have expired.
 
 Probe: counts commits that found neither a lock nor a commit record.
 """

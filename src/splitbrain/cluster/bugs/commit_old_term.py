@@ -1,16 +1,19 @@
-"""A leader commits an entry from an earlier term by counting replicas (Raft paper, figure 8).
+"""Bug: a leader commits an entry from an earlier term by counting replicas (Raft paper, figure 8).
 
-A later leader can still overwrite such an entry. The bug requires a directed schedule:
+A correct leader commits an entry from an earlier term only together with an entry from its own
+term. With this bug, it commits the old entry as soon as a majority has it, although a later leader
+can still overwrite that entry.
 
-1. Isolate the leader while it has an unreplicated entry, and then elect it again.
-2. Let the old entry reach a majority, but not the first entry of the new term. This needs a limit
-   of one entry per append.
-3. Isolate the leader again.
+Triggering the bug takes a scripted sequence of faults. First, the leader is isolated while it has
+an unreplicated entry, and is later elected again. Next, that old entry is allowed to reach a
+majority, but the first entry of the new term is not (``entries-per-append=1`` keeps them in
+separate messages). Finally, the leader is isolated again.
 
-The ``conflict-below-commit`` assertion stops the follower whose entry is overwritten. Without that
-assertion, the replicas diverge. A client sees a lost write only if the leader was reelected without
-a restart, so that it still holds the request for the old entry. Reads are unaffected, because they
-wait until an entry of the current term is committed.
+When the bug causes a committed entry to be overwritten, the affected follower detects this and
+stops (the ``conflict-below-commit`` assertion). If that assertion is disabled, the replicas
+diverge. A client sees a lost write only if the leader was reelected without a restart, because only
+then can the leader still acknowledge the original request. Reads are unaffected, because they wait
+until an entry of the current term is committed.
 
 Probe: counts entries from an earlier term that were committed by counting replicas.
 """

@@ -1,10 +1,12 @@
-"""The client reports a commit as failed when it receives no response.
+"""Bug: the client reports a commit as failed when it receives no response.
 
-The client has sent the commit of the primary key (or the prewrite, for a one-phase commit), and
-either the request or its response is late or lost. The transaction may already be committed, or may
-commit later.
+If the request that commits a transaction gets no response, the transaction may already be
+committed, or may commit later. A correct client therefore reports the outcome as unknown. With this
+bug, the client reports a failure, although the transaction's writes may become visible. The request
+in question is the commit of the primary key, or the prewrite in a one-phase commit.
 
-Requires lost responses: a partition, a pause or a kill while commits are in flight.
+The bug appears when a partition, a pause or a kill causes responses to be lost while commits are in
+flight.
 
 Probe: counts commits with an unknown outcome that were reported as failed.
 """
@@ -34,4 +36,8 @@ class CommitTimeoutIsFail(CountedBug, Committer):
 
     def _raise_undetermined(self, code: str) -> NoReturn:
         self._count()
-        raise Definite(code, "unknown outcome treated as a failure")
+        raise Definite(
+            code,
+            "the commit got no response, and a seeded bug reports its unknown outcome as a "
+            "failure",
+        )

@@ -1,10 +1,10 @@
-"""The client obtains the commit timestamp before it locks the keys.
+"""Bug: the client obtains the commit timestamp before it locks the keys, instead of afterwards.
 
-A reader that starts between these two steps finds no lock and reads the old value, even though its
-timestamp is above the commit timestamp. The reader's snapshot changes after the fact, and if the
-reader then writes the key, the other update is lost.
+With this bug, a reader can start after a writer has obtained its commit timestamp but before the
+writer has locked its keys. The reader finds no lock and reads the old value, although the new value
+belongs in its snapshot. If the reader then writes the same key, the first writer's update is lost.
 
-Requires two-phase commits with concurrent readers. No fault is needed.
+The bug appears when reads run concurrently with two-phase commits. No fault is needed.
 
 Probe: counts commits whose timestamp was obtained before the keys were locked.
 """

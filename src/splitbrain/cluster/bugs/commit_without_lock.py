@@ -1,10 +1,11 @@
-"""A commit accepts any lock on the key, even one that belongs to another transaction.
+"""Bug: a commit request accepts any lock on the key, even one that belongs to another transaction.
 
-Suppose that a transaction is rolled back while its client is paused. When the client resumes and
-commits, the store finds another transaction's lock and commits that transaction's value with the
-first one's timestamps.
+Suppose that transaction A is rolled back while its client is paused, and transaction B then locks
+the same key. When A's client resumes and tries to commit, a correct store rejects the request. With
+this bug, the store accepts B's lock, and commits B's value with A's timestamps.
 
-Requires a client that commits after its locks have expired, and other writers of the same keys.
+The bug appears when a client tries to commit after its locks have expired, while other clients are
+writing the same keys.
 
 Probe: counts locks that were committed by a transaction that did not own them.
 """

@@ -1,11 +1,13 @@
-"""A leader proposes a membership change before the previous one has been applied.
+"""Bug: a leader proposes a membership change before the previous one has been applied.
 
-After a single change, every old majority overlaps every new majority. After two changes, that is no
-longer true: {2, 3} out of three voters and {1, 4, 5} out of five are disjoint. Both groups can then
-elect a leader, commit entries and serve requests.
+A correct leader makes one membership change at a time, which ensures that every old majority
+overlaps every new majority. With this bug, two changes can be pending at once. If nodes 4 and 5
+join nodes 1, 2 and 3, then the old majority {2, 3} and the new majority {1, 4, 5} have no node in
+common. Both groups can elect a leader, commit entries and serve requests.
 
-Requires a directed schedule that adds two voters in a row. One old voter lags behind. Another
-receives both entries, but is partitioned from the leader before it learns that they are committed.
+Triggering the bug takes a scripted sequence of faults in which two voters are added in a row. One
+of the original voters lags behind. Another receives both membership changes, but is partitioned
+from the leader before it learns that they are committed.
 
 Probe: counts membership changes that were proposed while another was pending.
 """

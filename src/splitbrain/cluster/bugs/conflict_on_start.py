@@ -1,10 +1,11 @@
-"""The write conflict check compares start timestamps instead of using the commit timestamp.
+"""Bug: the write conflict check uses the other transaction's start timestamp, not its commit timestamp.
 
-The check misses a conflicting transaction that started earlier but committed after the current one
-started. This is common, and causes a lost update. The transaction's own commit and rollback records
-are still checked.
+A correct store rejects a transaction's write if another transaction has committed a write to the
+same key since the first one started. With this bug, the store misses the conflict whenever the
+other transaction started earlier. This is common, and causes a lost update. The bug does not affect
+the check for a transaction's own commit and rollback records.
 
-Requires concurrent writers of one key. No fault is needed.
+The bug appears when transactions write the same key concurrently. No fault is needed.
 
 Probe: counts write conflicts that were missed.
 """

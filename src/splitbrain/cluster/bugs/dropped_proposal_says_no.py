@@ -1,13 +1,13 @@
-"""A leader that steps down fails all pending writes with "not leader", even those in its log.
+"""Bug: a leader that steps down fails all pending writes with "not leader", even those in its log.
 
-"Not leader" guarantees that the write was never appended, so the client either reports a failure or
-retries on the next leader. But the entry is in this store's log, and perhaps in others, and may
-commit under the next leader. A failed write then becomes visible, or a write is applied twice and
-overwrites another client's value. The response is only correct for a write that was dropped before
-it was appended.
+A correct store responds "not leader" only if it never appended the write to its log, so the client
+can safely report a failure or retry on the next leader. With this bug, the store also gives that
+response for writes that are in its log, which the next leader may still commit. A write that was
+reported as failed then becomes visible, or a retried write is applied twice and overwrites another
+client's value.
 
-Requires a leader change while writes are in flight: a leader transfer, a partition or a pause. A
-kill does not reveal the bug, because a killed leader sends no responses.
+The bug appears when a leader transfer, a partition or a pause changes the leader while writes are
+in flight. A kill does not reveal the bug, because a killed leader sends no responses.
 
 Probe: counts appended writes that were rejected with "not leader".
 """

@@ -1,9 +1,10 @@
-"""A transaction rolls back any lock that it encounters without checking the lock's primary key.
+"""Bug: a transaction rolls back any lock that it encounters, without checking the lock's owner.
 
-The transaction that owns the lock may still be running, or may already be committed. It loses some
-of its writes.
+Before a correct client removes another transaction's lock, it checks that transaction's primary key
+to find out whether the transaction is still running or has already committed. With this bug, the
+client skips the check, so the other transaction loses some of its writes.
 
-Requires concurrent transactions on one key. No fault is needed.
+The bug appears when transactions use the same key concurrently. No fault is needed.
 
 Probe: counts transactions that were rolled back without a status check.
 """

@@ -1,12 +1,13 @@
-"""The garbage collection safe point advances past locks that have not been resolved.
+"""Bug: garbage collection removes old versions before older locks have been resolved.
 
 Suppose that a transaction has committed its primary key and has been acknowledged, but its client
-disconnects while a secondary key is still locked. The primary key is later overwritten, and garbage
-collection removes the older commit record. The next transaction that encounters the lock checks the
-primary key, finds no record, and rolls back part of the acknowledged transaction.
+disconnects while a secondary key is still locked. The primary key is later overwritten. With this
+bug, garbage collection then removes the transaction's commit record from the primary key while the
+lock still exists. The next transaction that encounters the lock finds no commit record, and rolls
+back part of the acknowledged transaction.
 
-Requires an abandoned lock that no transaction encounters before garbage collection runs, and a
-primary key that is overwritten in the meantime.
+The bug appears when a client abandons a lock, the primary key of its transaction is then
+overwritten, and garbage collection runs before any other transaction encounters the lock.
 
 Probe: counts unresolved locks that the safe point has passed.
 """

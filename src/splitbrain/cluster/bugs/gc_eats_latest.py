@@ -1,9 +1,10 @@
-"""Garbage collection also removes the newest version at or below the safe point.
+"""Bug: garbage collection also removes a key's newest version at or below the safe point.
 
-Readers at or after the safe point need that version until the key is written again. As a result,
-keys that have not been written recently disappear.
+The safe point is the oldest timestamp at which reads are still allowed. Correct garbage collection
+keeps each key's newest version at or below that timestamp, because reads still return it. With this
+bug, that version is removed as well, so keys that have not been written recently disappear.
 
-Requires garbage collection to run. No other fault is needed.
+The bug appears when garbage collection runs (the ``gc`` fault). No other fault is needed.
 
 Probe: counts versions that were removed while they were still needed.
 """

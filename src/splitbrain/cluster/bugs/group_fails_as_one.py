@@ -1,11 +1,12 @@
-"""When one transaction in a group commit has a write conflict, all of them are reported as failed.
+"""Bug: when one transaction in a group commit has a write conflict, all are reported as failed.
 
-The client returns the batch's first error to every transaction in the batch. In fact, only the
-conflicting transaction was excluded. The others share no key with it, and are committed. Their
-callers also receive a write conflict, and either give up or repeat work that has already taken
-effect.
+A group commit combines several transactions that share no keys. If one of them has a write
+conflict, it is dropped from the group and the others are committed. With this bug, the client
+reports the conflict to every transaction in the group, so the callers of the committed transactions
+either give up or repeat work that has already taken effect.
 
-Requires group commits under contention. No fault is needed.
+The bug appears when transactions use group commit and compete for the same keys. No fault is
+needed.
 
 Probe: counts committed transactions that were reported as failed.
 """

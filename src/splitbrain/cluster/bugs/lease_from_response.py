@@ -1,11 +1,13 @@
-"""The leader starts its lease when heartbeat responses arrive, not when it sends the heartbeats.
+"""Bug: the leader starts its lease when heartbeat responses arrive, not when it sends heartbeats.
 
-Followers start their election timers when they receive the heartbeat. Suppose that the responses
-take longer than the election timeout minus the lease, and no later heartbeat gets through. The
-followers then elect a new leader while the old one still serves reads under its lease.
+Followers restart their election timers when they receive a heartbeat, so a correct leader measures
+its lease from the time at which it sent the heartbeat. With this bug, slow responses extend the
+lease, which can then outlast the followers' election timeout. If no later heartbeat gets through,
+the followers elect a new leader while the old one still serves reads under its lease.
 
-Requires lease reads, slow responses, and then a leader that is partitioned from the other nodes but
-not from its clients.
+The bug appears when lease reads are enabled, heartbeat responses are slow, and the leader is then
+partitioned from the other nodes but not from its clients. The responses must be delayed by more
+than the difference between the election timeout and the lease duration.
 
 Probe: counts reads that were served after the lease should have expired.
 """

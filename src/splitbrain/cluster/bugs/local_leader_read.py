@@ -1,8 +1,10 @@
-"""A leader serves reads from its local state, without ReadIndex or a lease.
+"""Bug: a leader serves reads from its local state without confirming that it is still the leader.
 
-An isolated leader does not step down for one to two election timeouts, while the next leader is
-already committing writes. Clients that can still reach the old leader read stale values. In
-addition, a new leader may not yet have applied the writes that its predecessor acknowledged.
+Before a correct leader serves a read, it confirms its leadership with a majority (ReadIndex) or
+holds a lease. With this bug, an isolated leader keeps serving reads for one to two election
+timeouts, and returns stale values once the next leader starts committing writes. A newly elected
+leader can also return stale values, because it may not yet have applied the writes that its
+predecessor acknowledged.
 
 To reveal the bug, run many reads and either pause the leader or partition it from the other nodes
 but not from its clients.

@@ -1,9 +1,10 @@
-"""A store grants a pessimistic lock even though the key has a newer commit.
+"""Bug: a store grants a pessimistic lock even if the key was committed after the request's timestamp.
 
-The response contains the value as of the transaction's timestamp. The transaction then overwrites a
-newer value that it never read, which is a lost update despite two-phase locking.
+With this bug, a transaction that locks a key can receive an outdated value instead of a write
+conflict. The transaction then overwrites a newer value that it never read, so an update is lost
+even though the key was locked.
 
-Requires concurrent pessimistic transactions on one key. No fault is needed.
+The bug appears when pessimistic transactions use the same key concurrently. No fault is needed.
 
 Probe: counts locks that were granted despite a newer commit.
 """

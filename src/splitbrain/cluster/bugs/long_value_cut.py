@@ -1,8 +1,8 @@
-"""A store keeps only the first 32 bytes of a value, but acknowledges the write.
+"""Bug: a store keeps only the first 32 bytes of a value, but acknowledges the write.
 
-Reads then return a value that was never written.
+With this bug, reads return a truncated value that no client ever wrote.
 
-Requires values longer than 32 bytes. No fault is needed.
+The bug appears when clients write values longer than 32 bytes. No fault is needed.
 
 Probe: counts values that were truncated.
 """

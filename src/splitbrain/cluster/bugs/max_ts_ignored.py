@@ -1,9 +1,10 @@
-"""A store ignores ``max_ts``, its highest read timestamp, when it chooses a commit timestamp.
+"""Bug: a store chooses commit timestamps without considering the reads that it has already served.
 
-An async or one-phase commit can then get a timestamp below that of a read that did not see it, so
-the reader's snapshot changes after the fact.
+For an async or one-phase commit, a correct store chooses a commit timestamp above ``max_ts``, the
+highest timestamp at which it has served a read. With this bug, the commit can get a lower timestamp
+than an earlier read. That read missed a write that now belongs in its snapshot.
 
-Requires async commits with concurrent readers. No fault is needed.
+The bug appears when reads run concurrently with async commits. No fault is needed.
 
 Probe: counts keys whose commit timestamp was chosen while ``max_ts`` was higher.
 """

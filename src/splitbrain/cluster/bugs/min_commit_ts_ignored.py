@@ -1,10 +1,12 @@
-"""A store lets a transaction commit below the ``min_commit_ts`` of its lock.
+"""Bug: a store lets a transaction commit below the minimum commit timestamp recorded in its lock.
 
-A reader that encounters a lock pushes the lock's ``min_commit_ts`` above its own timestamp, and can
-then ignore the lock. If the transaction commits below the reader's timestamp anyway, the reader has
-not seen a consistent snapshot.
+A reader that encounters a lock does not have to wait. It can raise the lock's minimum commit
+timestamp (``min_commit_ts``) above its own read timestamp, and then read the old value. With this
+bug, the store does not enforce that minimum, so the lock's owner can commit at a timestamp that
+belongs in the reader's snapshot. The reader then has an inconsistent snapshot.
 
-Requires a delay between obtaining the commit timestamp and committing, with a read in between.
+The bug appears when a client is delayed between obtaining its commit timestamp and committing, and
+another transaction reads one of its keys during the delay.
 
 Probe: counts commits below ``min_commit_ts``.
 """

@@ -1,10 +1,11 @@
-"""A transaction whose primary key has no lock is rolled back, even if it has already committed.
+"""Bug: a transaction whose primary key has no lock is rolled back, even if it has already committed.
 
-The lock resolver then removes the locks on secondary keys, so an acknowledged transaction loses
-some of its writes.
+Committing a primary key removes its lock, so correct code looks for a commit record when the lock
+is missing. With this bug, the committed transaction is treated as rolled back. The remaining locks
+on its secondary keys are removed, and the writes to those keys are lost.
 
-Requires secondary keys that stay locked until their locks expire. This happens when a client is
-disconnected or paused after it commits the primary key.
+The bug appears when a client is disconnected or paused after it commits the primary key, so that
+its secondary keys stay locked until the locks expire.
 
 Probe: counts commit records that were ignored.
 """

@@ -1,10 +1,11 @@
-"""Prewrite ignores commits that happened after the transaction's start timestamp.
+"""Bug: a store accepts a transaction's write even if the key was committed after the transaction began.
 
-When two transactions read the same version and both write the key, the later one overwrites an
-update that it never read. The transaction's own commit and rollback records are still checked,
-because otherwise a late duplicate of a prewrite would lock a committed key again.
+With this bug, two transactions can read the same version of a key and then both write it, so the
+second overwrites an update that it never read. The store still checks a transaction's own commit
+and rollback records, because otherwise a delayed duplicate request could lock a key that is already
+committed.
 
-Requires concurrent writers of one key. No fault is needed.
+The bug appears when transactions write the same key concurrently. No fault is needed.
 
 Probe: counts newer commits that were ignored.
 """

@@ -1,14 +1,16 @@
-"""A follower accepts an append but keeps its own entry when that conflicts with the leader's.
+"""Bug: when a follower's log entry conflicts with the leader's, the follower keeps its own entry.
 
-The two logs then differ in a committed entry. The follower applies the wrong value, and serves it
-if it later becomes the leader.
+A correct follower replaces a conflicting log entry with the leader's. With this bug, it keeps its
+own entry but still reports success, so the two logs differ in a committed entry. The follower
+applies the wrong value, and serves that value if it later becomes the leader.
 
-Requires a leader that is isolated with unreplicated entries and later rejoins, which happens with
-partitions during writes. Kills alone rarely reveal the bug, and it never occurs without faults.
+The bug appears when a leader is isolated with unreplicated entries and later rejoins, which happens
+with partitions during writes. Kills alone rarely reveal the bug, and it never appears without
+faults.
 
-The ``conflict-below-commit`` assertion stops the replica as soon as the leader sends the
-conflicting entry. If that assertion is disabled, the bug causes a lost write or a stale read after
-the replica is elected.
+A replica with this bug normally stops as soon as the leader sends the conflicting entry, because
+its ``conflict-below-commit`` assertion fails. If that assertion is disabled, the bug causes a lost
+write or a stale read after the replica is elected leader.
 
 Probe: counts conflicting entries that were kept.
 """

@@ -1,12 +1,14 @@
-"""A write's region epoch is checked when the write is proposed, but not again when it is applied.
+"""Bug: a store does not check whether a region has split between proposing and applying a write.
 
-If the region splits in between, the write is applied to the old region even though its key now
+A correct store checks the region's epoch (a version that changes with every split) both when it
+proposes a write and when it applies the write. With this bug, the second check is missing. If the
+region splits between the two steps, the write can be applied to the old region although its key now
 belongs to the new one. The write is acknowledged, but no read will ever return it.
 
-Two other safeguards would hide the bug, so they are also disabled: rejecting keys outside the
-region at apply time, and delaying proposals while a split is pending.
+This bug also disables two safeguards that would otherwise hide it: the store no longer rejects keys
+outside the region when it applies a write, and no longer delays writes while a split is pending.
 
-Requires a split that is followed by writes in the Raft log.
+The bug appears when writes are appended to a region's Raft log right after a split command.
 
 Probe: counts writes that were applied despite a stale epoch.
 """

@@ -1,10 +1,12 @@
-"""A transaction with no lock on its primary key is rolled back without writing a rollback record.
+"""Bug: a transaction with no lock on its primary key is rolled back without a rollback record.
 
-The lock resolver then removes the lock on a secondary key. If the prewrite of the primary key was
-merely delayed, there is no record to reject it. The transaction commits with some of its writes
-missing.
+A correct rollback leaves a record on the transaction's primary key, so that a delayed request to
+lock that key is rejected. With this bug, no record is written. The delayed request succeeds after
+the lock on a secondary key has already been removed, and the transaction commits with some of its
+writes missing.
 
-Requires a prewrite of the primary key that arrives after a secondary lock has expired.
+The bug appears when the request that locks a transaction's primary key arrives after the lock on
+one of its secondary keys has expired.
 
 Probe: counts transactions that were rolled back without a rollback record.
 """

@@ -1,10 +1,12 @@
-"""The lock resolver treats a transaction as rolled back if its primary key is not locked yet.
+"""Bug: the client treats another transaction as rolled back if its primary key is not locked yet.
 
-The prewrite of the primary key may still be in flight. The resolver removes a secondary lock, and
-the primary key is then locked and committed, so part of the transaction is missing.
+A transaction can lock a secondary key while the request that locks its primary key is still in
+flight. With this bug, another client that encounters the secondary lock assumes that the
+transaction was rolled back, and removes the lock. The transaction then locks and commits its
+primary key, but its write to the secondary key is lost.
 
-Requires optimistic transactions that span several regions or stores, so that their keys are locked
-at different times.
+The bug appears when optimistic transactions span several regions or stores, so that their keys are
+locked at different times.
 
 Probe: counts missing primary locks that the resolver did not wait for.
 """

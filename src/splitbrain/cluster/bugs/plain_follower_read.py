@@ -1,8 +1,9 @@
-"""A follower serves a linearizable read from its local state, without contacting the leader.
+"""Bug: a follower serves a linearizable read from its local state, without contacting the leader.
 
-A follower only learns of a commit from the leader's next message, so a read immediately after a
-write can miss that write even without faults. An isolated follower serves stale data for as long as
-clients can reach it.
+A follower learns of a commit only from the leader's next message, so a correct follower checks with
+the leader before it serves a read. With this bug, a read immediately after a write can miss that
+write, even without faults. An isolated follower serves stale data for as long as clients can reach
+it.
 
 Probe: counts reads that a follower served without contacting the leader.
 """

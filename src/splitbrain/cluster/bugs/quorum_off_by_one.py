@@ -1,9 +1,9 @@
-"""The leader treats n//2 of n voters as a majority, although elections count votes correctly.
+"""Bug: the leader's majority is one node too small, such as two out of five. Elections are unaffected.
 
-Entries commit with one replica too few, and a leader keeps leading and serving reads with one
-follower too few: two out of five nodes are enough. If the cluster is partitioned into groups of two
-and three nodes, with the old leader in the smaller group, both groups serve requests. If the two
-nodes that hold an entry are killed, the entry is lost. Without faults, the bug has no effect.
+With this bug, a leader in a five-node cluster needs only one follower, instead of two, to commit
+entries, serve reads and remain the leader. If a partition leaves the leader and one follower on one
+side and three nodes on the other, both sides serve requests. If the only two nodes that hold a
+committed entry are killed, the entry is lost. Without faults, the bug has no effect.
 
 Probe: counts commits of an index that is not replicated on a majority.
 """

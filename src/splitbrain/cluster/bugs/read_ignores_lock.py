@@ -1,10 +1,12 @@
-"""Reads ignore locks.
+"""Bug: reads ignore the locks of transactions that are in the middle of committing.
 
-The transaction that holds a lock may commit below the reader's timestamp, and may already have
-committed other keys, so the reader sees only part of it. If the reader then writes, it overwrites
-the part that it missed. No conflict is detected, because the missed write has the older timestamp.
+A correct reader checks a lock before it reads the key, because the lock's owner may commit at a
+timestamp that belongs in the reader's snapshot. With this bug, the reader sees the keys that the
+owner has already committed, but misses those that are still locked. If the reader then writes one
+of the missed keys, it overwrites the owner's update. No conflict is detected, because that update's
+commit timestamp is below the reader's start timestamp.
 
-Requires concurrent readers and writers. No fault is needed.
+The bug appears when reads and writes run concurrently. No fault is needed.
 
 Probe: counts locks that were ignored.
 """

@@ -1,8 +1,11 @@
-"""A new leader serves ReadIndex requests before it has committed an entry in its own term.
+"""Bug: a new leader serves reads before it has committed an entry in its own term.
 
-The new leader's commit index may be behind the writes that its predecessor acknowledged, so reads
-can miss those writes. This happens right after a failover caused by a kill, a partition or a leader
-transfer, when readers try every node. Slow disks and delayed commit messages make it more likely.
+A new leader's commit index may not yet cover all the writes that its predecessor acknowledged, so a
+correct leader commits an entry in its current term before it serves reads. With this bug, the
+leader does not wait for that commit, and reads can miss acknowledged writes.
+
+The bug appears when clients read from a new leader right after a kill, a partition or a leader
+transfer. Slow disks and delayed commit messages make it more likely.
 
 Probe: counts reads that started before the first commit of the term.
 """

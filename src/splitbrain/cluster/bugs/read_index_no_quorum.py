@@ -1,8 +1,9 @@
-"""A leader serves ReadIndex requests at its commit index without a heartbeat round.
+"""Bug: a leader serves ReadIndex reads without the heartbeat round that confirms its leadership.
 
-The leader still waits for a commit in its own term, and reads still wait until the index is
-applied, so kills do not reveal the bug. However, no majority confirms that the node is still the
-leader. To reveal the bug, partition the leader from the other nodes but not from its clients.
+With this bug, a leader that has been replaced without noticing can return stale values. To reveal
+the bug, partition the leader from the other nodes but not from its clients. Kills do not reveal it,
+because the other safeguards remain: a new leader still commits an entry of its own before it serves
+reads, and each read still waits until the commit index has been applied.
 
 Probe: counts reads that were served without a confirming heartbeat round.
 """

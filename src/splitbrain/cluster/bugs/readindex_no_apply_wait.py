@@ -1,9 +1,10 @@
-"""A read is served before the index returned by ReadIndex has been applied.
+"""Bug: a replica serves a read without waiting until it has applied all committed entries.
 
-Every acknowledged write is at or below the commit index, but the state machine may lag behind that
-index. An established leader acknowledges a write only after applying it, so it never returns a
-stale value. A new leader, however, may have committed its first entry without having applied the
-writes that its predecessor acknowledged. A follower that serves follower reads may lag at any time.
+Before a correct replica serves a read, it obtains the leader's commit index (ReadIndex) and waits
+until it has applied the log up to that index. With this bug, the replica does not wait. A newly
+elected leader can then miss writes that its predecessor acknowledged, and a follower can return
+stale values at any time. An established leader is unaffected, because it applies each write before
+acknowledging it.
 
 Probe: counts reads that were served before their index was applied.
 """

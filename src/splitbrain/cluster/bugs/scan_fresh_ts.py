@@ -1,9 +1,11 @@
-"""A scan reads each region at a different timestamp.
+"""Bug: a scan reads each region at a new timestamp, instead of using one timestamp throughout.
 
-A transaction that commits during the scan is visible only in the regions that are read afterwards.
-The scan sees part of that transaction, and contradicts the reads before and after it.
+With this bug, a transaction that commits during a scan is visible only in the regions that the scan
+reads afterwards. The scan therefore sees only part of that transaction, and contradicts the reads
+before and after the scan.
 
-Requires scans across several regions, with concurrent writers. No fault is needed.
+The bug appears when scans cover several regions while other transactions are writing. No fault is
+needed.
 
 Probe: counts regions that were read at a later timestamp than the first region.
 """

@@ -1,10 +1,12 @@
-"""The client commits the secondary keys before the primary key.
+"""Bug: the client commits a transaction's secondary keys before its primary key.
 
-Another transaction that encounters the primary lock in the meantime may push its ``min_commit_ts``,
-or roll it back if it has expired. The first transaction is then committed at two different
+A correct client commits the primary key first, because that key decides the outcome of the
+transaction. With this bug, the primary key is still locked after the secondary keys have been
+committed. Another transaction that encounters the lock can force a later commit timestamp, or roll
+the lock back if it has expired. The first transaction then ends up committed at two different
 timestamps, or only partially.
 
-Requires two-phase commits with concurrent readers. No fault is needed.
+The bug appears when reads run concurrently with two-phase commits. No fault is needed.
 
 Probe: counts transactions that committed a secondary key first.
 """

@@ -1,11 +1,12 @@
-"""Raft snapshots omit the lock column family.
+"""Bug: Raft snapshots omit the locks of transactions.
 
-A peer that starts from a snapshot, after a restart or because it fell behind, has no locks. If it
-becomes the leader before the transactions that held them finish, a committed transaction loses some
-of its writes, and other writers can modify keys that should be locked.
+With this bug, a replica that loads a snapshot, after a restart or because it fell behind, loses all
+transaction locks. If the replica becomes the leader while those transactions are still unfinished,
+a committed transaction can lose some of its writes, and other writers can modify keys that should
+be locked.
 
-Requires locks that outlive a leader, and a new leader that started from a snapshot. Kills combined
-with frequent snapshots produce both.
+The bug appears when the leader changes while keys are locked, and the new leader has loaded its
+state from a snapshot. Kills combined with frequent snapshots produce this situation.
 
 Probe: counts locks that were omitted from snapshots.
 """

@@ -1,13 +1,16 @@
-"""A follower installs every snapshot that it receives, even one that is older than its own state.
+"""Bug: a follower installs every snapshot that it receives, even one that is older than its state.
 
-A duplicated or delayed snapshot rolls back the follower's log and state. Entries that it has
-acknowledged since the snapshot may then remain on only a minority of nodes, and are lost if this
-follower is elected next. If the leader does not change, it sends a commit index beyond the end of
-the follower's log, and the ``commit-beyond-last`` assertion stops the follower.
+With this bug, a duplicated or delayed snapshot resets a follower to an older log and state, so the
+follower forgets entries that it has acknowledged. Those entries may then remain on only a minority
+of nodes, and are lost if this follower is elected next. If the leader does not change, the follower
+instead detects that its log is too short and stops (the ``commit-beyond-last`` assertion).
 
-Requires followers that fall far enough behind to need a snapshot (kills, or partitions with a short
-log), and a network that duplicates or delays messages. The check that skips a snapshot whose last
-entry is already in the log is also disabled, because it would hide the bug.
+The bug appears when the network duplicates or delays messages, and a follower falls far enough
+behind to need a snapshot. Kills cause such a lag, and so do partitions if the leader keeps only a
+short log.
+
+This bug also disables a safeguard that would otherwise hide it: a correct follower skips a snapshot
+whose last entry is already in its log.
 
 Probe: counts outdated snapshots that were installed.
 """

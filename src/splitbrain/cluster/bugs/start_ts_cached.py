@@ -1,10 +1,11 @@
-"""The client derives a start timestamp from its last one instead of requesting a new timestamp.
+"""Bug: the client derives a start timestamp from its last one instead of requesting a new one.
 
-It does so if the last timestamp is less than 0.2 s old. The transaction then misses writes that
-were acknowledged in the meantime, and reads stale values.
+With this bug, a client that obtained a timestamp less than 0.2 s ago bases its next transaction on
+that old timestamp. The transaction misses writes that other clients committed in the meantime, and
+reads stale values.
 
-Requires two transactions from one client within 0.2 s, with another client's transaction in
-between. No fault is needed.
+The bug appears when one client starts two transactions within 0.2 s, and another client commits a
+transaction between them. No fault is needed.
 
 Probe: counts transactions that started at a cached timestamp.
 """

@@ -1,10 +1,12 @@
-"""The client reports a commit timestamp that it obtained after the commit had finished.
+"""Bug: the client reports a later commit timestamp than the one at which the transaction committed.
 
-The stores behave correctly. However, an application that reads at the reported timestamp, or orders
-events by it, wrongly concludes that other transactions' writes preceded its own.
+With this bug, the stored data is correct, but the commit timestamp that the client returns to the
+application is too high. An application that reads at this timestamp, or orders events by it,
+wrongly concludes that some later writes preceded its own transaction.
 
-Requires commits whose requests are sent sequentially. In other modes, part of the commit is still
-in flight and would actually use the wrong timestamp. No fault is needed.
+The bug is active only when the client sends its commit requests one after another, as with
+``commit-path=2pc``. In the other commit modes, requests that are still in flight would pick up the
+wrong timestamp and store it. No fault is needed.
 
 Probe: counts reported timestamps that differ from the real commit timestamp.
 """

@@ -1,11 +1,12 @@
-"""The client reports a write as failed when it receives no response.
+"""Bug: the client reports a write as failed when it receives no response.
 
-Assuming that a write did not happen because it timed out is the most common client bug. The request
-or its response may only be late or lost, so the write may have taken effect, or may still do so. A
-write that was reported as failed then becomes visible.
+A write that timed out may have taken effect, or may still do so, so a correct client reports its
+outcome as unknown. With this bug, the client reports a failure, and the supposedly failed write can
+then become visible. This is the most common mistake in database clients.
 
-Requires late or lost responses: delays longer than the timeout, or a partition, pause or kill while
-writes are in flight. Without faults, no request times out.
+The bug appears when responses are late or lost, because of network delays longer than the timeout,
+or because of a partition, pause or kill while writes are in flight. Without faults, no request
+times out.
 
 Probe: counts writes with an unknown outcome that were reported as failed.
 """
@@ -30,4 +31,8 @@ class TimeoutIsFail(CountedBug, RawClient):
 
     def _raise_undetermined(self, outcome: Outcome) -> NoReturn:
         self._count()
-        raise Definite(outcome.code, "unknown outcome treated as a failure")
+        raise Definite(
+            outcome.code,
+            "the write got no response, and a seeded bug reports its unknown outcome as a "
+            "failure",
+        )

@@ -1,14 +1,15 @@
-"""A follower truncates its log after every append, even when all entries match.
+"""Bug: a follower truncates its log after every append message, even when all entries match.
 
-Raft truncates the log only at a conflict. The difference matters when an append arrives late,
-because it then removes newer entries that the follower has already acknowledged.
+A correct follower removes log entries only if they conflict with the leader's. With this bug, the
+follower removes everything after the last entry in each append message. When an old message arrives
+late, the follower therefore deletes newer entries that it has already acknowledged.
 
-Requires reordered or duplicated messages, and a leader that is isolated right after the
-acknowledgment, before the follower learns of the commit. Delayed commit messages make this more
-likely.
+The bug appears when messages are reordered or duplicated, and the leader is isolated after a
+follower has acknowledged an entry but before that follower learns that the entry is committed.
+Delayed commit messages make this more likely.
 
-The result is a lost write. If the leader does not change, the ``commit-beyond-last`` assertion
-stops the follower instead.
+If a new leader is elected, the bug causes a lost write. If the leader does not change, the follower
+detects that its log is too short and stops (the ``commit-beyond-last`` assertion).
 
 Probe: counts entries that were removed although they did not conflict.
 """

@@ -1,9 +1,10 @@
-"""The timestamp oracle reserves only n - 1 timestamps for a batch of n.
+"""Bug: the timestamp oracle hands out a batch of n timestamps, but reserves only n - 1.
 
-The next batch starts with the last timestamp of the previous one, so two transactions receive the
-same timestamp.
+With this bug, the last timestamp of one batch is also the first timestamp of the next batch, so two
+transactions receive the same timestamp.
 
-Requires a batch of more than one timestamp, followed by another request in the same millisecond.
+The bug appears when a request for several timestamps is followed by another request in the same
+millisecond.
 
 Probe: counts batches that reserved too few timestamps.
 """

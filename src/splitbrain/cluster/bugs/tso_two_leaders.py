@@ -1,13 +1,14 @@
-"""The placement driver's leader allocates timestamps without confirming its leadership.
+"""Bug: the placement driver's leader allocates timestamps without confirming its leadership.
 
-While the leader is isolated, the other members elect a new leader, which starts above the old
-leader's upper bound. A client that gets a timestamp from the new leader and then from the old one
-sees time go backward. No timestamp is allocated twice, and the problem ends by itself: a leader
-that cannot reach a majority cannot save a new bound, and steps down.
+With this bug, an isolated leader of the placement driver keeps allocating timestamps after the
+other members have elected a new leader, whose timestamps are higher. A client that gets a timestamp
+from the new leader and then one from the old leader sees time go backward. No timestamp is
+allocated twice. The problem ends by itself, because the old leader cannot reserve more timestamps
+without a majority, and steps down.
 
-Requires a PD leader that is partitioned from the other members, and clients that can reach both
-sides. In simulation, a pause does not reveal the bug, because a resumed member learns of its
-successor before any later request arrives.
+The bug appears when the placement driver's leader is partitioned from the other members, and
+clients can reach both sides. In simulation, pausing the leader does not reveal the bug, because the
+resumed leader learns that it has been replaced before any new request reaches it.
 
 Probe: counts batches that were allocated without confirmation from a majority.
 """

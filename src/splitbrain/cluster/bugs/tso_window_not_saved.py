@@ -1,11 +1,13 @@
-"""The timestamp oracle allocates timestamps without first saving their upper bound.
+"""Bug: the timestamp oracle allocates timestamps without first saving an upper bound for them.
 
-The next leader finds no saved bound, and starts from its own clock. If that clock is behind by more
-than the failover took, it allocates the same range of timestamps again. A transaction then reads a
-snapshot from the past or, if two timestamps are equal, mistakes another transaction's record for
-its own.
+A correct timestamp oracle saves an upper bound for its timestamps, so that the next leader can
+start above that bound. With this bug, the next leader starts from its own clock. If that clock lags
+by more than the duration of the failover, the leader allocates timestamps from a range that was
+already used. A transaction then reads an outdated snapshot or, if two transactions get the same
+timestamp, mistakes the other's records for its own.
 
-Requires a failover of the placement driver, and clocks that differ by several seconds.
+The bug appears when the placement driver changes its leader while the members' clocks differ by
+several seconds.
 
 Probe: counts upper bounds that were used without being saved.
 """

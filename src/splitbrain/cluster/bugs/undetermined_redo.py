@@ -1,9 +1,10 @@
-"""The client reruns a transaction whose outcome is unknown, as a new transaction.
+"""Bug: when the outcome of a transaction is unknown, the client runs the transaction again.
 
-If the first attempt committed, its writes are applied twice. The bank workload cannot detect this,
-because the total stays correct, but the append workload can.
+With this bug, a transaction that committed without the client noticing is run again, so its writes
+are applied twice. The ``append`` workload detects this. The ``bank`` workload cannot, because a
+repeated transfer leaves the total balance correct.
 
-Requires commits whose response is lost because of a partition, a pause or a kill.
+The bug appears when the response to a commit is lost because of a partition, a pause or a kill.
 
 Probe: counts transactions with an unknown outcome that were rerun.
 """

@@ -1,15 +1,17 @@
-"""A node grants its vote before it has synced the vote to disk.
+"""Bug: a node grants its vote before it has synced the vote to disk.
 
-The node responds immediately, and the term and vote are not synced until the next entry is. If the
-node loses power before then, it forgets its vote and can vote again in the same term. Two leaders
-of that term then write different entries at the same index.
+With this bug, a node's vote is not synced to disk until the node next syncs a log entry. If the
+node loses power before then, it forgets its vote and can vote for another candidate in the same
+term. That term then has two leaders, which write different entries at the same log index.
 
-The result is a lost write, a stale read, or a failed ``conflict-below-commit`` assertion on a
-follower that has applied the other entry.
+The bug causes a lost write or a stale read. It can also stop a follower that has applied one
+leader's entry and then receives a different entry for the same index (the ``conflict-below-commit``
+assertion).
 
-In the directed schedule, nodes A and B can reach only C. C votes for A and loses power before its
-next sync. A is then isolated, and C votes for B in the same term. A kill does not reveal the bug,
-because written bytes survive it. A partition alone does not reveal it either.
+Triggering the bug takes a scripted sequence of faults. Nodes A and B are partitioned from each
+other, but both can reach node C. C votes for A and loses power before it syncs the vote. After
+restarting, C votes for B in the same term. Killing C's process would not reveal the bug, because
+unsynced writes survive a kill. A partition alone does not reveal it either.
 
 Probe: counts votes that were granted before they were durable.
 """

@@ -169,7 +169,9 @@ class RetriesExhausted(Definite):
     """
 
     def __init__(self, code: str) -> None:
-        super().__init__(code, "retries exhausted")
+        super().__init__(
+            code, "the request did not succeed before the client ran out of retries"
+        )
 
 
 class RetryBudget:

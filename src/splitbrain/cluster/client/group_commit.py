@@ -209,8 +209,8 @@ class Coordinator:
             if self._waited_s(member) >= limit_s:
                 raise Definite(
                     "txn-timeout",
-                    f"timed out after {limit_s:g} s waiting for keys held by another commit "
-                    "group",
+                    f"the transaction timed out after waiting {limit_s:g} s for keys that "
+                    "another group commit is using",
                 )
         except Definite as error:
             member.fail(error)
@@ -261,7 +261,8 @@ class _GroupAborted(Definite):
 
     def __init__(self) -> None:
         super().__init__(
-            "group-given-up", "the commit group was aborted; its members commit separately"
+            "group-given-up",
+            "the group commit was abandoned, so each of its transactions commits separately",
         )
 
 

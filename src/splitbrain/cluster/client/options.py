@@ -48,24 +48,29 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
         rpc_timeout_s: the timeout for one request to a store (None: a quarter of ``op_timeout_s``).
         pd_timeout_s: the timeout for one request to the placement driver (PD).
         budget_s: the total time that one operation may spend in backoff.
-        backoff: the retry policy, which controls backoff steps, jitter and the number of attempts.
-        breaker: the conditions that open a store's circuit breaker, and how long it stays open.
-        health_s: the interval between health checks of a store whose breaker is open (0: no health
-            checks).
+        backoff: the retry policy, which controls the delays between attempts, their jitter and the
+            number of attempts.
+        breaker: the settings of the circuit breaker, which makes the client avoid a store that
+            keeps failing: how many failures open the breaker, and how long it stays open.
+        health_s: the interval between health checks of a store that the circuit breaker has marked
+            as failing (0: no health checks).
         balancer: how to choose among equally suitable replicas: ``turns`` (round robin),
             ``weighted``, ``random``, ``outstanding``, ``latency`` or ``topology``.
         weights: each store's weight for the ``weighted`` balancer, by node name.
-        home: the node closest to the client, if any. ``closest`` and ``stale`` reads prefer it.
-        labels: the client's location labels. ``closest`` and ``stale`` reads prefer stores with
-            matching labels.
-        trust_refusals: whether StaleCommand and RegionNotFound errors prove that a write was not
-            applied. They do for minitikv. Set this to False for a real TiKV.
-        region_idle_s: a cached region that has been unused for this long is looked up again.
+        home: the name of the node closest to the client, if any. Reads with ``read_from`` set to
+            ``closest`` or ``stale`` prefer this node.
+        labels: the client's location labels. Reads with ``read_from`` set to ``closest`` or
+            ``stale`` prefer stores with matching labels.
+        trust_refusals: whether the client may assume that a write was not applied when a store
+            returns a StaleCommand or RegionNotFound error. The assumption holds for minitikv. Set
+            this to False for a real TiKV.
+        region_idle_s: how long a region's cached location may go unused before the client looks it
+            up again.
         group_members_max: the maximum number of transactions in a group commit.
         group_wait_s: the maximum time that a transaction waits for the next group commit to start.
-        safe_window_ms: how far ahead of PD's clock, in milliseconds, a store may choose the
-            timestamp of an async or one-phase commit. Beyond that, the transaction falls back to
-            two-phase commit.
+        safe_window_ms: the limit on how far the commit timestamp of an async or one-phase commit
+            may be ahead of the placement driver's clock, in milliseconds. If a store would need a
+            later timestamp, the transaction falls back to two-phase commit.
     """
 
     op_timeout_s: float = 2.0
@@ -102,16 +107,17 @@ class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
             ``read-committed``, each read sees the latest commits. ``serializable`` is like
             ``snapshot``, but the commit fails if a key that was read has since been written, or if
             a new key has appeared in a scanned range.
-        lock_newest: whether a pessimistic lock applies to the latest version of a key. If False,
-            locking a key that was written after the transaction started fails with
-            ``write-conflict``, so the transaction only overwrites values from its snapshot.
+        lock_newest: whether a pessimistic transaction may lock a key that another transaction has
+            written since this one started. If False, such an attempt fails with ``write-conflict``,
+            so the transaction only overwrites values from its own snapshot.
         commit_path: the commit protocol: ``plain``, ``by-region``, ``parallel``, ``async``,
             ``one-phase`` or ``group``.
         lock_ttl_ms: the transaction's locks expire after this many milliseconds without a
             heartbeat.
-        heartbeat_s: the interval between heartbeats, in seconds (None: half of the lock TTL). No
-            heartbeats are sent while a prewrite waits for another transaction's lock, so a reader
-            can roll the transaction back if that wait exceeds the TTL.
+        heartbeat_s: the interval between the heartbeats that keep the transaction's locks alive, in
+            seconds (None: half of the time set by ``lock_ttl_ms``). No heartbeats are sent while
+            the commit is waiting for another transaction's lock. If that wait exceeds
+            ``lock_ttl_ms``, a reader can roll this transaction back.
         limit_s: the time limit, in seconds. A transaction that exceeds it is rolled back.
         on_conflict: whether ``TxnClient.run`` retries after a conflict (``retry``) or raises the
             error (``fail``).

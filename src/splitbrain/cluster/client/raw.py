@@ -176,7 +176,8 @@ class RawClient:
         if new is None and not self._options.cas_removes:
             raise Definite(
                 "unsupported",
-                "TiKV cannot delete a key by compare-and-swap. Use delete, or pass a new value",
+                "cannot delete a key with compare-and-swap, because TiKV does not support "
+                "that. Call delete instead, or pass a new value",
             )
         response, _ = await self._execute(RawCas(key, old, new))
         if not response.succeed:
@@ -267,8 +268,8 @@ class RawClient:
         except RetriesExhausted:
             raise Definite(
                 operation.code,
-                f"no attempt succeeded within {timeout_s:g} s (last node tried: "
-                f"{operation.node})",
+                f"the request did not succeed within {timeout_s:g} s, despite retries (last "
+                f"node tried: {operation.node})",
             ) from None
         return response, operation.remaining_request
 
@@ -296,7 +297,7 @@ class RawClient:
             route.avoid_node(node, now_ns)
             self._raise_undetermined(outcome)
         if outcome.fate is Fate.REFUSED:
-            raise Definite(outcome.code, f"rejected by {node}")
+            raise Definite(outcome.code, f"node {node} rejected the request")
         operation.code = outcome.code
         region_stale = self._handle_stale_region(location, response, node)
         if region_stale:
@@ -340,7 +341,7 @@ class RawClient:
             else:
                 location = await regions.locate(_first_key(request), budget)
         except RetriesExhausted as error:
-            raise Definite(error.code, "cannot locate the key's region") from None
+            raise Definite(error.code, "cannot find out which region holds the key") from None
         return _Target(self._route_to(location, regions), location)
 
     def _route_to(self, location: RegionLocation, regions: RegionClient) -> Route:

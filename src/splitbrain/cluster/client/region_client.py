@@ -368,7 +368,7 @@ class RegionClient:
             if outcome.fate is Fate.DONE:
                 return response
             if outcome.fate is Fate.REFUSED:
-                raise Definite(outcome.code, f"rejected by {store.node}")
+                raise Definite(outcome.code, f"node {store.node} rejected the request")
             if outcome.fate is Fate.UNKNOWN:
                 raise Undetermined(
                     outcome.code, f"the outcome of the request to {store.node} is unknown"

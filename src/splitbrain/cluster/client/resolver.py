@@ -133,7 +133,9 @@ class Resolver:
         newer_txns = [start_ts for start_ts in live_txns if start_ts > max_start_ts]
         if newer_txns:
             raise Definite(
-                "write-conflict", f"a key is locked by the newer transaction {max(newer_txns)}"
+                "write-conflict",
+                "this transaction needs a key that is locked by a newer transaction "
+                f"(start timestamp {max(newer_txns)})",
             )
         if live_txns:
             longest_s = (max(live_txns.values()) + 1) / 1e3

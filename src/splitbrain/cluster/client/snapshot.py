@@ -209,5 +209,6 @@ class ScannedRange(msgspec.Struct, frozen=True):
                 coverage.SCANNED_KEY_APPEARED.reached()
                 raise Definite(
                     "write-conflict",
-                    f"key {key!r} was inserted into a range that this transaction scanned",
+                    f"another transaction inserted key {key!r} into a range that this "
+                    "transaction had scanned",
                 )

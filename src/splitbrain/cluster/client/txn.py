@@ -147,8 +147,8 @@ class TxnClient:
         """
         if not keys:
             raise RequestError(
-                "safe_timestamp requires at least one key, because each region has a "
-                "separate safe timestamp"
+                "safe_timestamp was called without keys. Pass at least one key, because the "
+                "result depends on which regions hold the keys"
             )
         regions = self.regions
         budget = regions.new_budget()
@@ -165,7 +165,11 @@ class TxnClient:
                         regions.cache.drop(location)
                 await budget.pause("region-miss", "data-not-ready")
         except RetriesExhausted as error:
-            raise Definite(error.code, "no replica reported a safe timestamp") from None
+            raise Definite(
+                error.code,
+                "cannot find a timestamp that is safe for stale reads, because no replica "
+                "reported one",
+            ) from None
 
     async def _replica_safe_ts(self, location: RegionLocation, budget: RetryBudget) -> int:
         """Return the safe timestamp of the closest replica that has one, or 0 if none does."""
@@ -224,7 +228,8 @@ class TxnClient:
         if version < self._safe_point:
             raise Definite(
                 "collected",
-                f"version {version} is older than the GC safe point {self._safe_point}",
+                f"cannot read at timestamp {version}: versions older than {self._safe_point} "
+                "may have been garbage collected",
             )
 
     async def _refresh_safe_point(self, budget: RetryBudget) -> None:
@@ -409,7 +414,8 @@ class Transaction:
         if key in mutations and mutations[key].kind is not MutationKind.LOCK:
             if _own_value(mutations[key]) is not None:
                 raise Definite(
-                    "already-exists", "the key was already written by this transaction"
+                    "already-exists",
+                    "cannot insert the key, because this transaction has already written it",
                 )
             await self.put(key, value)
         elif options.pessimistic:
@@ -443,7 +449,8 @@ class Transaction:
         if not self._state.options.pessimistic:
             raise Definite(
                 "not-pessimistic",
-                "only a pessimistic transaction can lock keys before it commits",
+                "cannot lock keys in an optimistic transaction. Begin the transaction with "
+                "pessimistic=True",
             )
         values = await self._lock(dict.fromkeys(keys, False))
         for key in keys:
@@ -517,7 +524,8 @@ class Transaction:
             except _NewerCommit as conflict:
                 if not state.options.lock_newest:
                     raise Definite(
-                        "write-conflict", "the key was written after the transaction began"
+                        "write-conflict",
+                        "another transaction wrote the key after this transaction began",
                     ) from None
                 coverage.LOCK_RETRIED.reached()
                 newest_commit_ts = conflict.commit_ts
@@ -527,7 +535,8 @@ class Transaction:
                 if newest_commit_ts and not budget.slept_s:
                     raise Definite(
                         "lock-timeout",
-                        "other transactions kept writing the key until the deadline",
+                        "timed out trying to lock the key, because other transactions kept "
+                        "writing it",
                     ) from None
                 raise
             state.confirmed_locks.update(dict.fromkeys(keys, for_update_ts))
@@ -637,7 +646,8 @@ class Transaction:
     def _check_usable(self, *, writes: bool = False) -> None:
         if self._failure_code:
             raise Definite(
-                self._failure_code, "the transaction was aborted by this error earlier"
+                self._failure_code,
+                "the transaction can no longer be used, because an earlier error aborted it",
             )
         if self._state.over:
             raise Definite(

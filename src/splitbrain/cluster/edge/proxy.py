@@ -104,8 +104,9 @@ class EdgeProxy:
         )
         if self._damage:
             log(
-                f"the queue is damaged: {self._damage}. New writes are rejected until the "
-                f"intact writes ({len(content.writes)}) have been delivered"
+                f"the proxy's write queue is damaged: {self._damage}. New writes are rejected "
+                f"until the {len(content.writes)} undamaged writes have been delivered to the "
+                "cluster"
             )
             self._replace_if_delivered()
         elif not content.identity:
@@ -144,17 +145,17 @@ class EdgeProxy:
                 return number
             raise Definite(
                 "stale-number",
-                f"write number {number} is not greater than the last number, {last_number}, "
-                "and the write is not a retry of a recent one. Use a number greater than "
-                f"{last_number} for a new write",
+                f"write number {number} was rejected because it is not greater than the last "
+                f"number used ({last_number}), and the write is not a retry of a recent one. "
+                f"Use a number greater than {last_number} for a new write",
             )
         if self._damage:
             raise Definite("queue-damaged", self._damage)
         if self._core.pending_count >= self._options.waiting_max:
             raise Definite(
                 "queue-full",
-                f"{self._core.pending_count} writes are already waiting for delivery to the "
-                "cluster",
+                f"the proxy's queue is full: {self._core.pending_count} writes are already "
+                "waiting for delivery to the cluster",
             )
         self._queue.add(self._core.identity, write, with_receipt=bool(number))
         self._reached("write-queued")
@@ -213,8 +214,8 @@ class EdgeProxy:
     def _on_answer(self, batch: Batch, answer: Answer, started_ns: int) -> None:
         if answer.is_copied:
             self._log(
-                "another proxy is writing from a copy of this queue, so this queue was "
-                "given a new identity"
+                "another proxy is sending writes from a copy of this queue, so this queue "
+                "now uses a new id to keep its writes separate"
             )
             writes = self._core.rename(self._new_identity())
             if not self._damage:

@@ -216,7 +216,10 @@ def _key(request: Request) -> str:
         )
     key = key_text(data)
     if key.startswith(number_key("")):
-        raise RequestError(f"keys that begin with {number_key('')} are reserved for the proxy")
+        raise RequestError(
+            f"invalid key: keys that begin with {number_key('')} are reserved for the proxy's "
+            "internal use"
+        )
     return key
 
 

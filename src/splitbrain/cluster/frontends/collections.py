@@ -93,7 +93,11 @@ def _cursor(
     sizes = [len(bson.encode(document)) for document in documents]
     size_max = DOCUMENT_BYTES_MAX if command.get("singleBatch") else _REPLY_BYTES_MAX
     if sum(sizes) > size_max:
-        raise Unsupported(f"a result of more than {size_max:,} bytes", "set a limit", BAD_VALUE)
+        raise Unsupported(
+            f"a result of more than {size_max:,} bytes",
+            "add a limit to the query so that it returns fewer documents",
+            BAD_VALUE,
+        )
     if max(sizes, default=0) > DOCUMENT_BYTES_MAX:
         raise Unsupported("a result document of more than 16 MiB")
     namespace = f"{command['$db']}.{collection or _collection_name(command)[1]}"
@@ -176,7 +180,10 @@ async def _create(command: Command, tables: Tables, in_transaction: bool) -> Rep
     if table is None:
         await _create_collection(name, tables)
     elif table.columns or (in_transaction and table.id != tables.txn.facts.start_ts):
-        raise MongoError(_NAMESPACE_EXISTS, f"the collection {'.'.join(name)} already exists")
+        raise MongoError(
+            _NAMESPACE_EXISTS,
+            f"cannot create the collection {'.'.join(name)}, because it already exists",
+        )
     return {}
 
 
@@ -185,8 +192,8 @@ async def _create_collection(name: Name, tables: Tables) -> Table:
     for database in () if name[0] in databases else databases:
         if database.encode().lower() == name[0].encode().lower():
             raise Unsupported(
-                f"creating the database {name[0]!r} when {database!r} exists",
-                "database names must differ by more than case",
+                f"creating the database {name[0]!r} while the database {database!r} exists",
+                "two database names cannot differ only in uppercase and lowercase letters",
                 _DATABASE_DIFFERS_IN_CASE,
             )
     return await tables.create(name, ("_id",))
@@ -229,11 +236,13 @@ async def _insert(command: Command, tables: Tables, document: Document) -> Reply
     row = row_of(table or Table(name=name, id=0, key=("_id",)), document)
     table = table or await _create_collection(name, tables)
     if isinstance(document["_id"], bson.Code):
-        raise Unsupported("JavaScript code as _id", code=BAD_VALUE)
+        raise Unsupported("using JavaScript code as a document's _id", code=BAD_VALUE)
     key = key_of(table, [row[column] for column in table.key])
     for existing in (await tables.lock([key])).values():
         if sort_key(document_of(table, existing)["_id"]) != sort_key(document["_id"]):
-            raise Unsupported("an _id that differs from another only in its subtype")
+            raise Unsupported(
+                "inserting an _id that differs from an existing _id only in its BSON subtype"
+            )
         raise MongoError(
             _DUPLICATE,
             f"E11000 duplicate key error collection: {'.'.join(name)} index: _id_ dup key: "
@@ -247,7 +256,11 @@ async def _insert(command: Command, tables: Tables, document: Document) -> Reply
 
 def _check_retryable(command: Command, *, is_multi: bool) -> None:
     if is_multi and "txnNumber" in command and "autocommit" not in command:
-        raise MongoError(INVALID_OPTIONS, "a retryable write cannot modify multiple documents")
+        raise MongoError(
+            INVALID_OPTIONS,
+            "an update or delete that affects multiple documents cannot be sent as a "
+            "retryable write",
+        )
 
 
 async def _update(command: Command, tables: Tables, item: Document) -> Reply:
@@ -257,7 +270,10 @@ async def _update(command: Command, tables: Tables, item: Document) -> Reply:
         await _create_collection(name, tables)
     update = Update(item["u"], query)
     if is_multi and update.is_replacement:
-        raise MongoError(FAILED_TO_PARSE, "a replacement update cannot use multi: true")
+        raise MongoError(
+            FAILED_TO_PARSE,
+            "an update that replaces the whole document cannot be combined with multi: true",
+        )
     compile_query(query, allow_expr=not item.get("upsert"))
     documents = await _matching_documents(
         name, tables, query, lock=True, limit=int(not is_multi)

@@ -119,7 +119,9 @@ def row_of(table: Table, document: Document, previous: Document | None = None) -
     key = document["_id"] if len(table.key) > 1 else {table.key[0]: document["_id"]}
     if not isinstance(key, dict) or tuple(key) != table.key:
         raise MongoError(
-            INVALID_DOCUMENT, f"_id must have the fields {', '.join(table.key)}, in this order"
+            INVALID_DOCUMENT,
+            "invalid _id: it must be a document with the table's primary key fields, in "
+            f"this order: {', '.join(table.key)}",
         )
     names = [column.name for column in table.columns if column.name not in key]
     for name in document:
@@ -140,7 +142,11 @@ def row_of(table: Table, document: Document, previous: Document | None = None) -
         )
         row[column.name] = value if is_valid else _stored_value(column, value)
         if previous is None and column.name in key and not is_plain_key(column, value or ""):
-            raise Unsupported(f"the key {value!r:.60} in a column with a PAD SPACE collation")
+            raise Unsupported(
+                f"the key {value!r:.60}",
+                "a key in a column with a PAD SPACE collation cannot end with a space or "
+                "contain control characters",
+            )
     return row
 
 
@@ -152,7 +158,7 @@ def _check_storable(document: Document) -> None:
         raise Unsupported("a document of more than 16 MiB", code=_TOO_LARGE)
     if bson.Timestamp(0, 0) in document.values():
         raise Unsupported(
-            "an empty timestamp (which MongoDB would replace with the current time)"
+            "storing an empty timestamp (which MongoDB would replace with the current time)"
         )
 
 

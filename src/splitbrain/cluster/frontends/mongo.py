@@ -98,7 +98,8 @@ class MongoServer:
             failure = MongoError(INVALID_DOCUMENT, error.message)
         except MALFORMED as error:
             failure = MongoError(
-                BAD_VALUE, f"a field is missing or has the wrong type: {error!r}"
+                BAD_VALUE,
+                f"the command has a missing field, or a field of the wrong type: {error!r}",
             )
         except Definite as error:
             failure = _mongo_error(error, in_transaction="autocommit" in request.command)
@@ -121,8 +122,8 @@ class MongoServer:
             )
         if not request.is_exact:
             raise Unsupported(
-                "a duplicate field name, a date outside the years 1 to 9999, invalid UTF-8, a "
-                "deprecated BSON type or a noncanonical encoding"
+                "a command that contains duplicate field names, a date outside the years 1 "
+                "to 9999, invalid UTF-8, a deprecated BSON type or noncanonical BSON"
             )
         return await self._dispatch(validated(request.command), name)
 
@@ -214,7 +215,10 @@ def _log_in(command: Command, login: Login) -> Reply:
     try:
         if "saslStart" in command:
             if command["mechanism"] != _MECHANISM:
-                raise ValueError(f"the only supported mechanism is {_MECHANISM}")
+                raise ValueError(
+                    "the client requested an unsupported authentication mechanism; use "
+                    f"{_MECHANISM}"
+                )
             response = login.start(payload)
         else:
             response = login.finish(payload) if payload else b""
@@ -225,12 +229,12 @@ def _log_in(command: Command, login: Login) -> Reply:
 
 def _mongo_error(error: Definite, *, in_transaction: bool) -> MongoError:
     if error.code == "too-large":
-        subject = "a write larger than the cluster's max-entry-bytes"
+        subject = "a write that exceeds the cluster's size limit (option max-entry-bytes)"
         return Unsupported(subject, "nothing was written", _TOO_LARGE)
     is_conflict = error.code in CONFLICTS or error.code == "lock-timeout"
     return MongoError(
         _WRITE_CONFLICT if is_conflict else _HOST_UNREACHABLE,
-        f"{error.code}: nothing was written; retry the operation",
+        f"the operation failed ({error.code}) and nothing was written; retry it",
         TRANSIENT if in_transaction else "RetryableWriteError",
     )
 

@@ -62,7 +62,7 @@ def _check(subject: str, document: Any, fields: _Fields, required: Sequence[str]
     for name in required:
         if name not in document:
             raise Unsupported(
-                f"{subject} without {name!r}", "add this required field", BAD_VALUE
+                f"{subject} without the field {name!r}", "add the missing field", BAD_VALUE
             )
     return True
 
@@ -119,7 +119,10 @@ _CURSOR: Final = _document("cursor", {"batchSize": _count(2**31)})
 def _read_concern(*levels: str) -> _Rule:
     def accepts(value: Any) -> bool:
         if isinstance(value, dict) and "atClusterTime" in value:
-            raise Unsupported("a snapshot session (atClusterTime)", "use a transaction")
+            raise Unsupported(
+                "reading in a snapshot session (atClusterTime)",
+                "use a transaction to get a consistent snapshot",
+            )
         return _check("readConcern", value, {"level": _one_of(*levels)})
 
     return _Rule("a document", accepts)
@@ -283,25 +286,29 @@ def validated(command: Command) -> Command:
     _check(name, command, fields, ("$db", *_REQUIRED.get(name, ())))
     for field, needed in _DEPENDENCIES.items():
         if field in command and needed not in command:
-            raise Unsupported(f"{field} without {needed}")
+            raise Unsupported(f"the field {field} without the field {needed}")
     _check_namespace(command, name)
     _check_concerns(command)
     if "autocommit" in command:
         _check_in_transaction(command, name)
     elif "txnNumber" in command and name not in WRITES:
-        raise Unsupported(f"txnNumber in {name} outside a transaction")
+        raise Unsupported(f"passing txnNumber to the {name} command outside a transaction")
     return command
 
 
 def _check_namespace(command: Command, name: str) -> None:
     database = command["$db"]
     if name in (*_ENDS, "listDatabases") and database != "admin":
-        raise MongoError(_UNAUTHORIZED, f"{name} may only be run against the admin database")
+        raise MongoError(
+            _UNAUTHORIZED,
+            f"the {name} command was sent to the wrong database; run it against the admin "
+            "database",
+        )
     if name == "dropDatabase" and database == "admin":
         raise Unsupported("dropping the admin database")
     if "autocommit" in command and (collection := collection_of(command)) is not None:
         if database == "admin":
-            raise Unsupported("a transaction in the admin database")
+            raise Unsupported("running a transaction in the admin database")
         if error := name_error(database, collection):
             raise error
 
@@ -321,29 +328,35 @@ def name_error(database: str, collection: str | None) -> Unsupported | None:
     ):
         return Unsupported(
             f"the database name {database!r:.80}",
-            f"use a name of at most {_DATABASE_BYTES_MAX} bytes, other than config or local, "
-            'without spaces or any of /\\."$',
+            f"a database name can have at most {_DATABASE_BYTES_MAX} bytes, cannot be config "
+            'or local, and cannot contain spaces or any of these characters: /\\."$',
         )
     if collection is None:
         return None
     if not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
         return Unsupported(
             f"the collection name {collection!r:.80}",
-            "use a name that does not contain $ and does not begin with '.' or 'system.'",
+            "a collection name cannot contain $, and cannot begin with '.' or 'system.'",
         )
     if len(f"{database}.{collection}".encode()) > _NAMESPACE_BYTES_MAX:
-        return Unsupported(f"a namespace of more than {_NAMESPACE_BYTES_MAX} bytes")
+        return Unsupported(
+            f"a combined database and collection name of more than {_NAMESPACE_BYTES_MAX} bytes"
+        )
     return None
 
 
 def _check_concerns(command: Command) -> None:
     concern, preference = command.get("writeConcern", {}), command.get("$readPreference", {})
     if concern.get("j") and concern.get("fsync"):
-        raise Unsupported("a write concern with both j and fsync")
+        raise Unsupported("setting both j and fsync in a write concern")
     if concern.get("w") == 0 and "txnNumber" in command:
-        raise Unsupported("w: 0 in a transaction or retryable write")
+        raise Unsupported(
+            "an unacknowledged write (w: 0) in a transaction or as a retryable write"
+        )
     if preference.get("mode") == "primary" and len(preference) > 1:
-        raise Unsupported("the read preference 'primary' with other options")
+        raise Unsupported(
+            "combining the read preference 'primary' with other read preference options"
+        )
 
 
 def _check_in_transaction(command: Command, name: str) -> None:
@@ -351,13 +364,14 @@ def _check_in_transaction(command: Command, name: str) -> None:
         raise MongoError(_NOT_IN_TRANSACTION, f"{name} is not supported in a transaction")
     if "writeConcern" in command and name not in _ENDS:
         raise Unsupported(
-            "a write concern inside a transaction",
-            "set it on the transaction instead",
+            "setting a write concern on a single command inside a transaction",
+            "set the write concern on the whole transaction instead",
             INVALID_OPTIONS,
         )
     if "readConcern" in command and "startTransaction" not in command:
         raise Unsupported(
-            "a read concern after the first command of a transaction", code=INVALID_OPTIONS
+            "setting a read concern after the first command of a transaction",
+            code=INVALID_OPTIONS,
         )
     if "startTransaction" in command and name in _ENDS:
-        raise Unsupported(f"startTransaction in {name}")
+        raise Unsupported(f"starting a transaction with the {name} command")

@@ -62,7 +62,11 @@ class _Session:
 
     def require_open(self, number: int) -> None:
         if (self.number, self.state) == (number, "committed"):
-            raise MongoError(_COMMITTED, f"transaction {number} has been committed")
+            raise MongoError(
+                _COMMITTED,
+                f"transaction {number} has already been committed, so it cannot accept this "
+                "command",
+            )
         if (self.number, self.state) != (number, "open"):
             raise _no_such_transaction(number)
 
@@ -143,7 +147,9 @@ class Sessions:
             session.has_written |= name not in ("find", "aggregate")
             try:
                 if name == "create" and (level := session.read_level) != "local":
-                    subject = f"create in a transaction with read concern {level!r}"
+                    subject = (
+                        f"creating a collection in a transaction with read concern {level!r}"
+                    )
                     raise Unsupported(subject, code=INVALID_OPTIONS)
                 reply = await session.transactions.run(statement)
             except BaseException:

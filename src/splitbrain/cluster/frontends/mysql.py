@@ -116,7 +116,12 @@ class MySqlConnection:
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
         if size >= bytes_max:
             self._send(
-                packets.error(SqlError(ER.NET_PACKET_TOO_LARGE, "the packet is too large"))
+                packets.error(
+                    SqlError(
+                        ER.NET_PACKET_TOO_LARGE,
+                        "the client sent a packet that is too large for this server",
+                    )
+                )
             )
             await self._writer.drain()
             raise _ConnectionLost
@@ -181,7 +186,8 @@ class MySqlConnection:
             if self._needs_tls and not encrypted:
                 raise SqlError(
                     ER.ACCESS_DENIED_ERROR,
-                    "this server requires TLS; reconnect with TLS enabled",
+                    "the connection was rejected because it does not use TLS; reconnect with "
+                    "TLS enabled",
                 )
             if self._password:
                 await self._check_password(login, nonce)
@@ -237,7 +243,7 @@ class MySqlConnection:
         elif command == COMMAND.COM_STMT_EXECUTE:
             prepared = self._statement(packet.number(4))
             if packet.number(1):
-                raise unsupported("a server-side cursor", "fetch all rows")
+                raise unsupported("a server-side cursor", "fetch all rows at once instead")
             packet.take(4)
             values = prepared.values(packet, self._session.variables.literal_type)
             result = await self._session.run(prepared.statement, values, prepared.database)
@@ -291,7 +297,8 @@ class MySqlConnection:
         statement = parsed(sql)
         if statement is None:
             raise unsupported(
-                "preparing a statement that contains only comments", "send a statement"
+                "preparing a statement that contains only comments",
+                "send the text of an SQL statement to prepare",
             )
         if len(self._prepared) >= _STATEMENTS_MAX:
             raise SqlError(
@@ -303,7 +310,8 @@ class MySqlConnection:
         parameters = [("?", ANY)] * len(statement.parameters)
         if max(len(columns), len(parameters)) >= 2**16:
             raise unsupported(
-                "a statement with more than 65,535 parameters or columns", "split it"
+                "a statement with more than 65,535 parameters or columns",
+                "split the statement into smaller ones",
             )
         number = next(self._statement_numbers)
         self._prepared[number] = packets.Prepared(
@@ -335,5 +343,8 @@ def _sql_error(error: BaseException) -> SqlError:
     if isinstance(error, Definite):
         return rollback_error(error)
     if isinstance(error, RecursionError):
-        return unsupported("such a deeply nested statement", "simplify it")
+        return unsupported(
+            "a statement that is nested this deeply",
+            "reduce the nesting of the statement's expressions",
+        )
     return SqlError(ER.UNKNOWN_ERROR, f"The statement could not be executed: {error!r:.200}")

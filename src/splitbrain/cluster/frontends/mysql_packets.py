@@ -87,7 +87,10 @@ class Reader:
 
     def take(self, count: int) -> bytes:
         if count > self.remaining:
-            raise SqlError(ER.HANDSHAKE_ERROR, "the packet is too short")
+            raise SqlError(
+                ER.HANDSHAKE_ERROR,
+                "the client sent a malformed packet that ends before all of its fields",
+            )
         self._position += count
         return self._data[self._position - count : self._position]
 
@@ -317,7 +320,8 @@ class Prepared(msgspec.Struct, kw_only=True):
         ):
             raise SqlError(
                 ER.WRONG_ARGUMENTS,
-                "Long data was sent for an unknown parameter, or exceeds 16 MiB",
+                "The client sent parameter data in chunks (long data), but the parameter "
+                "does not exist or the data exceeds 16 MiB",
             )
         if not count:
             return []
@@ -327,7 +331,8 @@ class Prepared(msgspec.Struct, kw_only=True):
         if len(self.types) != count:
             raise SqlError(
                 ER.WRONG_ARGUMENTS,
-                "The statement was executed without parameter types",
+                "Cannot execute the prepared statement, because the client did not send the "
+                "types of its parameters",
             )
         values = []
         for index, kind in enumerate(self.types):
@@ -346,7 +351,10 @@ def parameter(packet: Reader, kind: int, text_type: Type) -> Expression:
     if form := _struct_format(field_type, unsigned=unsigned):
         number = packet.struct(form)
         if not math.isfinite(number):
-            raise unsupported(f"the parameter {number}", "send a finite number or NULL")
+            raise unsupported(
+                f"the parameter value {number}",
+                "a numeric parameter must be a finite number or NULL",
+            )
         return constant(DOUBLE if form in "fd" else Type("integer", unsigned=unsigned), number)
     if field_type in _DATE_TYPES:
         text = _date(Reader(packet.sized()), has_time=field_type != FIELD_TYPE.DATE)
@@ -355,7 +363,9 @@ def parameter(packet: Reader, kind: int, text_type: Type) -> Expression:
         return _string(packet.sized(), field_type, text_type)
     text = packet.sized().decode("latin-1")
     if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?", text):
-        raise unsupported(f"the DECIMAL parameter {text!r:.40}", "send a finite number")
+        raise unsupported(
+            f"the DECIMAL parameter {text!r:.40}", "a DECIMAL parameter must be a finite number"
+        )
     digits = f"{Decimal(text.lstrip('-')):f}"
     type_ = number_constant(digits if "." in digits else f"{digits}.").type
     return constant(type_, rounded(Decimal(text), type_.scale))
@@ -365,7 +375,9 @@ def _string(data: bytes, field_type: int, text_type: Type) -> Expression:
     if field_type in _BLOB_TYPES:
         return constant(Type("bytes", coercibility=LITERAL), data)
     if field_type not in _TEXT_TYPES:
-        raise unsupported(f"a parameter of type {field_type}", "send a number, text or bytes")
+        raise unsupported(
+            f"a parameter of type {field_type}", "a parameter must be a number, text or bytes"
+        )
     # Some drivers send bytes as text. The column's type determines how they are interpreted.
     return constant(text_type, data.decode("utf-8", "surrogateescape"))
 

@@ -62,8 +62,8 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
         if not self.ports:
             if self != ServerOptions(password=self.password):
                 raise RequestError(
-                    "--listen, --tls-cert and --tls-key apply only to the MySQL and MongoDB "
-                    "front ends. Add --mysql PORT or --mongo PORT"
+                    "--listen, --tls-cert and --tls-key have no effect without a MySQL or "
+                    "MongoDB front end. Add --mysql PORT or --mongo PORT"
                 )
             return
         if self.mysql == self.mongo:

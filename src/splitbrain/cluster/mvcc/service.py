@@ -530,9 +530,19 @@ class Mvcc:
         # Extra actions are accepted, as in TiKV. Its Rust client sends every region the actions for
         # all keys, which are all equal.
         if len(request.pessimistic_actions) < len(request.mutations):
-            raise Rejected(Abort("a pessimistic prewrite needs one action for each mutation"))
+            raise Rejected(
+                Abort(
+                    "invalid pessimistic prewrite: it has fewer pessimistic_actions than "
+                    "mutations, but each mutation needs one"
+                )
+            )
         if mutation.kind is CHECK_NOT_EXISTS:
-            raise Rejected(Abort("CheckNotExists is only allowed in optimistic transactions"))
+            raise Rejected(
+                Abort(
+                    "a pessimistic transaction sent a CheckNotExists mutation, which only "
+                    "optimistic transactions may use"
+                )
+            )
         return request.pessimistic_actions[position]
 
     def _check_lock(

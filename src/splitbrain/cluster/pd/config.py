@@ -73,23 +73,23 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: Annotated[
         int,
         knob(
-            "Number of replicas per region. The default is 5, or 3 with --topology, lowered "
-            "to an odd number if there are too few stores.",
+            "Number of replicas per region. The default is 5, or 3 with --topology. If there "
+            "are fewer stores than that, the default is lowered to an odd number that fits.",
             minimum=1,
         ),
     ] = 3
     location_labels: Annotated[
         tuple[str, ...],
         knob(
-            "Comma-separated list of the store labels across which replicas are spread, from "
-            "the widest scope to the narrowest. Example: dc,rack."
+            "Comma-separated list of store labels, such as dc,rack. The replicas of a region "
+            "are placed on stores that differ in these labels. List the widest scope first."
         ),
     ] = ()
     joint_changes: Annotated[
         bool,
         knob(
-            "Replace a peer in a single joint-consensus change, instead of adding the new peer "
-            "and then removing the old one."
+            "Move a replica to another store in one membership change (Raft joint "
+            "consensus), instead of adding the new replica and then removing the old one."
         ),
     ] = True
     balance_leaders: Annotated[
@@ -99,27 +99,31 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ),
     ] = True
     balance_regions: Annotated[
-        bool, knob("Balance data by moving peers to stores that hold less of it.")
+        bool,
+        knob(
+            "Balance data across stores by moving replicas to the stores that hold the least "
+            "data."
+        ),
     ] = True
     leader_tolerance: Annotated[
         int,
         knob(
-            "How far a store's number of region leaders may differ from the mean before "
-            "leaders are rebalanced."
+            "How far the number of regions that a store leads may differ from the mean of "
+            "all stores before leaders are rebalanced."
         ),
     ] = 1
     region_tolerance: Annotated[
         float,
         knob(
-            "How far a store's data size may differ from the mean before peers are moved, "
-            "as a multiple of the average region size."
+            "How far a store's data size may differ from the mean of all stores before "
+            "replicas are moved. The value is a multiple of the average region size."
         ),
     ] = 1.0  # TiKV: 5 or more
     tso_window_s: Annotated[
         float,
         knob(
-            "How far ahead of the current time the placement driver saves its upper bound for "
-            "timestamps, in seconds before scaling."
+            "How many seconds' worth of future timestamps the placement driver reserves with "
+            "each write to its log. The value is multiplied by the `scale` option."
         ),
     ] = 3.0  # same as TiKV
     id_block: Annotated[
@@ -129,7 +133,7 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         float,
         knob(
             "How long a store can be unresponsive before its replicas are recreated on other "
-            "stores, in seconds before scaling."
+            "stores, in seconds. The value is multiplied by the `scale` option."
         ),
     ] = 60.0  # TiKV: 1800 s
     regions: Annotated[
@@ -142,8 +146,9 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     merge_keys: Annotated[
         int,
         knob(
-            "Merge adjacent regions whose combined number of keys is at most this, as long "
-            "as there are more regions than the `regions` option (0: never merge)."
+            "Merge two adjacent regions if together they have at most this many keys (0: "
+            "never merge). Merging stops when the number of regions has dropped to the value "
+            "of the `regions` option."
         ),
     ] = 0
     merge_bytes: Annotated[
@@ -153,15 +158,17 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     merge_pause_s: Annotated[
         float,
         knob(
-            "How long merges are postponed after a split or a change of the placement "
-            "driver's leader, in seconds before scaling."
+            "How long the placement driver waits before it merges regions after a split or "
+            "after a change of its own leader, in seconds. The value is multiplied by the "
+            "`scale` option."
         ),
     ] = 20.0  # TiKV: 1 h
     region_heartbeat_s: Annotated[
         float,
         knob(
-            "Interval between the heartbeats that an unchanged region sends to the placement "
-            "driver, in seconds before scaling."
+            "Interval between the heartbeats that a region sends to the placement driver "
+            "while nothing about the region changes, in seconds. The value is multiplied by "
+            "the `scale` option."
         ),
     ] = 6.0  # TiKV: 60 s
     pd_snapshot_every: Annotated[

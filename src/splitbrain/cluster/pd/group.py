@@ -163,7 +163,10 @@ class Group:
     def not_leader_error(self) -> PdError:
         """Return the error for a request that this member cannot serve as the leader."""
         if self.raft is not None and self.raft.role is LEADER:
-            return PdBusy("the leader is new, or transferring leadership")
+            return PdBusy(
+                "the placement driver's leader cannot serve requests right now, because it "
+                "was just elected or is transferring its leadership"
+            )
         return PdNotLeader(self.leader)
 
     def propose(self, command: Command) -> tuple[int, int] | None:

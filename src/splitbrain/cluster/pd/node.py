@@ -183,7 +183,9 @@ class PdNode:
         if not self._group.can_serve():
             return self._group.not_leader_error()
         if self._pending_count() >= self._config.max_pending:
-            return PdBusy(f"{self._pending_count()} open requests")
+            return PdBusy(
+                f"the placement driver is busy with {self._pending_count()} pending requests"
+            )
         return None
 
     def _pending_count(self) -> int:
@@ -284,8 +286,9 @@ class PdNode:
         if isinstance(request, pd.SetStoreState) and request.state is StoreState.TOMBSTONE:
             call.reject(
                 PdInvalid(
-                    "cannot make a store a tombstone directly. Set it offline, and wait until "
-                    "it is empty."
+                    "cannot mark a store as permanently removed (tombstone) directly. Set "
+                    "the store offline, and wait until its replicas have moved to other "
+                    "stores."
                 )
             )
             return
@@ -444,7 +447,9 @@ class PdNode:
             return self._failpoints.control(verb, arguments)
         group, raft = self._group, self._group.raft
         if raft is None:
-            raise ValueError(f"PD member {self._env.node} is recovering; try again later")
+            raise ValueError(
+                f"placement driver member {self._env.node} is still recovering; try again later"
+            )
         reply: Mapping[str, Any]
         match verb:
             case "dump":
@@ -459,7 +464,8 @@ class PdNode:
                 to = arguments.get("to")
                 if to not in self._config.nodes:
                     raise ValueError(
-                        f"{verb}: to={to!r} is not a member of the placement driver"
+                        f"cannot run {verb}: the target node {to!r} is not a member of the "
+                        "placement driver"
                     )
                 reply = {"started": raft.transfer_leader(to)}
             case _:
@@ -478,8 +484,8 @@ class PdNode:
         if cluster is None:
             leader = self._group.leader or "unknown"
             raise ValueError(
-                f"{verb}: {self._env.node} does not lead the placement driver. Send the "
-                f"command to the leader (currently {leader})."
+                f"cannot run {verb}: {self._env.node} is not the leader of the placement "
+                f"driver. Send the command to the leader (currently {leader})."
             )
         if verb == "regions":
             regions = [msgspec.to_builtins(info.to_pd_region()) for info in cluster.regions]

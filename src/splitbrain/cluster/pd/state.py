@@ -204,8 +204,8 @@ class PdState:
             return PdAlreadyBootstrapped()
         if region.start or region.end or region.peer_on(store.id) is None:
             return PdInvalid(
-                "the first region must cover all keys and have a peer on the bootstrapping "
-                "store"
+                "cannot bootstrap the cluster: the first region must cover all keys, and "
+                "must have a replica on the store that sent the request"
             )
         self.regions.put(RegionInfo(region))
         self.stores |= {meta.id: meta for meta in (store, *request.others)}
@@ -228,7 +228,8 @@ class PdState:
                 and other.state is not StoreState.TOMBSTONE
             ):
                 return PdInvalid(
-                    f"store {other.id} is already registered at {store.node} {store.address}"
+                    f"cannot register the store: its address ({store.node} {store.address}) "
+                    f"already belongs to store {other.id}"
                 )
         state = StoreState.UP if registered is None else registered.state
         self.stores[store.id] = msgspec.structs.replace(store, state=state)
@@ -257,11 +258,13 @@ class PdState:
             remaining = sum(store.state is StoreState.UP for store in self.stores.values()) - 1
             if remaining < self._replicas:
                 return PdInvalid(
-                    f"{remaining} stores would be left for {self._replicas} replicas"
+                    f"cannot take the store offline: only {remaining} stores would be left "
+                    f"for {self._replicas} replicas of each region"
                 )
         elif state is StoreState.TOMBSTONE and store.state is not StoreState.OFFLINE:
             return PdInvalid(
-                f"store {store_id} must be offline before it can become a tombstone"
+                f"cannot mark store {store_id} as permanently removed (tombstone), because it "
+                "is not offline"
             )
         return None
 

@@ -1331,9 +1331,10 @@ class Raft:
         persisted_index = max(log.stable, log.offset)
         if not index <= meta.index <= min(log.applied, persisted_index):
             raise ValueError(
-                f"raft {self.node}: cannot compact to {index} with a snapshot at "
-                f"{meta.index}: expected index <= snapshot <= applied ({log.applied}) and "
-                f"persisted ({persisted_index})"
+                f"raft {self.node}: cannot compact the log to index {index} with a snapshot "
+                f"at index {meta.index}: the snapshot must include that entry, and must not "
+                f"go beyond the applied index ({log.applied}) or the persisted index "
+                f"({persisted_index})"
             )
         if log.term(meta.index) != meta.term:
             raise ValueError(

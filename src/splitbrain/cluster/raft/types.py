@@ -286,14 +286,14 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Validate the field values."""
         if not 1 <= self.heartbeat_ticks < self.election_ticks:
             raise ValueError(
-                f"raft {self.node}: heartbeat_ticks {self.heartbeat_ticks} must be from 1 to "
-                f"election_ticks - 1 ({self.election_ticks - 1})"
+                f"raft {self.node}: invalid value {self.heartbeat_ticks} for heartbeat_ticks: "
+                f"must be at least 1 and less than election_ticks ({self.election_ticks})"
             )
         fixed_ticks = self.election_timeout_ticks
         if fixed_ticks is not None and fixed_ticks < self.election_ticks:
             raise ValueError(
-                f"raft {self.node}: election_timeout_ticks {fixed_ticks} must be at least "
-                f"election_ticks ({self.election_ticks})"
+                f"raft {self.node}: invalid value {fixed_ticks} for election_timeout_ticks: "
+                f"must be at least election_ticks ({self.election_ticks})"
             )
         unknown = sorted(self.assertions_off - ASSERTIONS)
         if unknown:
@@ -312,13 +312,14 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
         promise_ns = (self.election_ticks - 1) * self.tick_ns
         if not self.check_quorum:
             raise ValueError(
-                f"raft {self.node}: lease_reads requires check_quorum to be enabled"
+                f"raft {self.node}: lease_reads is enabled but check_quorum is not; "
+                "lease_reads requires check_quorum"
             )
         if not 0 < self.lease_ns * 11 < promise_ns * 10:
             raise ValueError(
-                f"raft {self.node}: lease_ns {self.lease_ns} must be positive, and 1.1 * "
-                f"lease_ns must be below (election_ticks - 1) * tick_ns = {promise_ns}; "
-                "shorten the lease"
+                f"raft {self.node}: invalid value {self.lease_ns} for lease_ns: it must be "
+                "positive and, with a 10% margin for clock drift, less than the election "
+                f"timeout minus one tick ({promise_ns} ns); shorten the lease"
             )
 
 

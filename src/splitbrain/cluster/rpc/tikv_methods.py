@@ -321,7 +321,10 @@ def _context(context: m.Context) -> Any:
     if context.store_id or context.peer_id:
         peer = metapb.Peer(id=context.peer_id, store_id=context.store_id)
     if context.replica_read is ReplicaRead.EVENTUAL:
-        raise UnsupportedMessage("TiKV's protocol does not support eventual reads")
+        raise UnsupportedMessage(
+            "cannot send a read with read_from='eventual', because TiKV's protocol does not "
+            "support it"
+        )
     return kvrpcpb.Context(
         region_id=context.region_id,
         region_epoch=metapb.RegionEpoch(conf_ver=context.conf_version, version=context.version),
@@ -341,7 +344,8 @@ def _read_context(request: Any, _: Names) -> Mapping[str, Any]:
     wire = request.context
     if wire.api_version not in (kvrpcpb.V1, kvrpcpb.V1TTL):
         raise UnsupportedMessage(
-            "minitikv supports only API version 1; open the client without a keyspace"
+            "the request uses an unsupported API version: minitikv supports only API version "
+            "1. Open the client without a keyspace"
         )
     context = m.Context(
         region_id=wire.region_id,
@@ -368,7 +372,7 @@ def _replica_read(wire: Any) -> ReplicaRead:
 
 # -- unsupported features ------------------------------------------------------------------------
 
-NO_TTL = "minitikv does not support a time to live; leave ttl unset"
+NO_TTL = "minitikv does not support keys with a time to live; leave ttl unset"
 _NO_FORCE = (
     "minitikv does not support locking a key despite a conflict; leave force and "
     "wake_up_mode unset"
@@ -454,7 +458,8 @@ def _read_keys(wire: Any) -> Mapping[str, Any]:
     for mutation in wire.mutations:
         if mutation.op != kvrpcpb.PessimisticLock:
             raise UnsupportedMessage(
-                f"minitikv supports only exclusive pessimistic locks, not op {mutation.op}"
+                f"the request has the unsupported lock operation {mutation.op}; minitikv "
+                "supports only exclusive pessimistic locks"
             )
     keys = tuple(
         (mutation.key, mutation.assertion == kvrpcpb.NotExist) for mutation in wire.mutations
@@ -477,7 +482,8 @@ def _read_values(wire: Any) -> Mapping[str, Any]:
         return {"found": present}
     if present and len(present) != len(wire.values):
         raise UnsupportedMessage(
-            f"the reply has {len(wire.values)} values but {len(present)} not_founds flags"
+            f"malformed response: it has {len(wire.values)} values but {len(present)} "
+            "not_founds flags, and the two counts must be equal"
         )
     presence = present or (True,) * len(wire.values)
     values = tuple(

@@ -118,7 +118,10 @@ class BatchService:
         try:
             async for frame in frames:
                 if len(frame.requests) != len(frame.request_ids):
-                    calls.error = "the number of request_ids must equal the number of requests"
+                    calls.error = (
+                        "malformed batch: the number of request_ids differs from the number "
+                        "of requests"
+                    )
                     return
                 for request_id, element in zip(frame.request_ids, frame.requests, strict=True):
                     name = element.WhichOneof("cmd") or ""

@@ -502,5 +502,8 @@ class _Incoming(asyncio.Protocol):
         """Check the sender and recipient, because the port may have been reused by another node."""
         greeting = _greeting_decoder.decode(content)
         if not self._owner.accepts(greeting):
-            raise msgspec.ValidationError(f"{self._owner.node} does not accept {greeting}")
+            raise msgspec.ValidationError(
+                f"node {self._owner.node} rejected a connection whose handshake names an "
+                f"unexpected sender or recipient: {greeting}"
+            )
         self._greeting = greeting

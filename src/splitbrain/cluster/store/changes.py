@@ -144,7 +144,11 @@ class Changes:
         are_inside = all(region.covers(key) and key != region.start for key in keys)
         are_ascending = list(keys) == sorted(set(keys))
         if not keys or not are_inside or not are_ascending or len(keys) != len(ids):
-            return m.OtherError(f"cannot split region {region.id} at {list(keys)}")
+            return m.OtherError(
+                f"cannot split region {region.id} at {list(keys)}: the split keys must be "
+                "inside the region and in ascending order, with one new region id for each "
+                "key"
+            )
         if any(len(split_ids.peer_ids) != len(region.peers) for split_ids in ids):
             return m.OtherError(
                 f"cannot split region {region.id}: each new region needs {len(region.peers)} "
@@ -184,7 +188,10 @@ class Changes:
         if epoch is not None and epoch != view.region.epoch:
             return view.epoch_error()
         if not view.raft.is_caught_up_leader or self._overlaps():
-            return m.ServerIsBusy("the leader is new, or another change is under way")
+            return m.ServerIsBusy(
+                "cannot change the region right now, because its leader was just elected or "
+                "another change is in progress"
+            )
         return None if view.merging is None else m.ProposalInMergingMode(view.region_id)
 
     def _overlaps(self) -> bool:
@@ -202,7 +209,10 @@ class Changes:
         self, position: tuple[int, int] | None, callback: Callback | None = None
     ) -> m.RegionError | None:
         if position is None:
-            return m.ServerIsBusy("the change is invalid, or cannot be proposed right now")
+            return m.ServerIsBusy(
+                "the leader rejected the change to the region, because the change is invalid "
+                "or cannot be proposed right now"
+            )
         self._view.change_index = position[0]
         if callback is not None:
             self._proposals.add(*position, Waiter("", None, callback))
@@ -306,7 +316,9 @@ class Changes:
         region, target = self._view.region, self._store.regions.get(target_id)
         assert region is not None
         if target is None or target.region is None:
-            return m.OtherError(f"region {target_id} has no peer on this store")
+            return m.OtherError(
+                f"cannot merge into region {target_id}, because it has no peer on this store"
+            )
         problem = merge_problem(region, target.region)
         if problem or target.merging is not None:
             return m.OtherError(
@@ -316,7 +328,10 @@ class Changes:
         missing_entries = self._missing_entries()
         if missing_entries is None:
             coverage.MERGE_LAGS.reached()
-            return m.ServerIsBusy("a peer is lagging, or the region has just changed")
+            return m.ServerIsBusy(
+                "cannot merge the region right now, because one of its replicas is lagging "
+                "or the region has just changed"
+            )
         epoch = region.epoch
         command = PrepareMerge(
             target.region, *missing_entries, epoch.version, epoch.conf_version

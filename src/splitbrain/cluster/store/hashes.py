@@ -157,7 +157,14 @@ class Hashes:
         if view.raft.role is not Role.LEADER or view.region is None:
             return view.not_leader_error()
         position = view.raft.propose(encode_command(ComputeHash(safe_point)), urgent=True)
-        return ServerIsBusy("Raft is not accepting proposals") if position is None else position
+        return (
+            ServerIsBusy(
+                "cannot compute the region's hash right now, because the leader is not accepting "
+                "new log entries"
+            )
+            if position is None
+            else position
+        )
 
     def apply(self, command: ComputeHash, entry: Entry) -> None:
         """Build the tree of the current state."""

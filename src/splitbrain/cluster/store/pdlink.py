@@ -301,7 +301,9 @@ class PdLink:
         if pending_split is not None and (
             callback is not None or pending_split.callback is not None
         ):
-            return m.ServerIsBusy("a split of the region is in progress")
+            return m.ServerIsBusy(
+                "cannot split the region, because another split of it is already in progress"
+            )
         if not keys:
             return m.OtherError(f"region {region_id} has too few keys to split")
         self._pending_splits[region_id] = _PendingSplit(keys, callback, epoch)
@@ -337,7 +339,10 @@ class PdLink:
         peer = self._peers.get(self._ids_region_id)
         self._ids_region_id = 0
         are_unused = self._used_ids.isdisjoint(ids.region_id for ids in reply.ids)
-        error: m.RegionError | None = m.ServerIsBusy("PD failed to allocate region ids")
+        error: m.RegionError | None = m.ServerIsBusy(
+            "cannot split the region, because the placement driver did not allocate ids for "
+            "the new regions"
+        )
         if reply.error is None and peer and are_unused and len(split.keys) == len(reply.ids):
             self._used_ids.update(ids.region_id for ids in reply.ids)
             error = peer.changes.split(split.keys, reply.ids, split.callback, epoch=split.epoch)

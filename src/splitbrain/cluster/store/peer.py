@@ -205,7 +205,9 @@ class Peer:
     def on_request(self, sender: str, request: Request, now_ns: int) -> None:
         error = self.refusal(request)
         if error is None and self.pending_count() >= self.config.max_pending:
-            error = m.ServerIsBusy(f"{self.pending_count()} open requests")
+            error = m.ServerIsBusy(
+                f"the region is busy with {self.pending_count()} pending requests"
+            )
         if error is not None:
             self.emit(effects.Reject(sender, request, error))
         elif type(request) in ALL_READS:
@@ -689,7 +691,13 @@ class Peer:
             coverage.SNAPSHOT_OVER_WAITING.reached()
         for waiter in self.proposals.take_skipped(index):
             coverage.SKIPPED.reached()
-            waiter.reject(m.UndeterminedResult("overtaken by a snapshot"), self.emit)
+            waiter.reject(
+                m.UndeterminedResult(
+                    "the outcome of the write is unknown, because a snapshot replaced its log "
+                    "entry"
+                ),
+                self.emit,
+            )
         self.reads.serve()
         self.emit(effects.event("snapshot", index=index, bytes=len(snapshot.data)))
         self.emit(effects.Log(f"installed a snapshot at index {index}"))

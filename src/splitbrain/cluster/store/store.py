@@ -347,7 +347,9 @@ class Store:
             on_split(None)
             return None
         if self.pdlink is None:
-            return m.OtherError("a region split requires the placement driver")
+            return m.OtherError(
+                "cannot split the region, because this cluster has no placement driver"
+            )
         return self.pdlink.request_split(old_region.id, tuple(keys), on_split, old_region.epoch)
 
     def _on_destroy_range(self, sender: str, request: UnsafeDestroyRange) -> None:

@@ -42,7 +42,8 @@ Verb = Callable[[Peer, Mapping[str, Any]], Reply]
 RequestSplit = Callable[[int, tuple[bytes, ...]], RegionError | None]
 
 _SPLIT_USAGE = (
-    "split requires the arguments key (text), id (the new region's id) and peers (its peer ids)"
+    "missing or invalid arguments for split, which requires the arguments key (text), id "
+    "(the new region's id) and peers (its peer ids)"
 )
 _RECENT_ENTRIES = 10
 """The number of recent log entries that ``written`` searches for keys."""
@@ -147,7 +148,9 @@ def _key(peer: Peer, arguments: Mapping[str, Any]) -> bytes:
 
 def _merge(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     if "target" not in arguments:
-        raise ValueError("merge requires the argument target, the id of an adjacent region")
+        raise ValueError(
+            "missing argument: merge requires the argument target, the id of an adjacent region"
+        )
     return _started_reply(peer.changes.merge_into(int(arguments["target"])))
 
 
@@ -177,7 +180,10 @@ def _start_hash(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
 
 def _hash_node(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     if "index" not in arguments or "term" not in arguments:
-        raise ValueError("hash-node requires the arguments index and term, as returned by hash")
+        raise ValueError(
+            "missing argument: hash-node requires the arguments index and term, as returned "
+            "by the hash command"
+        )
     index, term = int(arguments["index"]), int(arguments["term"])
     return peer.hashes.node(index, term, str(arguments.get("path", "")))
 

@@ -143,7 +143,10 @@ class RegionView:
     def proposal_error(self) -> RegionError:
         """Build the error for a proposal that the Raft core has rejected."""
         if self.raft.role is Role.LEADER:
-            return ServerIsBusy("the leader is new, overloaded, or transferring leadership")
+            return ServerIsBusy(
+                "the leader cannot accept the request right now, because it was just "
+                "elected, is overloaded, or is transferring its leadership"
+            )
         return self.not_leader_error()
 
     def epoch_error(self) -> RegionError:

@@ -46,7 +46,7 @@ def _decimal(number: Any) -> Decimal:
         raise Unsupported("arithmetic that mixes a double with a Decimal128")
     result = number.to_decimal() if isinstance(number, Decimal128) else Decimal(number)
     if not result.is_finite():
-        raise Unsupported(f"arithmetic on the Decimal128 {result}")
+        raise Unsupported(f"arithmetic on the non-finite Decimal128 value {result}")
     return result
 
 
@@ -114,5 +114,5 @@ def average(values: Iterable[Any]) -> Any:
     """Compute ``$avg``, which skips non-numeric values."""
     numbers = [*filter(is_number, values)]
     if any(isinstance(number, int) and abs(number) > _EXACT_MAX for number in numbers):
-        raise Unsupported("$avg of an integer whose magnitude exceeds 2**53")
+        raise Unsupported("using $avg on an integer whose absolute value exceeds 2**53")
     return divide(total(numbers), len(numbers)) if numbers else None

@@ -62,7 +62,10 @@ def named_arguments(
 def field_name(name: Any) -> str:
     """Validate and return the name of a computed field, which must not be a path."""
     if type(name) is not str or len(parse_path(name)) > 1:
-        raise Unsupported(f"the field name {name!r:.80}", "use a string without dots")
+        raise Unsupported(
+            f"the field name {name!r:.80}",
+            "the name of a computed field must be a string without dots",
+        )
     return name
 
 
@@ -109,11 +112,15 @@ def _function(name: str, operand: Any, scope: Scope) -> _Node:
     if name in _COMMUTATIVE and len(nodes) > 1:
         for inner in (each.get(name) for each in operand if isinstance(each, dict)):
             if isinstance(inner, list) and len(inner) > 1:
-                raise Unsupported(f"{name} directly inside {name}", "use one list of arguments")
+                raise Unsupported(
+                    f"nesting {name} directly inside another {name}",
+                    "pass all the arguments in a single list instead",
+                )
     if name in _COMMUTATIVE and 0 < len(constants) < len(nodes):
         if len(constants) > 1:
             raise Unsupported(
-                f"{name} of a field and several constants", "combine the constants"
+                f"applying {name} to a field and more than one constant",
+                "combine the constants into a single value",
             )
         nodes = [*(node for node in nodes if not node.is_constant), *constants]
     return _folded(lambda env: call(name, [node.evaluate(env) for node in nodes]))
@@ -144,14 +151,15 @@ def _field(value: Any, path: Path) -> Any:
 def _arguments(operator: str, operand: Any, scope: Scope, arity: Sequence[int]) -> list[_Node]:
     arguments = operand if isinstance(operand, list) else [operand]
     if len(arguments) not in arity:
-        raise Unsupported(f"{operator} with {len(arguments)} arguments")
+        raise Unsupported(f"calling {operator} with {len(arguments)} arguments")
     return [_compile(argument, scope) for argument in arguments]
 
 
 def _variable(name: Any) -> str:
     if type(name) is not str or not re.fullmatch("[a-z][A-Za-z0-9_]*", name):
         raise Unsupported(
-            f"the variable name {name!r:.40}", "use a name that begins with a lowercase letter"
+            f"the variable name {name!r:.40}",
+            "a variable name must begin with a lowercase letter",
         )
     return name
 
@@ -204,7 +212,10 @@ def _switch(operand: Any, scope: Scope) -> _Node:
         for case, then in branches:
             if is_true(case.evaluate(env)):
                 return then.evaluate(env)
-        raise Unsupported("$switch without a matching branch", "add a default")
+        raise Unsupported(
+            "a $switch that has no default and in which no branch matches",
+            "add a default value to the $switch",
+        )
 
     return _folded(evaluate)
 

@@ -428,7 +428,7 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
 
     def check_case(text: str) -> None:
         if "i" in letters and (letter := _IRREGULAR_CASE.search(text)):
-            raise Unsupported(f"a case-insensitive match with the letter {letter[0]!r}")
+            raise Unsupported(f"case-insensitive matching of the letter {letter[0]!r}")
 
     def search(text: str) -> bool:
         check_case(text)
@@ -440,17 +440,20 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
 
 def _translate(pattern: str, letters: str) -> Iterator[str]:
     if pattern.count("(") > _GROUPS_MAX:
-        raise re.error(f"it has more than {_GROUPS_MAX} groups")
+        raise re.error(f"the pattern has more than {_GROUPS_MAX} groups")
     position, previous = 0, "open"
     while position < len(pattern):
         if "x" in letters and (blank := re.match(r"\s+|#.*", pattern[position:])):
             if not blank[0].isascii() or re.search("[\x1c-\x1f]", blank[0]):
-                raise re.error("the option x requires ASCII spaces and comments")
+                raise re.error(
+                    "with the x option, a pattern's whitespace and comments must not contain "
+                    "non-ASCII or separator control characters"
+                )
             position += blank.end()
             continue
         token = _TOKEN.match(pattern, position)
         if token is None or (token.lastgroup == "repeat" and previous not in ("atom", "set")):
-            raise re.error(f"it has unsupported syntax at {pattern[position:]!r:.20}")
+            raise re.error(f"the pattern has unsupported syntax at {pattern[position:]!r:.20}")
         position, previous = token.end(), str(token.lastgroup)
         if previous == "set":
             yield _translate_set(token[0])
@@ -466,7 +469,10 @@ def _translate_set(text: str) -> str:
     choices = []
     for low, high in re.findall(rf"({_MEMBER})(?:-({_MEMBER}))?", text[1 + negated : -1]):
         if high and (low in _CLASSES or high in _CLASSES):
-            raise re.error(f"{low}-{high} is not a range")
+            raise re.error(
+                f"the character range {low}-{high} is invalid, because a range cannot begin "
+                "or end with a character class"
+            )
         ends = (re.escape(end) if len(end) == 1 else end for end in (low, high) if end)
         choices.append(_TRANSLATIONS[low] if low in _CLASSES else f"[{'-'.join(ends)}]")
     return f"(?:(?{'!' if negated else '='}{'|'.join(choices)})(?s:.))"

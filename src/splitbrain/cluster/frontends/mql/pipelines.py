@@ -74,7 +74,7 @@ def compile_projection(specification: Any, *, in_find: bool) -> Callable[[Docume
     if includes is None:
         includes = isinstance(id_node, _Leaf) and id_node.kind == "include"
         if includes and _has(tree, "slice"):
-            raise Unsupported("a projection that includes only _id and has $slice")
+            raise Unsupported("using $slice in a projection whose only included field is _id")
         includes = includes or (_has(tree, "match") and not _has(tree, "slice"))
     if not includes:
         return lambda document: _exclude(document, tree)
@@ -88,7 +88,9 @@ def _mixed(path: Path, leaf: _Leaf, tree: _Tree) -> MongoError:
         return Unsupported("a projection that both excludes and computes fields")
     code = _EXCLUSION_IN_INCLUSION if leaf.kind == "exclude" else _INCLUSION_IN_EXCLUSION
     return MongoError(
-        code, f"the projection mixes inclusion and exclusion at {'.'.join(path)!r}"
+        code,
+        "a projection cannot both include and exclude fields, but this one does at "
+        f"{'.'.join(path)!r}",
     )
 
 
@@ -115,7 +117,10 @@ def _leaf(path: Path, operand: Any, in_find: bool) -> _Leaf:
             return _Leaf("slice", _slice(operand["$slice"]))
         if [*operand] == ["$elemMatch"] and len(path) == 1:
             return _Leaf("match", _first_match(path[0], operand["$elemMatch"]))
-    subject = f"the projection {operand!r:.60} of {'.'.join(path)!r:.60} in find"
+    subject = (
+        f"using {operand!r:.60} for the field {'.'.join(path)!r:.60} in the projection of a "
+        "find command"
+    )
     raise not_among(subject, ("0", "1", "$slice", "$elemMatch"))
 
 
@@ -161,7 +166,7 @@ def _computes(tree: _Tree) -> bool:
 
 def _check_nesting(items: list[Any], tree: _Tree) -> None:
     if any(isinstance(item, list) for item in items) and _has(tree, "slice"):
-        raise Unsupported("$slice on a path that crosses nested arrays")
+        raise Unsupported("using $slice on a field path that passes through nested arrays")
 
 
 def _exclude(value: Any, tree: _Tree) -> Any:
@@ -234,7 +239,9 @@ def compile_pipeline(pipeline: Sequence[Any]) -> Stage:
         raise Unsupported(f"a pipeline with more than {_STAGES_MAX} stages")
     for stage in pipeline:
         if not isinstance(stage, dict) or len(stage) != 1:
-            raise bad_operand("a pipeline", stage, "documents with one field each")
+            raise bad_operand(
+                "a pipeline", stage, "each stage to be a document with exactly one field"
+            )
         [name] = stage
         if name not in _STAGES:
             raise not_among(f"{name:.40}", _STAGES)
@@ -259,7 +266,8 @@ def _check_index_names(pipeline: Sequence[Document]) -> None:
             names.add(arguments["path"][1:])
             if arguments.get("includeArrayIndex") in {name.partition(".")[0] for name in names}:
                 raise Unsupported(
-                    "includeArrayIndex with the name of a projected or unwound field"
+                    "setting includeArrayIndex to the name of a field that is also projected "
+                    "or unwound"
                 )
 
 
@@ -306,7 +314,8 @@ def _extreme(name: str, values: Sequence[Any]) -> Any:
     for value in values:
         if not is_null(value) and sort_key(value) == key and encoded(value) != data:
             raise Unsupported(
-                f"{name} of equal values with different types ({[result, value]!r:.80})"
+                f"computing {name} over values that are equal but have different types "
+                f"({[result, value]!r:.80})"
             )
     return result
 
@@ -324,7 +333,7 @@ _ACCUMULATORS: Final[Mapping[str, Callable[[Sequence[Any]], Any]]] = {
 
 def _group(specification: Any) -> Stage:
     if not isinstance(specification, dict) or "_id" not in specification:
-        raise bad_operand("$group", specification, "a document with _id")
+        raise bad_operand("$group", specification, "a document that has an _id field")
     group_id = compile_expression(specification["_id"])
     fields = {
         field_name(name): _accumulator(operand)
@@ -354,7 +363,9 @@ def _compound_id(
     for name, value in fields.items():
         if not name.startswith("$") and (is_number(value) or isinstance(value, bool)):
             raise bad_operand(
-                "_id in $group", fields, "expressions (use $literal for a number)"
+                "_id in $group",
+                fields,
+                "each field to be an expression; wrap a constant number or boolean in $literal",
             )
     if len(fields) != 1 or (name := next(iter(fields))).startswith("$"):
         return evaluate
@@ -363,7 +374,11 @@ def _compound_id(
 
 def _accumulator(operand: Any) -> Callable[[list[Document]], Any]:
     if not isinstance(operand, dict) or len(operand) != 1:
-        raise bad_operand("a field of $group", operand, "one accumulator")
+        raise bad_operand(
+            "a field of $group",
+            operand,
+            "a document with exactly one accumulator, such as $sum",
+        )
     [(name, argument)] = operand.items()
     if name not in _ACCUMULATORS:
         raise not_among(f"the accumulator {name:.40}", _ACCUMULATORS)
@@ -385,7 +400,8 @@ def _unwind(operand: Any) -> Stage:
         raise bad_operand(
             "$unwind",
             operand,
-            "a path that begins with $, and a boolean for preserveNullAndEmptyArrays",
+            "a field path that begins with $ (and true or false for "
+            "preserveNullAndEmptyArrays, if it is set)",
         )
     path = parse_path(text[1:])
     index_name = "includeArrayIndex" in arguments and field_name(arguments["includeArrayIndex"])
@@ -396,7 +412,9 @@ def _unwind(operand: Any) -> Stage:
             for result, index in _unwound(document, path, preserves):
                 results.append({**result, index_name: index} if index_name else result)
             if len(results) > _UNWOUND_MAX:
-                raise Unsupported(f"$unwind into more than {_UNWOUND_MAX:,} documents")
+                raise Unsupported(
+                    f"an $unwind stage that produces more than {_UNWOUND_MAX:,} documents"
+                )
         return results
 
     return run

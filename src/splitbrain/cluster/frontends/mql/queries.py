@@ -87,12 +87,14 @@ def compile_query(query: Any, *, allow_expr: bool = True) -> Predicate:
 def _clause(name: str, operand: Any, allow_expr: bool) -> Predicate:
     if name in _LOGICAL:
         if not isinstance(operand, list) or not operand:
-            raise MongoError(BAD_VALUE, f"{name} argument must be a non-empty array")
+            raise MongoError(
+                BAD_VALUE, f"invalid argument for {name}: expected a non-empty array"
+            )
         branches = [compile_query(branch, allow_expr=allow_expr) for branch in operand]
         return lambda document: _LOGICAL[name](branch(document) for branch in branches)
     if name == "$expr":
         if not allow_expr:
-            raise Unsupported("$expr in an upsert or in a condition on array items")
+            raise Unsupported("using $expr in an upsert or in a condition on array elements")
         expression = compile_expression(operand)
         return lambda document: is_true(expression(document))
     if name == "$comment":
@@ -142,7 +144,7 @@ def compile_item_query(operand: Any) -> Predicate:
     """Compile the predicate that ``$elemMatch`` applies to each array item."""
     if has_operators(operand) and next(iter(operand)) not in _TOP_LEVEL:
         if "$all" in operand:
-            raise Unsupported("$all directly inside $elemMatch")
+            raise Unsupported("using $all directly inside $elemMatch")
         condition = _operators(operand)
         return lambda item: condition(lambda expand=True: (item,))
     matches = compile_query(operand, allow_expr=False)
@@ -167,7 +169,9 @@ def _operators(operators: Document) -> _Condition:
         elif name != "$options":
             raise MongoError(BAD_VALUE, f"unknown operator: {name:.40}")
         elif "$regex" not in operators:
-            raise MongoError(BAD_VALUE, "$options needs a $regex")
+            raise MongoError(
+                BAD_VALUE, "the query has $options but no $regex; add $regex or remove $options"
+            )
     return lambda field: all(condition(field) for condition in conditions)
 
 
@@ -185,7 +189,9 @@ def _negated(condition: _Condition) -> _Condition:
 
 def _comparison(operator: str, operand: Any) -> _Condition:
     if isinstance(operand, bson.Regex) and operator != "$eq":
-        raise MongoError(BAD_VALUE, f"{operator} cannot take a regular expression")
+        raise MongoError(
+            BAD_VALUE, f"invalid argument for {operator}: a regular expression is not allowed"
+        )
     compare, bound = COMPARISONS[operator], sort_key(operand)
     spans_types = isinstance(operand, bson.MinKey | bson.MaxKey)
 
@@ -200,7 +206,9 @@ def _comparison(operator: str, operand: Any) -> _Condition:
 
 def _not_equal(operand: Any) -> _Condition:
     if isinstance(operand, bson.Regex):
-        raise MongoError(BAD_VALUE, "$ne cannot take a regular expression")
+        raise MongoError(
+            BAD_VALUE, "invalid argument for $ne: a regular expression is not allowed"
+        )
     return _negated(_comparison("$eq", operand))
 
 
@@ -209,7 +217,9 @@ def _regex(pattern: Any, options: Any = MISSING) -> _Condition:
 
     def test(value: Any) -> bool:
         if isinstance(value, bson.Regex):
-            raise Unsupported("matching a pattern against a stored regular expression")
+            raise Unsupported(
+                "matching a pattern against a field whose value is itself a regular expression"
+            )
         return type(value) is str and search(value)
 
     return _any_value(test)
@@ -217,9 +227,11 @@ def _regex(pattern: Any, options: Any = MISSING) -> _Condition:
 
 def _values(operator: str, operand: Any) -> list[Any]:
     if not isinstance(operand, list):
-        raise MongoError(BAD_VALUE, f"{operator} needs an array")
+        raise MongoError(BAD_VALUE, f"invalid argument for {operator}: expected an array")
     if any(map(has_operators, operand)):
-        raise bad_operand(operator, operand, "values, not operators")
+        raise bad_operand(
+            operator, operand, "an array of values that contains no query operators"
+        )
     return operand
 
 
@@ -270,7 +282,9 @@ def _not(operand: Any) -> _Condition:
         return _negated(_regex(operand))
     if not has_operators(operand):
         raise MongoError(
-            BAD_VALUE, "$not needs a regular expression or a document of operators"
+            BAD_VALUE,
+            "invalid argument for $not: expected a regular expression or a document of "
+            "query operators",
         )
     return _negated(_operators(operand))
 

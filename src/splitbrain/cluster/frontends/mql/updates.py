@@ -74,7 +74,9 @@ def _set(operand: Any) -> Modifier:
 
 def _increment(amount: Any) -> Modifier:
     if not is_number(amount):
-        raise MongoError(TYPE_MISMATCH, f"$inc requires a number, not {amount!r:.60}")
+        raise MongoError(
+            TYPE_MISMATCH, f"invalid amount {amount!r:.60} for $inc: expected a number"
+        )
 
     def modify(value: Any) -> Any:
         if value is MISSING:
@@ -85,11 +87,15 @@ def _increment(amount: Any) -> Modifier:
             )
         result = arithmetic.add(value, amount)
         if isinstance(result, float) and arithmetic.widest_type((value, amount)) != "double":
-            raise MongoError(BAD_VALUE, f"$inc of {value} by {amount} overflows 64 bits")
+            raise MongoError(
+                BAD_VALUE,
+                f"cannot increment {value} by {amount} with $inc: the result does not fit in "
+                "a 64-bit integer",
+            )
         if type_of(result) != type_of(value):
             return result
         if isinstance(value, float) and math.isnan(value):
-            raise Unsupported("$inc of a field that is NaN")
+            raise Unsupported("applying $inc to a field whose value is NaN")
         is_same = result == value or (
             isinstance(value, bson.Decimal128) and sort_key(result) == sort_key(value)
         )
@@ -157,7 +163,7 @@ def _item_order(specification: Any) -> list[tuple[Path, bool]]:
 def _item_key(path: Path, item: Any) -> SortKey:
     value, rest = walk(item, path)
     if rest:
-        raise Unsupported("$sort in $push on a path that crosses an array")
+        raise Unsupported("sorting in $push by a field path that passes through an array")
     return sort_key(or_null(value))
 
 
@@ -203,7 +209,9 @@ def _pull(operand: Any) -> Modifier:
 
 def _pull_all(operand: Any) -> Modifier:
     if not isinstance(operand, list):
-        raise MongoError(BAD_VALUE, f"$pullAll requires an array, not {operand!r:.60}")
+        raise MongoError(
+            BAD_VALUE, f"invalid argument {operand!r:.60} for $pullAll: expected an array"
+        )
     keys = set(map(sort_key, operand))
     return _removing("$pullAll", lambda item: sort_key(item) in keys)
 
@@ -263,7 +271,10 @@ class Update:
 
     def __init__(self, update: Any, query: Document) -> None:
         if not isinstance(update, dict):
-            raise Unsupported("an update with an aggregation pipeline", "use update operators")
+            raise Unsupported(
+                "an update with an aggregation pipeline",
+                "use update operators such as $set instead",
+            )
         self._update, self._query = update, query
         self.is_replacement = not next(iter(update), "").startswith("$")
         self._changes = [] if self.is_replacement else _parse(update)
@@ -294,13 +305,18 @@ class Update:
         if self.is_replacement:
             return self._replace(document)
         if any("$" in change.path for change in self._changes):
-            raise Unsupported("the positional operator $ in an upsert that inserts")
+            raise Unsupported(
+                "using the positional operator $ in an upsert that inserts a new document"
+            )
         return _modify(document, self._changes, inserting=True)
 
     def _replace(self, document: Document) -> Document:
         for name in self._update:
             if name.startswith("$"):
-                raise Unsupported(f"the field {name!r:.40} in a replacement")
+                raise Unsupported(
+                    f"the field name {name!r:.40}, which begins with $, in a replacement "
+                    "document"
+                )
         if "_id" not in document:
             return self._update
         result = {"_id": document["_id"], **self._update}
@@ -316,7 +332,11 @@ def _parse(update: Document) -> list[_Change]:
             if operator not in MODIFIERS and operator != "$rename":
                 raise not_among(f"the update operator {operator:.40}", (*MODIFIERS, "$rename"))
             if not isinstance(fields, dict):
-                raise MongoError(FAILED_TO_PARSE, f"{operator} requires a document of fields")
+                raise MongoError(
+                    FAILED_TO_PARSE,
+                    f"invalid argument for {operator}: expected a document that maps field "
+                    "names to values",
+                )
             for name, operand in fields.items():
                 changes += _parse_field(operator, name, operand)
     finally:  # a conflict among the earlier fields is reported before an error in a later one
@@ -328,15 +348,17 @@ def _parse_field(operator: str, name: str, operand: Any) -> list[_Change]:
     if operator != "$rename":
         path = parse_path(name, special=("$",))
         if path.count("$") > 1:
-            raise Unsupported(f"more than one positional operator in {name!r:.80}")
+            raise Unsupported(
+                f"using more than one positional operator in the field path {name!r:.80}"
+            )
         return [_Change(path, operator, MODIFIERS[operator](operand))]
     if type(operand) is not str:
         raise bad_operand(operator, operand, "a field path")
     source, target = parse_path(name, special=()), parse_path(operand, special=())
     if target[0] == "_id":
-        raise Unsupported("$rename to _id", code=IMMUTABLE_FIELD)
+        raise Unsupported("renaming a field to _id with $rename", code=IMMUTABLE_FIELD)
     if overlap(source, target):
-        raise Unsupported("$rename with overlapping source and target", code=BAD_VALUE)
+        raise Unsupported("a $rename whose source and target paths overlap", code=BAD_VALUE)
     return [_Change(target, operator, source=source), _Change(source, operator)]
 
 
@@ -396,7 +418,7 @@ def _rename(document: dict[str, Any], source: Path, target: Path) -> bool:
     """Move a field, and return whether it existed."""
     value, rest = walk(document, source)
     if rest or (value is not MISSING and walk(document, target)[1]):
-        raise Unsupported("$rename of a field inside an array")
+        raise Unsupported("using $rename on a field inside an array")
     if value is MISSING:
         _check_viable(document, source)
         return False
@@ -429,7 +451,10 @@ def _store(container: Any, path: Path, value: Any) -> None:
             container[name] = value
     elif isinstance(container, list) and (index := array_index(name)) is not None:
         if index - len(container) > _PADDING_MAX:
-            raise Unsupported(f"padding an array with more than {_PADDING_MAX:,} nulls")
+            raise Unsupported(
+                f"writing so far beyond the end of an array that more than {_PADDING_MAX:,} "
+                "nulls must be added"
+            )
         container += [None] * (index + 1 - len(container))
         container[index] = None if value is MISSING else value
     else:
@@ -447,7 +472,9 @@ def _check_viable(value: Any, path: Path) -> None:
 
 def _not_viable(name: str, parent: Any) -> MongoError:
     return MongoError(
-        PATH_NOT_VIABLE, f"cannot create the field {name!r:.60} in {parent!r:.60}"
+        PATH_NOT_VIABLE,
+        f"cannot create the field {name!r:.60} inside the value {parent!r:.60}, which is "
+        "not a document",
     )
 
 
@@ -483,8 +510,9 @@ def _resolve_position(path: Path, query: Document, document: Document) -> Path:
         indexes.add(None if compares_arrays or has_array else next(positions, None))
     if len(indexes) != 1 or None in indexes:
         raise Unsupported(
-            f"the positional operator in {'.'.join(path)!r:.80} with this query",
-            "the query must match one item of that array, for example with $elemMatch",
+            f"using the positional operator in {'.'.join(path)!r:.80} with this query",
+            "the query must select one element of the array that is being updated, for "
+            "example with $elemMatch",
         )
     return (*prefix, str(indexes.pop()), *path[len(prefix) + 1 :])
 

@@ -220,7 +220,7 @@ def parse_path(text: str, *, special: Iterable[str] = DBREF_FIELDS) -> Path:
         raise Unsupported(f"a field path with more than {_PARTS_MAX} parts")
     for position, name in enumerate(path):
         if not name or "\0" in name or (name[0] == "$" and not (position and name in special)):
-            raise Unsupported(f"the name {name!r:.40} in the field path {text!r:.80}")
+            raise Unsupported(f"the component {name!r:.40} of the field path {text!r:.80}")
     return path
 
 
@@ -229,7 +229,9 @@ def array_index(name: str) -> int | None:
     if _INDEX.fullmatch(name):
         return int(name)
     if name.isascii() and name.isdigit():
-        raise Unsupported(f"the array index {name:.40}")
+        raise Unsupported(
+            f"the array index {name:.40}, which has a leading zero or more than 9 digits,"
+        )
     return None
 
 
@@ -270,7 +272,9 @@ def candidates(document: Any, path: Path, *, expand: bool = True) -> Iterator[An
         elif isinstance(item, dict):
             yield from candidates(item, rest[1:], expand=expand)
         elif isinstance(item, list):
-            raise Unsupported(f"the path {'.'.join(path)!r:.80} through nested arrays")
+            raise Unsupported(
+                f"following the field path {'.'.join(path)!r:.80} through nested arrays"
+            )
 
 
 def parse_sort(specification: Any) -> list[tuple[Path, bool]]:
@@ -291,7 +295,9 @@ def compile_sort(specification: Any) -> Callable[[Iterable[Document]], list[Docu
         result = [*documents]
         for document in result:
             if sum(isinstance(walk(document, path)[0], list) for path, _ in fields) > 1:
-                raise Unsupported("a sort by more than one field that contains an array")
+                raise Unsupported(
+                    "sorting by several fields when more than one of them contains an array"
+                )
         for path, descending in reversed(fields):
             choose = max if descending else min
             result.sort(key=lambda each: choose(_sort_keys(each, path)), reverse=descending)
@@ -311,8 +317,14 @@ def _sort_keys(document: Any, path: Path) -> list[SortKey]:
         if any(isinstance(each, list) for each in (*value, walk(item, rest)[0])) or any(
             isinstance(each, dict) and rest[0] in each for each in value
         ):
-            raise Unsupported(f"a sort by {'.'.join(path)!r:.80} through nested arrays")
+            raise Unsupported(
+                f"sorting by the field path {'.'.join(path)!r:.80}, which passes through "
+                "nested arrays,"
+            )
         return _sort_keys(item, rest)
     if any(isinstance(each, list) for each in value):
-        raise Unsupported(f"a sort by {'.'.join(path)!r:.80} through nested arrays")
+        raise Unsupported(
+            f"sorting by the field path {'.'.join(path)!r:.80}, which passes through nested "
+            "arrays,"
+        )
     return [key for item in value or [None] for key in _sort_keys(item, rest)]

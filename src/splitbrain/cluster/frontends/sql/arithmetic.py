@@ -66,7 +66,8 @@ def _result_type(symbol: str, left: Type, right: Type) -> Type:
     scale = scales.get(symbol, max(left.scale, right.scale))
     if scale > _DIGITS_MAX:
         raise unsupported(
-            f"a DECIMAL with {scale} digits after the decimal point", "use DOUBLE"
+            f"a DECIMAL with {scale} digits after the decimal point",
+            "use DOUBLE values instead",
         )
     return Type("decimal", scale=scale)
 
@@ -78,7 +79,9 @@ def _quotient(left: Any, right: Any) -> Any:
     digits = max(sum(map(_whole_words, scales)), _whole_words(sum(scales) + _DIVISION_DIGITS))
     quotient = (left.scaleb(digits) // right).scaleb(-digits)
     if left and not quotient and quotient.is_signed():
-        raise unsupported("a DECIMAL division that results in negative zero", "use DOUBLE")
+        raise unsupported(
+            "a DECIMAL division that results in negative zero", "use DOUBLE values instead"
+        )
     return quotient
 
 
@@ -94,7 +97,8 @@ def _remainder(left: Any, right: Any) -> Any:
     remainder = abs(left) % abs(right)
     if isinstance(left, Decimal) and left < 0 and not remainder:
         raise unsupported(
-            "a DECIMAL remainder that results in negative zero", "use integers or ABS"
+            "a DECIMAL remainder that results in negative zero",
+            "use integer operands, or apply ABS to the dividend",
         )
     return -remainder if left < 0 else remainder
 
@@ -123,7 +127,10 @@ def _checked(type_: Type, value: Number) -> Number:
     else:
         name, fits = "BIGINT", -(2**63) <= value < 2**63
     if not fits:
-        raise unsupported(f"the result {value!s:.50}", f"it is out of range for {name}")
+        raise unsupported(
+            f"arithmetic with the result {value!s:.50}",
+            f"the result is out of range for {name}",
+        )
     return value
 
 

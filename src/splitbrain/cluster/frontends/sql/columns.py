@@ -82,14 +82,17 @@ def _parsed(column: Column, value: str | bytes) -> Decimal:
         return Decimal(text)
     if not text or text[0].isalpha():
         raise _incorrect(column, value)
-    raise unsupported(f"storing {value!r:.60} in the column '{column.name}'", "use a number")
+    raise unsupported(
+        f"storing {value!r:.60} in the column '{column.name}'", "the column requires a number"
+    )
 
 
 def _integer(column: Column, value: int | float | Decimal) -> int:
     low, high = column.between
     if low == 0 and -1 < value < 0:
         raise unsupported(
-            f"storing {value} in the column '{column.name}'", "the column is UNSIGNED"
+            f"storing {value} in the column '{column.name}'",
+            "the value is negative, but the column is UNSIGNED",
         )
     # A DOUBLE rounds half to even, and a DECIMAL rounds half away from zero.
     number = int(rounded(value, 0)) if isinstance(value, Decimal) else round(value)
@@ -99,7 +102,8 @@ def _integer(column: Column, value: int | float | Decimal) -> int:
         and (not low or isinstance(value, float))
     ):
         raise unsupported(
-            f"storing {value} in the column '{column.name}'", f"the limit is {high}"
+            f"storing {value} in the column '{column.name}'",
+            f"the value exceeds the column's maximum of {high}",
         )
     if not low <= number <= high:
         raise _out_of_range(column)
@@ -120,7 +124,10 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
         value = f"{value:f}"
     data: Any = displayed(type_, value)
     if not _has_one_notation(value, type_) or (isinstance(value, float) and len(data) > limit):
-        raise unsupported(f"storing {value} in the column '{column.name}'", "use CONCAT(value)")
+        raise unsupported(
+            f"storing {value} in the column '{column.name}'",
+            "convert the value to text first, with CONCAT(value)",
+        )
     if column.kind == "bytes":
         if len(data) > limit:
             raise _too_long(column)
@@ -129,7 +136,7 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
         )
     if not is_utf8(data):
         if len(data) > limit:
-            raise unsupported(f"storing {data!r:.60} as text", "it is not valid UTF-8")
+            raise unsupported(f"storing {data!r:.60} as text", "the value is not valid UTF-8")
         raise _incorrect(column, data)
     text, space = (data, b" ") if is_blob else (data.decode(), " ")
     if len(text.rstrip(space)) > limit:
@@ -141,7 +148,8 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
         if not text[limit:].strip():
             raise unsupported(
                 f"truncating a value in the column '{column.name}'",
-                "remove its trailing whitespace",
+                "the value is too long for the column unless its trailing whitespace is "
+                "removed",
             )
         raise _too_long(column)
     text = text[:limit].decode() if is_blob else text[:limit]

@@ -67,7 +67,8 @@ def _comparable(
         weaker = {other.kind for other in strings if other.coercibility > type_.coercibility}
         if len(weaker) > 1:
             raise unsupported(
-                "comparing text and bytes with a text column", "use a single type"
+                "comparing a text column with a mixture of text and binary values",
+                "use either text or binary values, but not both",
             )
     if not any(other.is_number for other in types):
         type_ = type_ or common_type(types, settings.collation)
@@ -99,7 +100,9 @@ def _readings(operand: Expression, settings: Settings) -> Expression:
             number = Decimal(numeric_prefix(value, settings))
             if number and not -30 < number.adjusted() < 60:
                 raise unsupported(
-                    f"comparing {value!r:.60} with a number", "use a DOUBLE literal"
+                    f"comparing {value!r:.60} with a number",
+                    "the number in the string is too large or too small, so write it as "
+                    "a DOUBLE literal instead",
                 )
         elif operand.type.kind == "decimal" and isinstance(number, Decimal):
             return _Readings(number, rounded(number, operand.type.scale))
@@ -124,7 +127,7 @@ def _numeric_order(types: Sequence[Type], *, is_range: bool) -> Order:
         if len(signs) > 1:
             raise unsupported(
                 f"comparing {left.exact} with {right.exact}",
-                "the result depends on rounding, so use values of the same type",
+                "the result would depend on rounding, so convert both values to the same type",
             )
         return signs.pop()
 
@@ -169,7 +172,10 @@ def _check_range(value: Expression, low: Expression, high: Expression) -> None:
     if value.type.kind == "integer" and any(
         isinstance(bound, float) and bound in (2**63, 2**64) for bound in (first, last)
     ):
-        raise unsupported("a DOUBLE at the limit of BIGINT in BETWEEN", "use an integer")
+        raise unsupported(
+            "using 2^63 or 2^64, written as a DOUBLE, as a BETWEEN bound for an integer",
+            "write the bound as an integer",
+        )
     if value.type.coercibility != COLUMN or first is None or last is None:
         return
     if low.type.is_string != high.type.is_string:

@@ -176,7 +176,10 @@ _SYSTEM_DATABASES: Final = ("information_schema", "mysql", "performance_schema",
 def reject_system_database(name: str) -> None:
     """Reject the name of a MariaDB system database. Call this only if it does not exist."""
     if name.lower() in _SYSTEM_DATABASES:
-        raise unsupported(f"the system database '{name}'", "use SHOW TABLES and SHOW COLUMNS")
+        raise unsupported(
+            f"querying the system database '{name}'",
+            "use SHOW TABLES or SHOW COLUMNS to inspect the schema",
+        )
 
 
 async def existing_table(tables: Tables, name: Name) -> Table:

@@ -107,4 +107,6 @@ def rollback_error(refusal: Definite) -> SqlError:
             "transaction was rolled back; use smaller values",
         )
     number = ER.LOCK_DEADLOCK if refusal.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
-    return SqlError(number, f"{refusal.code}: the transaction was rolled back; retry it")
+    return SqlError(
+        number, f"the transaction failed ({refusal.code}) and was rolled back; retry it"
+    )

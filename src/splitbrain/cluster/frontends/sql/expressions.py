@@ -132,11 +132,17 @@ def _coalesce(node: exp.Expr, scope: Scope) -> Expression:
     types = [operand.type for operand in operands if operand.type != NULL]
     for part, operand in zip((node.this, *node.expressions), operands, strict=True):
         if operand.type.kind == "double" and _has_null_operand(part, scope):
-            raise unsupported("arithmetic on a literal NULL inside COALESCE", "remove it")
+            raise unsupported(
+                "arithmetic on a literal NULL inside COALESCE",
+                "remove the argument that does arithmetic on NULL",
+            )
     if any(type_.is_string for type_ in types):
         type_ = strings.common_type(types, scope.settings.collation)
         if any(other.is_hex or other.is_float for other in types):
-            raise unsupported("COALESCE of a string with 0x... or a FLOAT", "use a single type")
+            raise unsupported(
+                "a COALESCE that mixes a string with a hexadecimal literal or a FLOAT",
+                "give all arguments of COALESCE the same type",
+            )
         operands = [strings.converted(operand, type_) for operand in operands]
     else:
         if NULL in (operand.type for operand in operands) and UNSIGNED in types:
@@ -172,7 +178,8 @@ def _common_number_type(types: Sequence[Type]) -> Type:
         return Type("decimal", scale=max(type_.scale for type_ in types))
     if DOUBLE not in types:
         raise unsupported(
-            "COALESCE of a FLOAT with an exact number", "use a DOUBLE literal such as 0e0"
+            "a COALESCE that mixes a FLOAT with an integer or DECIMAL",
+            "write the number as a DOUBLE literal, such as 0e0",
         )
     return DOUBLE
 
@@ -196,7 +203,10 @@ def _session_function(node: exp.Expr, scope: Scope) -> Expression:
 
 def _aggregate(node: exp.Expr, scope: Scope) -> Expression:
     if scope.aggregate is None:
-        raise unsupported(f"{node.key.upper()} in this position", "use it in the select list")
+        raise unsupported(
+            f"using {node.key.upper()} in this part of the statement",
+            "use aggregate functions only in the SELECT list, and do not nest them",
+        )
     return scope.aggregate(node)
 
 

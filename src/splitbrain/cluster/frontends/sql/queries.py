@@ -72,7 +72,9 @@ class Query:
         ]
         if order and self._aggregates and "ONLY_FULL_GROUP_BY" in context.variables["sql_mode"]:
             raise unsupported(
-                "ORDER BY with aggregates under ONLY_FULL_GROUP_BY", "remove ORDER BY"
+                "combining ORDER BY with aggregate functions in the sql_mode "
+                "ONLY_FULL_GROUP_BY",
+                "remove the ORDER BY clause",
             )
 
     @property
@@ -132,10 +134,13 @@ class Query:
                     _Item(_title(value, part, context), compiled(value, scope), source)
                 )
         if any(item.expression.type.collation == "date" for item in items):
-            raise unsupported("a date parameter in the select list", "send it as text")
+            raise unsupported(
+                "a date parameter in the select list", "send the date as a string instead"
+            )
         if self._aggregates and any(map(_uses_single_row, nodes)):
             raise unsupported(
-                "selecting both a plain column and an aggregate function", "use two statements"
+                "selecting an aggregate function together with a non-aggregated column",
+                "select the aggregate and the column in separate statements",
             )
         return items
 
@@ -163,7 +168,10 @@ class Query:
         else:
             type_ = operand.type
             if type_.is_hex or type_.collation == "date":
-                raise unsupported("MIN or MAX of 0x... or a date", "use a string")
+                raise unsupported(
+                    "applying MIN or MAX to a hexadecimal literal or a date",
+                    "pass the value as a string instead",
+                )
             self._check_extreme(node.this.unnest())
             key = functools.cmp_to_key(order_of(type_))
             function = functools.partial(min if isinstance(node, exp.Min) else max, key=key)
@@ -186,8 +194,9 @@ class Query:
         )
         if table and where and is_key and has_inexact_bound(table, where.this, self._scope):
             raise unsupported(
-                "MIN or MAX of a key with this condition",
-                "compare key columns with values of the same type",
+                "applying MIN or MAX to a primary key column with this WHERE clause",
+                "the clause compares the key with a constant that the column cannot store "
+                "exactly, so use a constant of the column's type",
             )
 
     # -- order and limit --------------------------------------------------------------------
@@ -199,7 +208,8 @@ class Query:
             named = [item for item in self._items if folded(item.title) == source]
             if len(named) > 1 and len({item.source or id(item) for item in named}) > 1:
                 raise unsupported(
-                    f"ORDER BY the ambiguous name '{node.name}'", "use distinct aliases"
+                    f"sorting by the ambiguous name '{node.name}'",
+                    "give each selected column a different alias",
                 )
             if named:
                 return named[0]
@@ -209,7 +219,10 @@ class Query:
         is_placeholder = isinstance(unsigned, exp.Placeholder)
         kind = self._scope.context.token(unsigned).kind if is_placeholder else ""
         if kind in ("number", "parameter") or isinstance(unsigned, exp.Boolean):
-            raise unsupported("ORDER BY with a number or a parameter", "use the column name")
+            raise unsupported(
+                "ORDER BY with a number or a parameter",
+                "sort by the name of the column instead",
+            )
         aliases = {
             folded(item.title) for item in self._items if folded(item.title) != item.source
         }
@@ -217,7 +230,8 @@ class Query:
             name = folded(column.name)
             if name in aliases and name not in (self._scope.columns or ()):
                 raise unsupported(
-                    "an alias inside an ORDER BY expression", "repeat its expression"
+                    "an alias inside an ORDER BY expression",
+                    "replace the alias with the expression that it stands for",
                 )
         return _Item("", compiled(node, self._scope), source)
 
@@ -236,7 +250,10 @@ class Query:
         node = self._node.args.get(clause)
         value = compiled(node.expression, self._scope).evaluate({}) if node else default
         if not isinstance(value, int) or value < 0:
-            raise unsupported(f"{clause.upper()} {value!r:.40}", "use a non-negative integer")
+            raise unsupported(
+                f"{clause.upper()} {value!r:.40}",
+                "LIMIT and OFFSET require a non-negative integer",
+            )
         return value
 
 
@@ -261,11 +278,12 @@ def _sortable(item: _Item, table: Table) -> Expression:
             # MariaDB counts characters as bytes here, and truncates the sort key.
             if not item.source and not value.isascii():
                 raise unsupported(
-                    f"sorting the computed bytes {value!r:.60}", "sort by columns"
+                    f"sorting by an expression with the non-ASCII binary value {value!r:.60}",
+                    "sort by a column instead of an expression",
                 )
         elif value.endswith("\0") or (is_char and min(value, default=" ") < " "):
             raise unsupported(
-                f"sorting the text {value!r:.60}", "it contains a control character"
+                f"sorting the text {value!r:.60}", "the text contains a control character"
             )
         return value
 

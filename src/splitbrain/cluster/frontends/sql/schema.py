@@ -70,7 +70,10 @@ def pads(part: Part, *, inherited: bool) -> bool:
     """
     charset, collation = part.text("charset").lower(), part.text("collation").lower()
     if len(part.all("charset")) > 1 or len(part.all("collation")) > 1:
-        raise unsupported("more than one character set or collation", "specify only one")
+        raise unsupported(
+            "specifying more than one character set or collation",
+            "specify at most one character set and one collation",
+        )
     if charset not in ("", "utf8mb4"):
         raise unsupported(f"the character set {charset!r:.40}", "use utf8mb4")
     if collation and collation not in _PADS:
@@ -98,7 +101,10 @@ def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], lis
     root = context.statement.root
     for engine in root.all("engine"):
         if engine.tokens[0].value.lower() != "innodb":
-            raise unsupported(f"the engine {engine.tokens[0].value!r:.40}", "omit ENGINE")
+            raise unsupported(
+                f"the engine {engine.tokens[0].value!r:.40}",
+                "remove the ENGINE option from the statement",
+            )
     parts = root.all("column")
     has_text = any(_typed_column(part).kind == "text" for part in parts)
     encoding_matters = has_text or not _is_common_encoding(root)
@@ -133,10 +139,14 @@ def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], lis
 def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
     column = _typed_column(part)
     if column.kind != "text" and part.get("collation"):
-        raise unsupported(f"COLLATE for the type {column.sql_type}", "omit it")
+        raise unsupported(
+            f"COLLATE for the type {column.sql_type}",
+            "remove the COLLATE clause from the column",
+        )
     if len(part.all("null")) > 1 or len(part.all("default")) > 1:
         raise unsupported(
-            f"a repeated attribute of the column '{column.name}'", "specify it only once"
+            f"repeating an attribute in the definition of the column '{column.name}'",
+            "specify each column attribute only once",
         )
     column = msgspec.structs.replace(
         column,
@@ -150,11 +160,18 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
     try:
         result = stored(column, value.evaluate({}), value.type)
     except SqlError as error:
-        raise unsupported(f"the default value of '{column.name}'", error.message) from None
+        raise unsupported(
+            f"the default value of the column '{column.name}'", error.message
+        ) from None
     if isinstance(result, str) and displayed(value.type, value.evaluate({})) != result.encode():
-        raise unsupported(f"the default value of '{column.name}'", "remove its trailing spaces")
+        raise unsupported(
+            f"the default value of the column '{column.name}'",
+            "remove the trailing spaces from the default value",
+        )
     if result is None and part.get("primary"):
-        raise unsupported("DEFAULT NULL in a primary key", "omit it")
+        raise unsupported(
+            "DEFAULT NULL in a primary key", "remove DEFAULT NULL from the primary key column"
+        )
     if isinstance(result, str | bytes) and capacity(column)[1]:
         column = msgspec.structs.replace(column, default_sql=_default_sql(default, value))
     return msgspec.structs.replace(column, default=result)
@@ -165,7 +182,9 @@ def _default_sql(default: Part, value: Expression) -> str:
     token = next(token for token in reversed(default.tokens) if token.key != ")")
     if token.kind == "string" and token.prefix:
         raise unsupported(
-            "a character set introducer on the default of a TEXT or BLOB", "omit it"
+            "a character set prefix (such as _utf8mb4) on the default value of a TEXT or "
+            "BLOB column",
+            "remove the character set prefix from the default value",
         )
     if token.kind == "hex":
         digits = token.value.hex()
@@ -191,7 +210,8 @@ def _typed_column(part: Part) -> Column:
     length_max = _LENGTHS_MAX.get(type_name, 2**30 - 1 if is_blob else 255)
     if length is not None and length > length_max:
         raise unsupported(
-            f"the type {type_name}({length})", "use a smaller length, TEXT or BLOB"
+            f"the type {type_name}({length})",
+            "specify a smaller length, or use the type TEXT or BLOB",
         )
     if type_name in BITS:
         bits, unsigned = BITS[type_name], bool(part.get("unsigned"))
@@ -224,16 +244,23 @@ def _check_limits(columns: Sequence[Column], key: Sequence[Column]) -> None:
         if column.kind == "double" or (column.kind != "integer" and not column.length):
             raise unsupported(
                 f"the type {column.sql_type} in a primary key",
-                "use integers, CHAR, VARCHAR, BINARY or VARBINARY",
+                "a primary key column must have an integer type, or the type CHAR, VARCHAR, "
+                "BINARY or VARBINARY",
             )
         if column.default is not None and not is_plain_key(column, column.default):
-            raise unsupported(f"the default value of '{column.name}' in a primary key")
+            raise unsupported(
+                "a default value with trailing spaces or control characters for the primary "
+                f"key column '{column.name}'"
+            )
     if len(set(key)) < len(key):
-        raise unsupported("a repeated column in a primary key", "list each column once")
+        raise unsupported(
+            "listing a column twice in a primary key", "list each primary key column only once"
+        )
     if len(key) > _KEY_COLUMNS_MAX or sum(map(_size, key)) > _KEY_BYTES_MAX:
         raise unsupported(
             f"a primary key of more than {_KEY_BYTES_MAX} bytes or {_KEY_COLUMNS_MAX} columns",
-            "a character counts as 4 bytes",
+            "use fewer or shorter key columns (each character of a text column counts as 4 "
+            "bytes)",
         )
     sizes = [_size(column) + 3 for column in columns]
     if (
@@ -242,7 +269,8 @@ def _check_limits(columns: Sequence[Column], key: Sequence[Column]) -> None:
         or sum(max(size, 21) if size < 259 else 21 for size in sizes) > _INLINE_BYTES_MAX
     ):
         raise unsupported(
-            "a row that exceeds InnoDB's size limits", "use fewer columns, or use TEXT or BLOB"
+            "a table whose rows can exceed InnoDB's size limits",
+            "use fewer columns, or change long columns to TEXT or BLOB",
         )
 
 
@@ -290,7 +318,8 @@ def check_name(name: str) -> None:
     if not _NAME.fullmatch(name):
         raise unsupported(
             f"the name {name!r:.80}",
-            "use 1 to 64 characters, without control characters or a trailing space",
+            "a name must have 1 to 64 characters, and cannot contain control characters or "
+            "end with a space",
         )
 
 
@@ -302,7 +331,7 @@ def check(context: Context) -> None:
             check_name(token.value)
     names = [name_of(table, context) for table in root.all("table")]
     if len(set(names)) < len(names):
-        raise unsupported("dropping a table twice", "list each table once")
+        raise unsupported("listing a table twice in DROP TABLE", "list each table only once")
     if root.label == "create_database":
         reject_system_database(root.text("database"))
         pads(root, inherited=False)

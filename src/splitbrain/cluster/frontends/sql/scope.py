@@ -94,7 +94,9 @@ class Context(msgspec.Struct, kw_only=True):
         if not is_utf8(text) or (
             token.prefix != "_UTF8MB4" and max(text, default="") > "\uffff"
         ):
-            raise unsupported(f"the string {text!r:.60}", "it is invalid in its character set")
+            raise unsupported(
+                f"the string {text!r:.60}", "the string is not valid in its character set"
+            )
         return constant(Type("text", collation="general", coercibility=LITERAL), text)
 
 
@@ -153,7 +155,10 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         name = folded(node.name)
         type_ = ANY if self.columns is None else self.columns.get(name)
         if self.table is None and node.text("table"):
-            raise unsupported(f"the column {node.sql('mysql')} without a table", "add FROM")
+            raise unsupported(
+                f"referring to the column {node.sql('mysql')} in a statement without a table",
+                "add a FROM clause that names the table",
+            )
         if type_ is None and name == "_rowid":
             raise unsupported("_rowid", "use the name of the primary key column")
         if type_ is None or not self.qualifies(node):
@@ -169,6 +174,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     def _warn(self, subject: str) -> None:
         if self.writes:
             raise unsupported(
-                f"{subject} in INSERT or UPDATE", "correct the value or the condition"
+                f"{subject} in INSERT or UPDATE",
+                "change the statement so that it does not produce a warning",
             )
         self.context.has_warnings = True

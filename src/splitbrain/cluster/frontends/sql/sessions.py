@@ -215,7 +215,8 @@ class Session:
                 if isinstance(value, str) and not value.isascii():
                     if not is_utf8(value):
                         raise unsupported(
-                            "text that is not valid UTF-8", "prefix it with _binary"
+                            "returning text that is not valid UTF-8",
+                            "prefix the string literal with _binary to treat it as bytes",
                         )
                     self.variables.check_characters(value, "results")
         return result
@@ -283,7 +284,7 @@ class Session:
         if commits and overrides != self._overrides:
             raise unsupported(
                 "setting autocommit and transaction characteristics in one statement",
-                "use two SET statements",
+                "use a separate SET statement for each",
             )
         self.variables, self._overrides = variables, overrides
         if commits:  # as in MariaDB, the characteristics remain for one more transaction
@@ -337,7 +338,10 @@ class Session:
             show = functools.partial(show_schema, context)
             return self._sendable(await Transactions(self._client).run(show))
         if self.has_warnings:
-            raise unsupported("listing warnings and errors", "this server does not record them")
+            raise unsupported(
+                "listing warnings and errors",
+                "this server does not keep a list of past warnings and errors",
+            )
         return Result(
             columns=[("Level", SYSTEM_TEXT), ("Code", INTEGER), ("Message", SYSTEM_TEXT)]
         )
@@ -380,7 +384,10 @@ def new_value(name: str, part: Part, context: Context) -> Any:
     if value := part.get("value"):
         tree = tree_of(value)
         if tree.find(exp.Column):
-            raise unsupported(f"a column in the value of '{name}'", "use a constant")
+            raise unsupported(
+                f"referring to a column in the value of the variable '{name}'",
+                "set the variable to a constant instead",
+            )
         return compiled(tree, Scope(context=context)).evaluate({})
     if part.get("default"):
         return Variables().read(name).evaluate({})

@@ -50,7 +50,9 @@ class _Writer:
         ):
             return error
         return unsupported(
-            "adjusting an invalid value (with IGNORE or a non-strict sql_mode)", error.message
+            "silently adjusting an invalid value, as IGNORE or a non-strict sql_mode would "
+            "require,",
+            error.message,
         )
 
     def _set(self, row: dict[str, Any], name: str, expression: Expression, source: Row) -> None:
@@ -68,8 +70,10 @@ class _Writer:
             self._scope.context.has_warnings = True
         if column.name in self._table.key and not is_plain_key(column, row[column.name]):
             raise unsupported(
-                f"the key {value!r:.60} in a column with a PAD SPACE collation",
-                "remove its trailing spaces and control characters, or use a plain VARCHAR",
+                f"the key {value!r:.60}",
+                "a key in a CHAR column, or in a column with a PAD SPACE collation, "
+                "cannot end with a space or contain control characters. Change the key, "
+                "or use VARCHAR with the collation utf8mb4_nopad_bin",
             )
 
     def _assigned(self, row: Row, assignments: Assignments, inserted: Row | None = None) -> Row:
@@ -97,9 +101,14 @@ class _Writer:
 def _document_value(name: str, value: Any) -> Any:
     """Convert an SQL value for a field of a MongoDB collection."""
     if name.startswith("$") or "." in name or "\0" in name:
-        raise unsupported(f"the field name {name!r:.60}", "use a name without $ or a dot")
+        raise unsupported(
+            f"the field name {name!r:.60}",
+            "a field name cannot begin with $, or contain a dot or a NUL character",
+        )
     if isinstance(value, int) and value >= 2**63:
-        raise unsupported(f"storing {value} in a collection", "it is out of range for BIGINT")
+        raise unsupported(
+            f"storing {value} in a collection", "the number is out of range for BIGINT"
+        )
     if isinstance(value, str) and not is_utf8(value):
         return as_bytes(value)
     return float(value) if isinstance(value, Decimal) else value
@@ -116,11 +125,15 @@ class Insert(_Writer):
         ]
         if not self._names:
             raise unsupported(
-                "INSERT into a collection without a field list", "list the fields"
+                "an INSERT into a MongoDB collection without a list of field names",
+                "name the fields, as in INSERT INTO t (a, b) VALUES (1, 2)",
             )
         lists = [values.expressions for values in node.expression.expressions]
         if node.expression.find(exp.Column):
-            raise unsupported("a column in the values of INSERT", "use constants")
+            raise unsupported(
+                "referring to a column in the values of an INSERT",
+                "insert constant values instead",
+            )
         self._check_count(lists[0])
         for name in self._names:
             self._scope.column(exp.column(name))

@@ -37,19 +37,27 @@ def common_type(types: Sequence[Type], connection: Collation) -> Type:
     strings = [type_ for type_ in types if type_.is_string]
     coercibility = min([LITERAL + 1, *(type_.coercibility for type_ in strings)])
     if any(type_.collation == "date" for type_ in strings):
-        raise unsupported("a date parameter in an expression", "send it as text")
+        raise unsupported(
+            "a date parameter in an expression", "send the date as a string instead"
+        )
     if coercibility > LITERAL:
         return Type("text", collation=connection)
     strongest = [type_ for type_ in strings if type_.coercibility == coercibility]
     collations = {type_.collation for type_ in strongest if type_.kind == "text"}
     if len(collations) > 1 and coercibility == COLUMN:
-        raise unsupported("combining columns of different collations", "use a single collation")
+        raise unsupported(
+            "combining columns of different collations",
+            "use columns that have the same collation",
+        )
     if any(type_.kind == "bytes" for type_ in strongest):
         return Type("bytes", coercibility=coercibility)
     if len(collations) > 1:  # a binary collation takes priority
         collations -= {"general", "other"}
     if len(collations) != 1:
-        raise unsupported("combining strings of different collations", "use a single collation")
+        raise unsupported(
+            "combining strings of different collations",
+            "use strings that have the same collation",
+        )
     return Type("text", collation=collations.pop(), coercibility=coercibility)
 
 
@@ -63,7 +71,9 @@ def converted(operand: Expression, type_: Type) -> Expression:
 
 def _text(value: str | bytes) -> str:
     if not is_utf8(value):
-        raise unsupported(f"{as_bytes(value)!r:.60} as text", "it is not valid UTF-8")
+        raise unsupported(
+            f"using {as_bytes(value)!r:.60} as text", "the value is not valid UTF-8"
+        )
     return value if isinstance(value, str) else value.decode()
 
 
@@ -102,7 +112,8 @@ def change_case(
         if changed != character and not _SAME_CASE_RULES.match(character):
             raise unsupported(
                 f"changing the case of {character!r}",
-                "LOWER and UPPER support common Latin, Greek and Cyrillic letters",
+                "LOWER and UPPER can convert only common Latin, Greek and Cyrillic letters, "
+                "and this letter is not one of them",
             )
         return changed if len(changed) == 1 else character
 
@@ -123,10 +134,16 @@ def substring(
     def whole(number: Any) -> int:
         if isinstance(number, str | bytes):
             if not re.fullmatch(rb"-?[0-9]{1,18}", as_bytes(number)):
-                raise unsupported(f"the position {number!r:.40} in SUBSTRING", "use an integer")
+                raise unsupported(
+                    f"the position or length {number!r:.40} in SUBSTRING",
+                    "the position and length must be integers",
+                )
             return int(number)
         if not -(2**63) <= number < 2**63:
-            raise unsupported(f"the position {number} in SUBSTRING", "it is out of range")
+            raise unsupported(
+                f"the position or length {number} in SUBSTRING",
+                "the number is out of range for BIGINT",
+            )
         return int(rounded(number, 0) if isinstance(number, Decimal) else round(number))
 
     def apply(value: Any, start: int, count: int | None = None) -> Any:
@@ -162,7 +179,8 @@ def _folded(collation: Collation, data: Any) -> Any:
     if not data.isascii() or (collation == "other" and data and not data.isalnum()):
         raise unsupported(
             f"comparing {data!r:.60} under a case-insensitive collation",
-            "run SET NAMES utf8mb4, or compare with a column",
+            "run SET NAMES utf8mb4 first, or compare the string with a column instead of "
+            "another constant",
         )
     return data.upper()
 

@@ -83,7 +83,9 @@ def parsed(sql: str) -> Statement | None:
     if not tokens:
         return None
     if any(token.key == ";" for token in tokens):
-        raise unsupported("more than one statement at a time", "send them separately")
+        raise unsupported(
+            "sending more than one statement at a time", "send each statement separately"
+        )
     try:
         root = match(tokens)
     except Mismatch as mismatch:
@@ -105,18 +107,21 @@ def tree_of(part: Part) -> exp.Expr:
     try:
         tree = sqlglot.parse_one(part.canonical, dialect="mysql")
     except sqlglot.errors.SqlglotError:
-        raise unsupported("this combination or nesting depth of clauses") from None
+        raise unsupported(
+            "a statement with this combination of clauses, or with this much nesting,"
+        ) from None
     for node in tree.walk():
         allowed = _ARGUMENTS.get(type(node))
         if allowed is None:
-            raise unsupported(f"{node.key.upper()} in this position")
+            raise unsupported(f"using {node.key.upper()} in this part of the statement")
         if (
             node.name == "inserted_value"
             and isinstance(node, exp.Anonymous)
             and not node.find_ancestor(exp.OnConflict)
         ):
             raise unsupported(
-                "VALUES(column) in this position", "use it in ON DUPLICATE KEY UPDATE"
+                "using VALUES(column) in this part of the statement",
+                "VALUES(column) is allowed only in ON DUPLICATE KEY UPDATE",
             )
         for name, value in node.args.items():
             if value and name not in allowed:

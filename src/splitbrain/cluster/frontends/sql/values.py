@@ -121,10 +121,13 @@ def number_constant(text: str) -> Expression:
     """
     if "e" in text.lower():
         if not math.isfinite(float(text)):
-            raise unsupported(f"the number {text:.40}", "it is out of range for DOUBLE")
+            raise unsupported(f"the number {text:.40}", "the number is out of range for DOUBLE")
         return constant(DOUBLE, float(text))
     if len(text) > _DIGITS_MAX:
-        raise unsupported(f"the number {text:.60}", f"use at most {_DIGITS_MAX} characters")
+        raise unsupported(
+            f"the number {text:.60}",
+            f"a numeric literal can have at most {_DIGITS_MAX} characters",
+        )
     if text.isdigit() and int(text) < 2**64:
         return constant(Type("integer", unsigned=int(text) >= 2**63), int(text))
     return constant(Type("decimal", scale=len(text.partition(".")[2])), Decimal(text))
@@ -147,7 +150,10 @@ def number_of(operand: Expression, settings: Settings) -> Expression:
 def check_numeric(type_: Type) -> None:
     """Reject strings whose conversion to a number does not follow ``numeric_prefix``."""
     if type_.is_hex or type_.collation == "date":
-        raise unsupported("a hexadecimal literal or a date as a number", "use a decimal number")
+        raise unsupported(
+            "using a hexadecimal literal or a date as a number",
+            "write the value as a decimal number instead",
+        )
 
 
 def numeric_prefix(value: str | bytes, settings: Settings) -> str:
@@ -160,7 +166,9 @@ def numeric_prefix(value: str | bytes, settings: Settings) -> str:
         or re.match(r" *[-+]?[\t-\r\xa0]", text)
         or (match and text[match.end() :][:1].isdigit())
     ):
-        raise unsupported(f"using {value!r:.60} as a number", "use values of the same type")
+        raise unsupported(
+            f"using {value!r:.60} as a number", "pass a number instead of a string"
+        )
     if not match or text[match.end() :].strip(" "):
         settings.warn(f"using {value!r:.60} as a number")
     return prefix
@@ -172,7 +180,10 @@ def string_of(operand: Expression) -> Expression:
     if type_.is_string:
         return operand
     if type_.is_switch:
-        raise unsupported("an ON/OFF variable as a string", "use SHOW VARIABLES")
+        raise unsupported(
+            "using an ON/OFF system variable as a string",
+            "use SHOW VARIABLES to get the variable's value as text",
+        )
 
     def convert(value: Any) -> str | bytes:
         return value if isinstance(value, str | bytes) else displayed(type_, value).decode()

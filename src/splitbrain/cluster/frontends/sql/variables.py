@@ -216,7 +216,10 @@ class Variables(msgspec.Struct, frozen=True):
                 continue
             for character in text:
                 if character > _CHARSETS[charset] and not "\udc80" <= character <= "\udcff":
-                    raise unsupported(f"{character!r} in {charset}", "run SET NAMES utf8mb4")
+                    raise unsupported(
+                        f"using the character {character!r} with the character set {charset}",
+                        "run SET NAMES utf8mb4 to switch the connection to full Unicode",
+                    )
 
     def read(self, reference: str) -> Expression:
         """Return the value of ``@@name`` or ``@@scope.name``."""
@@ -235,7 +238,7 @@ class Variables(msgspec.Struct, frozen=True):
     def changed(self, name: str, value: Any) -> Variables:
         """Return the variables after ``SET name = value``."""
         if name not in _SESSION_VARIABLES:
-            raise unsupported(f"changing the variable '{name}'", "it is read-only")
+            raise unsupported(f"changing the variable '{name}'", "the variable is read-only")
         check = _SESSION_VARIABLES[name][1]
         try:
             value = check(value)
