@@ -101,7 +101,7 @@ def test_unknown_names_are_rejected_with_suggestions(arguments: str, message: st
         ),
         ("--option op-timeout=-1", "-1 for option op-timeout: expected a number"),
         ("--option check-seconds=long", "long for option check-seconds: expected a number"),
-        ("--option ops-per-key-min=300", "must not exceed ops-per-key-max"),
+        ("--option ops-per-key-min=300", "is greater than ops-per-key-max"),
         ("--option snapshot-every=many", "snapshot-every"),
         (
             "--option entries-per-append=0",

@@ -135,7 +135,9 @@ def test_repetitions_are_separate_tests(pytester, bad):
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(["*::test_bad?repeat-2? FAILED*"])
     assert "repeat-" not in "".join(re.findall(r"repeat  .*", result.stdout.str()))
-    run(pytester, "--splitbrain-repeat", "0").stderr.fnmatch_lines(["*must be at least 1"])
+    run(pytester, "--splitbrain-repeat", "0").stderr.fnmatch_lines(
+        ["*--splitbrain-repeat: expected at least 1"]
+    )
 
 
 def test_plugin_file_is_loaded_relative_to_the_test(pytester, bad):
@@ -286,6 +288,48 @@ def test_unsupported_test_is_skipped(pytester, bad):
     result.assert_outcomes(skipped=1)
     result.stdout.fnmatch_lines(["SKIPPED * splitbrain: it needs a tape drive"])
     run(pytester, "--splitbrain-unsupported", "fail").assert_outcomes(errors=1)
+
+
+@pytest.mark.parametrize(
+    ("more", "arguments", "advice"),
+    [
+        ("", (), 'Use on="local". In pytest, the default is on="sim"'),
+        (', on="sim"', (), 'Use on="local".\n'),
+        ("", ("--splitbrain-on", "sim"), "Use --splitbrain-on local.\n"),
+    ],
+)
+def test_skipped_program_system_is_advised_in_pytest_terms(pytester, more, arguments, advice):
+    pytester.makepyfile(f"""
+import pytest, splitbrain
+class Own(splitbrain.ProgramSystem):
+    name = "own"
+    class client:
+        get = put = cas = delete = lambda *arguments: None
+    def program(self, spec, node, links):
+        return splitbrain.Program(name="own", argv=("true",))
+@pytest.mark.splitbrain("register", system=Own{more})
+def test_own():
+    pass
+""")
+    result = run(pytester, "-rs", *arguments)
+    result.assert_outcomes(skipped=1)
+    assert "cannot be simulated" in result.stdout.str()
+    assert advice in result.stdout.str()
+
+
+@pytest.mark.parametrize("more", ["", ', system="minitikv"'])
+def test_unselected_plugin_system_is_noted_in_the_summary(pytester, more):
+    pytester.makepyfile(
+        plug="import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('system', 'minitikv')}",
+        test_it=GOOD.replace("nodes=1", f'nodes=1, load="plug.py"{more}'),
+    )
+    result = run(pytester)
+    result.assert_outcomes(passed=1, warnings=0)
+    note = (
+        "splitbrain: note for test_it.py::test_good: testing minitikv, because no system was "
+        'selected. To test your plugin\'s system instead, add system="mine"'
+    )
+    assert (note in result.stdout.lines) == (not more)
 
 
 def test_substrate_option_applies_to_every_test(pytester):

@@ -67,7 +67,7 @@ class SplitbrainError(Exception):
 
 
 class RequestError(SplitbrainError):
-    """The request is invalid. Nothing was started."""
+    """Raised when an argument, a setting or an input file is invalid. No test was started."""
 
     exit_code = 2
 
@@ -75,19 +75,25 @@ class RequestError(SplitbrainError):
 class UnknownName(RequestError):
     """A name is not in the catalog. The message suggests similar names.
 
-    Pass ``loaded``, the plugin files that were loaded, if a plugin could define the name.
+    Pass ``loaded``, the plugin files that were loaded, if a plugin could define the name. Pass
+    ``if_empty`` to explain why there are no ``known`` names.
     """
 
     def __init__(
-        self, kind: str, name: str, known: Iterable[str], *, loaded: Sequence[str] | None = None
+        self,
+        kind: str,
+        name: str,
+        known: Iterable[str],
+        *,
+        loaded: Sequence[str] | None = None,
+        if_empty: str = "none are available",
     ) -> None:
         names = sorted(known)
         near_names = difflib.get_close_matches(name, names, n=3, cutoff=0.5)
-        hint = (
-            f"did you mean {' or '.join(near_names)}?"
-            if near_names
-            else f"choose from {', '.join(names) or '(none available)'}"
-        )
+        if near_names:
+            hint = f"did you mean {' or '.join(near_names)}?"
+        else:
+            hint = f"choose from {', '.join(names)}" if names else if_empty
         is_misspelt = difflib.get_close_matches(name, names, n=1, cutoff=0.8)
         if loaded is not None and not is_misspelt:
             plugin_hint = f"{'' if near_names else '.'} If a plugin defines it, "
@@ -136,11 +142,11 @@ class NewerStore(RequestError):
 
 
 class CannotError(SplitbrainError):
-    """The request is valid, but cannot be carried out on this machine."""
+    """Raised when the settings are valid, but the test or command cannot run on this machine."""
 
 
 class Unsupported(CannotError):
-    """The substrate does not support a feature. The message explains how to get it."""
+    """Raised when the substrate or system does not support a requested fault or feature."""
 
 
 class NotInstalled(Unsupported):
@@ -165,7 +171,7 @@ class HostError(CannotError):
 
 
 class HarnessError(SplitbrainError):
-    """The harness or a plugin violated its contract. The history recorded so far is kept."""
+    """Raised when splitbrain or a plugin malfunctions. The history recorded so far is kept."""
 
 
 class ReplyTooDeep(HarnessError):
@@ -202,12 +208,12 @@ This differs from None, which means that the system reported the value as absent
 class Definite(Exception):
     """Raised by a client when the operation did not and will not take effect (``fail``).
 
-    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``. Each workload
-    lists the codes that count as regular responses.
+    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``. In its
+    ``answers`` attribute, each workload lists the codes that are normal results rather than errors.
 
-    ``observed`` is the current value that the system reported with the failure, or None if it
-    reported that there is no value. Without ``observed``, a ``cas-mismatch`` only shows that the
-    value differed from the expected one.
+    If a compare-and-set fails and the system reports the key's current value, pass that value as
+    ``observed`` (None if the key has no value). Without ``observed``, the checker can conclude from
+    a ``cas-mismatch`` only that the key did not have the expected value.
     """
 
     def __init__(self, code: str, detail: str = "", *, observed: object = NOT_REPORTED) -> None:
@@ -223,10 +229,10 @@ class Definite(Exception):
 class Undecodable(Definite):
     r"""Raised by a client when the system returns stored data that is not a valid value.
 
-    Examples are bytes that are not JSON, or a number where clients only write lists. The system has
-    returned data that no client wrote, so each occurrence is reported as an anomaly, with the data
-    in its ``seen`` field. The operation counts as failed, so raise this only for reads, or for
-    comparisons that changed nothing.
+    Examples of invalid data are bytes that are not JSON, and a number in a key to which clients
+    write only lists. No client wrote such data, so each ``Undecodable`` is reported as an anomaly
+    that quotes the data (``seen``). The operation is recorded as having had no effect. Raise this
+    exception only for a read, or for a compare-and-set that changed nothing.
 
     >>> Undecodable(b'[1, 2', key="x")
     Undecodable('undecodable: key x holds [1, 2')

@@ -24,6 +24,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import os
+import re
 import secrets
 import shlex
 from collections import Counter
@@ -44,6 +45,7 @@ _RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
+_ON_FLAG: Final = re.compile(r"--on (\w+)")
 
 
 # --- options ------------------------------------------------------------------------------------
@@ -87,13 +89,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--splitbrain-unknown",
         choices=_OUTCOMES,
         default="fail",
-        help="how to report an unknown verdict when valid was expected (default: fail)",
+        help="whether a test fails or is skipped if its verdict is unknown instead of valid "
+        "(default: fail)",
     )
     group.addoption(
         "--splitbrain-unsupported",
         choices=_OUTCOMES,
         default="skip",
-        help="how to report a test that this machine does not support (default: skip)",
+        help="whether a test fails or is skipped if this machine cannot run it (default: skip)",
     )
     parser.addini(
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
@@ -114,7 +117,7 @@ def pytest_configure(config: pytest.Config) -> None:
         "fixture holds the result",
     )
     if config.getoption("--splitbrain-repeat") < 1:
-        raise pytest.UsageError("--splitbrain-repeat must be at least 1")
+        raise pytest.UsageError("invalid value for --splitbrain-repeat: expected at least 1")
     base_seed = getattr(config, "workerinput", {}).get(_BASE_SEED)
     if base_seed is None:
         base_seed = config.getoption("--splitbrain-base-seed")
@@ -220,7 +223,9 @@ class Runner:
         test_directory = self._item.path.parent
         seed, store = self._seed(settings.get("seed")), self._results_dir()
         try:
-            result = run_trial(settings, store=store, seed=seed, beside=test_directory)
+            result = run_trial(
+                settings, store=store, seed=seed, beside=test_directory, on_note=self._add_note
+            )
         except SplitbrainError as error:
             problem = error
         except (Exception, SystemExit) as error:  # noqa: BLE001 - report it as splitbrain's error
@@ -238,9 +243,27 @@ class Runner:
         if isinstance(problem, Abandoned):
             pytest.exit(problem.with_notes, returncode=2)
         skips = self._item.config.getoption("--splitbrain-unsupported") == "skip"
-        if isinstance(problem, Unsupported) and skips:
-            pytest.skip(f"splitbrain: {problem}")
-        pytest.fail(f"splitbrain: {problem.with_notes}", pytrace=False)
+        if not isinstance(problem, Unsupported):
+            pytest.fail(f"splitbrain: {problem.with_notes}", pytrace=False)
+        reason = self._in_pytest_terms(str(problem) if skips else problem.with_notes, settings)
+        if skips:
+            pytest.skip(f"splitbrain: {reason}")
+        pytest.fail(f"splitbrain: {reason}", pytrace=False)
+
+    def _add_note(self, note: str) -> None:
+        """Store a note in the test's report, which also reaches the controller under xdist."""
+        self._item.user_properties.append(("splitbrain_note", note))
+
+    def _in_pytest_terms(self, reason: str, settings: Mapping[str, Any]) -> str:
+        """Replace the ``--on`` flag in a message with the way that pytest selects a substrate."""
+        if self._item.config.getoption("--splitbrain-on") is not None:
+            return _ON_FLAG.sub(r"--splitbrain-on \1", reason)
+        reason, count = _ON_FLAG.subn(r'on="\1"', reason)
+        if count and "on" not in settings:
+            return (
+                f'{reason.removesuffix(".")}. In pytest, the default is on="sim" (simulation).'
+            )
+        return reason
 
     def _results_dir(self) -> Path:
         config = self._item.config
@@ -393,14 +416,20 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Print the number of runs per verdict, and the base seed that repeats them."""
+    """Print any notes, the number of runs per verdict, and the base seed that repeats them."""
     counts = Counter[str]()
+    tests_by_note: dict[str, set[str]] = {}
     for reports in terminalreporter.stats.values():
         for report in reports:
             if getattr(report, "when", None) == "call" or getattr(report, "skipped", False):
                 for name, value in getattr(report, "user_properties", ()):
                     if name == "splitbrain_verdict":
                         counts[value] += 1
+                    elif name == "splitbrain_note":
+                        tests_by_note.setdefault(value, set()).add(report.nodeid)
+    for note, tests in sorted(tests_by_note.items()):
+        others = f" and {len(tests) - 1} more" if len(tests) > 1 else ""
+        terminalreporter.write_line(f"splitbrain: note for {min(tests)}{others}: {note}")
     if counts:
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
         seed = _base_seed_line(config).removeprefix("splitbrain: ")

@@ -161,8 +161,8 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
         ("w(1,0,0,0) w(2,1,0,0) r(1,0,1,1)", "", 2, "h.txt:3: this read of 0 is ambiguous"),
         ("w(1,5,0,0) r(1,5,1,1) w(1,5,1,2)", "", 2, "h.txt:3: "),
         ("w(1,5,0,0) r(1,5,1)", "", 2, "h.txt:2: invalid line 'r(1,5,1)': expected r(key,"),
-        ("w(1,5,0,0)", "--level strict-serializable", 2, "depends on real time"),
-        ("w(1,5,0,0)", "--versions realtime", 2, "depends on real time"),
+        ("w(1,5,0,0)", "--level strict-serializable", 2, "needs the start and end times"),
+        ("w(1,5,0,0)", "--versions realtime", 2, "needs the start and end times"),
         ("w(1,5,0,0)", "--independent", 2, "--independent is not supported"),
     ],
 )

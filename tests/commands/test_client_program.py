@@ -157,7 +157,10 @@ def test_broken_client_program_is_reported(invoke, client, code, message):
         ),
         ("register --system client-program", "requires --endpoints ADDRESS and"),
         ("register --on sim", "--client-program cannot be used with simulated nodes"),
-        ("bank --endpoints h:1", "'bank', because its writes depend on reads"),
+        (
+            "bank --endpoints h:1",
+            "'bank'. The program receives each transaction as one request",
+        ),
         ("register --endpoints redis://me@h:1 --nemesis kill", "does not control servers"),
     ],
 )

@@ -74,7 +74,7 @@ RUN = ("run", "register", "--system", "tikv", "--time-limit", "2")
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (RUN, 2, "--system tikv requires the addresses of PD: --endpoints"),
+        (RUN, 2, "placement driver (PD), but none were given. Add --endpoints"),
         ((*RUN, "--endpoints", "here"), 2, "'here' in --endpoints: expected HOST:PORT"),
         ((*RUN, "--endpoints", "h:1", "--on", "sim"), 2, "cannot be combined with --on sim"),
         (

@@ -95,7 +95,11 @@ def test_existing_cluster_is_left_unchanged(tool, tmp_path):
     [
         (("--endpoints", "http://u:hush@127.0.0.1"), 2, "contains a password"),
         (("--endpoints", "127.0.0.1:2379"), 2, "URLs of the form http://USER@HOST:2379"),
-        (("--endpoints", "https://h?certfile=a"), 2, "also require cafile"),
+        (
+            ("--endpoints", "https://h?certfile=a"),
+            2,
+            "sets certfile or keyfile, but not cafile",
+        ),
         (("--endpoints", "http://h", "--nemesis", "kill"), 4, "does not control servers"),
         (("--endpoints", "http://127.0.0.1:1"), 4, "cannot use the server at 127.0.0.1:1"),
         (("--option", "read-from=follower"), 2, "etcd supports leader and eventual"),

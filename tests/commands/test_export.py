@@ -115,7 +115,7 @@ def test_unreadable_input_and_unwritable_output_are_reported(
     bad = tmp_path / "h.edn"
     bad.write_text("{:process 0, :type :ok\n:f :read")
     for args, code, message in (
-        ([bad, "--format", "jsonl"], 2, "h.edn:1: { is never closed"),
+        ([bad, "--format", "jsonl"], 2, "h.edn:1: the opening bracket { is never closed"),
         (["none", "--format", "edn"], 2, "no such file"),
         ([tmp_path, "--format", "edn"], 2, "not a run directory"),
         ([path, "--format", "xml"], 2, "xml"),

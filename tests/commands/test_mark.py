@@ -67,18 +67,18 @@ def test_invalid_marks_are_rejected(
 ) -> None:
     with pytest.raises(RequestError, match="invalid fault name"):
         mark.begin(run, "../spec.json")
-    with pytest.raises(RequestError, match="cannot end the fault failover"):
+    with pytest.raises(RequestError, match="cannot record the end of the fault failover"):
         mark.end(run, "failover")
     mark.begin(run, "failover")
     with pytest.raises(RequestError, match="already marked"):
         mark.begin(run, "failover")
     with pytest.raises(RequestError, match="not a run directory"):
         mark.begin(tmp_path, "failover")
-    with pytest.raises(RequestError, match="in the simulated run"):
+    with pytest.raises(RequestError, match="that run is a simulation"):
         mark.begin(run_directory(tmp_path / "simulated", "sim"), "failover")
     monkeypatch.setattr(mark, "_RECORDED_WITHIN_S", 0.1)
     killed_run = run_directory(tmp_path / "killed")
-    with pytest.raises(HostError, match="did not record the mark"):
+    with pytest.raises(HostError, match="to its history in time"):
         mark.begin(killed_run, "failover")
     assert not mark.marks_of(killed_run)
     (killed_run / "result.json").write_text("{}")

@@ -103,7 +103,7 @@ NEMESES = {"rotten": splitbrain.fault("rot", nothing, nothing, Rotten)}
             ("generator Rotten (", "invalid operation Op(", "process must be 9, not 99",
              "type must be invoke, not 'ok'", "f must be a string, not 3",
              "time_ns must be at least 0", "value cannot be written as JSON",
-             "the successor must be a generator, not 'nothing'"),
+             "the second argument of Emit must be a generator, not 'nothing'"),
             10,
             id="generator",
         ),

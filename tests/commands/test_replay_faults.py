@@ -300,7 +300,7 @@ def test_unsupported_faults_are_skipped_with_their_stops(
     ]
     result = invoke("run", "register", "--skip-unsupported")
     assert result.exit_code == 2
-    assert "--skip-unsupported requires --faults" in result.stderr
+    assert "--skip-unsupported applies only to a fault schedule" in result.stderr
 
 
 def test_skipped_faults_appear_in_the_terminal_the_result_and_the_report(

@@ -133,7 +133,7 @@ def test_second_signal_aborts_a_simulation(
     child.send_signal(signal.SIGINT)
     code, _, err = end_of(child)
     assert code == 4
-    assert "second signal" in err or "interrupted; to check the partial history" in err
+    assert "second interrupt" in err or "interrupted; to check the partial history" in err
     assert invoke("check", run).exit_code == 3
 
 

@@ -124,7 +124,7 @@ def test_data_directory_is_locked_kept_and_resumed(
     assert cluster.use(b"1") == b"1"
     second = tool.call("up", *args)
     assert (second.returncode, second.stdout) == (4, "")
-    assert "in use by another splitbrain up" in one_line(second)
+    assert "in use by another 'splitbrain up' command" in one_line(second)
     assert cluster.end(signal.SIGTERM) == (0, "")
     assert not cluster.nodes
     remaining_files = sorted(os.listdir(tool.directory / "mine"))
@@ -159,7 +159,8 @@ def test_status_lines_show_leaders_and_node_exits(tool: Any, up: Any) -> None:
     os.kill(node, signal.SIGKILL)
     _, err = child.communicate(timeout=20)
     assert child.returncode == 4
-    assert "node n1: exited, as did all other nodes" in err
+    assert "node n1: this node exited (" in err
+    assert "), and no other node is still running" in err
     assert not tool.links()
 
 

@@ -29,7 +29,9 @@ def test_the_level_option_determines_whether_lost_updates_are_allowed():
     assert lawful_losses({"txn-mode": "pessimistic", "locking-reads": False})
     assert not lawful_losses({"level": "serializable"})
     promised("bank", {"level": "serializable"})
-    with pytest.raises(RequestError, match="bank workload cannot run at read-committed"):
+    with pytest.raises(
+        RequestError, match="bank workload cannot run at isolation level read-committed"
+    ):
         promised("bank", {"level": "read-committed"})
 
 

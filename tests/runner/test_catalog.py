@@ -206,7 +206,7 @@ def test_loading_a_plugin_does_not_modify_the_original_catalog(tmp_path: Path) -
         ("x = 1\n\nimport no_such_module_here\n", 3, "ModuleNotFoundError: No module named"),
         ("def f():\n    return 1 / 0\nf()\n", 2, "ZeroDivisionError: division by zero"),
         ("raise SystemExit(0)\n", 1, "SystemExit: 0"),
-        ("x = 1\nWORKLOADS = ['mine']\n", 2, "WORKLOADS must be a mapping, not list"),
+        ("x = 1\nWORKLOADS = ['mine']\n", 2, "WORKLOADS table must be a mapping, not list"),
         ("\nSYSTEMS = {'mine': 3}\n", 2, "SYSTEMS['mine'] is not callable"),
         ("WORKLOADS = {'a/../b': print}\n", 1, "invalid name 'a/../b' in WORKLOADS"),
         ("WORKLOADS = {'latest': print}\n", 1, "invalid name 'latest' in WORKLOADS"),

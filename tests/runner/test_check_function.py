@@ -174,7 +174,7 @@ def test_function_and_command_reject_the_same_values(name: str, value: Any) -> N
         (STALE, {"model": 3}, "int cannot be used as a model"),
         (STALE, {"total": 3}, "--total does not apply to --model register"),
         (STALE, {"initial": object()}, "invalid value for initial: expected a JSON value"),
-        (STALE, {"format": "edn"}, "applies only to files"),
+        (STALE, {"format": "edn"}, "applies only to history files"),
         (STALE[1:], {}, "completes write .* without an open invocation"),
         (calls(("jump", 1, 1)), {}, "event 0: .*jump"),
         (calls(("write", object(), 1)), {}, "event 0 cannot be stored"),

@@ -153,6 +153,7 @@ def test_signal_handlers_are_restored_after_an_interrupted_run(
 ):
     script = f"""
 import signal, splitbrain
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
 pending = {[int(number) for number in signals]}
 def progress(state):
     while pending:

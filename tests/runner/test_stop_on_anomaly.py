@@ -74,5 +74,5 @@ def test_workloads_without_registers_are_rejected(workload, tmp_path):
     args = ["run", workload, "--on", "sim", "--stop-on-anomaly", "--results-dir", str(tmp_path)]
     result = CliRunner().invoke(main, args)
     assert result.exit_code == 2
-    assert f"{workload} can be checked only after the run" in result.stderr
+    assert f"{workload} workload can be checked only after the run" in result.stderr
     assert not list(tmp_path.iterdir())

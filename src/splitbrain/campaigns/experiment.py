@@ -283,7 +283,7 @@ def _claim_problems(
             )
         low, high = limit.at_least, limit.at_most
         if low is None and high is None:
-            mistakes.append("the limit is missing; add at-most or at-least")
+            mistakes.append("this entry sets no limit; add at-most or at-least")
         elif low is not None and high is not None and low > high:
             mistakes.append(f"at-least ({low:g}) is greater than at-most ({high:g})")
         for text in mistakes:

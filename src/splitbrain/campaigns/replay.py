@@ -72,7 +72,10 @@ def stored_run(directory: Path) -> StoredRun:
     """
     original = read_run(directory)
     if not len(original.history):
-        raise RequestError(f"{directory}: the run ended before its first operation")
+        raise RequestError(
+            f"{directory}: there is nothing to replay, because the run ended before its first "
+            "operation"
+        )
     return original
 
 

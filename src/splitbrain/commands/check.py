@@ -79,15 +79,15 @@ TALLY_ABOVE = 10
     "--model",
     metavar="NAME",
     shell_complete=completers.names("models"),
-    help="Model to check against, such as register, cas-register, kv, set, bank or fifo-queue (see "
-    "'splitbrain list models'), or a custom model from --load. Default: determined by the run, the "
-    "store directory or the file format.",
+    help="Model to check against, such as register, cas-register, kv, set, bank or fifo-queue "
+    "(see 'splitbrain list models'), or a custom model from --load. Default: inferred "
+    "from the run, the Jepsen or Maelstrom directory, or the file format.",
 )
 @click.option(
     "--txn",
     type=click.Choice(get_args(TxnModel)),
     help="Check the isolation of transactions of this type, in place of --model. Default: "
-    "determined as for --model.",
+    "inferred from the input.",
 )
 @click.option(
     "--level",
@@ -103,49 +103,60 @@ TALLY_ABOVE = 10
     help="For rw-register, assume that a client never observes an older version of a key than it "
     "observed before (process), or than any client observed before (realtime). Default: neither.",
 )
-@click.option("--linearizable", is_flag=True, help="For set, treat a stale read as an anomaly.")
+@click.option(
+    "--linearizable",
+    is_flag=True,
+    help="For the set model, report an anomaly if a read misses an element whose add had already "
+    "completed, even if later reads contain it.",
+)
 @click.option(
     "--accounts",
     metavar="N|NAME,...",
-    help="For bank, the number of accounts (numbered from 0) or their names. Default: inferred.",
+    help="For the bank model, the number of accounts (numbered from 0) or their names. "
+    "Default: inferred from the history.",
 )
 @click.option(
     "--total",
     "--total-amount",
     type=int,
     metavar="N",
-    help="For bank, the sum of all balances. Default: inferred.",
+    help="For the bank model, the expected sum of all balances. Default: inferred from the "
+    "history.",
 )
 @click.option(
     "--negative-balances",
     "--allow-negative-balances",
     is_flag=True,
-    help="For bank, allow negative balances.",
+    help="For the bank model, allow negative balances.",
 )
 @click.option(
     "--group-size",
     type=click.IntRange(min=2),
     metavar="N",
-    help="For long-fork, the number of keys in each read. Default: inferred.",
+    help="For the long-fork model, the number of keys in each read. Default: inferred from "
+    "the history.",
 )
 @click.option(
     "--converge-seconds",
     type=NumberRange(min=0, max=1_000_000_000),
     metavar="SECONDS",
-    help="For broadcast, g-set, g-counter and pn-counter, treat reads as final if they begin this "
-    "long after the last add and the last fault. Default: use the reads marked :final?, or else 10.",
+    help="For the broadcast, g-set, g-counter and pn-counter models, the time that replicas "
+    "have to converge. A read that begins at least this long after the last add and the "
+    "last fault must reflect every acknowledged add. Default: 10, unless the history "
+    "marks its final reads with :final?.",
 )
 @click.option(
     "--guarantee",
     cls=RenamedOption,
     old_flag="--promise",
     type=click.Choice(get_args(Guarantee)),
-    help="For total-queue, the delivery guarantee to check. Default: at-least-once.",
+    help="For the total-queue model, the delivery guarantee to check. Default: at-least-once.",
 )
 @click.option(
     "--initial",
     metavar="JSON",
-    help="Initial value of each object. Default: the model's own, such as nil for a register.",
+    help="Initial value of each object in the history, such as a register, as JSON. Default: "
+    "the model's usual initial value, such as nil for a register.",
 )
 @click.option(
     "--nil-reads",
@@ -174,8 +185,8 @@ TALLY_ABOVE = 10
     "--budget-seconds",
     type=POSITIVE,
     metavar="SECONDS",
-    help="Wall-clock time limit for each path, including reading it. Default: 60, or the run's "
-    "check-seconds option.",
+    help="Wall-clock time limit for reading and checking each history. Default: 60, or the "
+    "run's check-seconds option.",
 )
 @click.option(
     "--budget-mb",
@@ -183,13 +194,15 @@ TALLY_ABOVE = 10
     metavar="MB",
     default=2048,
     show_default=True,
-    help="Memory limit for each process.",
+    help="Memory limit for each checker process, in megabytes.",
 )
 @click.option(
     "--order",
     metavar="FIELD",
-    help="Field that records the order in which operations took effect, such as revision. It is "
-    "read from each event's ext, or from its value if that is a map. Default: search for an order.",
+    help="Name of a field, such as revision, in which the server reported the order in which "
+    "operations took effect. The field is looked up in each event's ext (extra data), or "
+    "in the event's value if the value is a map. Default: the checker searches for a "
+    "valid order.",
 )
 @click.option(
     "--witness",
@@ -211,8 +224,9 @@ def command(
 ) -> None:
     """Check run directories, Jepsen or Maelstrom store directories, or history files.
 
-    A run is checked with its own settings. A history file, which may be compressed with gzip, needs
-    --model or --txn unless its format or its store directory determines the model.
+    A run directory is checked with the settings that the run used. For a history file, choose the
+    model with --model or --txn, unless it can be inferred from the file format or from the Jepsen
+    or Maelstrom directory. History files may be compressed with gzip.
     """
     start_s = time.monotonic()
     from splitbrain.runner.evaluation import worst_exit

@@ -26,8 +26,8 @@ def command(context: click.Context, shell: str) -> None:
     """Print the script that enables tab completion in a shell.
 
     The script completes commands, flags, paths, and the names of bundled workloads, systems, faults
-    and options. Add it to your shell's startup file, and open a new shell. In zsh, it must come after
-    compinit.
+    and options. Add the script to your shell's startup file, and open a new shell. In zsh, place it
+    after the call to compinit.
     """
     from splitbrain.commands.shells import respond
 

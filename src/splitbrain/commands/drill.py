@@ -64,7 +64,7 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
         0: "Every scenario had the expected result.",
         1: "A scenario did not have the expected result.",
         2: "The drill file is malformed.",
-        3: "A scenario was left undecided.",
+        3: "A scenario was inconclusive: a verdict was unknown, or runs were skipped.",
         4: "A scenario could not run.",
     },
     examples=(
@@ -90,8 +90,8 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
     type=click.Choice(["fail", "warn"]),
     default="fail",
     show_default=True,
-    help="How to treat unknown verdicts and runs that the deadline prevented: fail the drill with "
-    "exit code 3, or only print a warning.",
+    help="What to do if a run's verdict is unknown, or if a run was skipped because of "
+    "--deadline: fail the drill with exit code 3, or only print a warning.",
 )
 @click.option(
     "--missing",
@@ -109,8 +109,8 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
 @click.option(
     "--seeds",
     type=FILE,
-    help="File that records failing seeds, which later drills run first. Default: seeds.toml next "
-    "to the drill file.",
+    help="File in which the seeds of failed runs are saved. Later drills run these seeds "
+    "first. Default: seeds.toml next to the drill file.",
 )
 @JOBS
 @retention_options

@@ -50,7 +50,7 @@ from splitbrain.errors import RequestError
     metavar="SECONDS",
     default=60,
     show_default=True,
-    help="Do not serve cached values that are older than this.",
+    help="Maximum age, in seconds, of a cached value that the proxy may return.",
 )
 @click.option(
     "--queue-max",
@@ -105,7 +105,9 @@ def command(
     from splitbrain.env.grpc_channels import Tls
 
     if (cert or key) and not ca:
-        raise RequestError("--cert and --key require --ca")
+        raise RequestError(
+            "--cert and --key require --ca; add --ca with the cluster's CA certificate"
+        )
     serve_edge(
         [endpoint.strip() for endpoint in pd.split(",")],
         directory,

@@ -29,10 +29,11 @@ if TYPE_CHECKING:
     cls=Command,
     short_help="Compare configurations under the same seeds and faults.",
     exit_codes={
-        0: "Every run had the expected verdict, whether or not the claim holds.",
+        0: "Every run had the expected verdict, even if the experiment's hypothesis was "
+        "refuted.",
         1: "A run did not have the expected verdict.",
         2: "The experiment file is malformed.",
-        3: "A run was left undecided.",
+        3: "A run was inconclusive.",
         4: "A run could not be completed.",
     },
     examples=("splitbrain experiment retry.toml",),
@@ -47,8 +48,9 @@ if TYPE_CHECKING:
 @click.option(
     "--claims",
     type=FILE,
-    help="Record each experiment's result in this Markdown file, and keep its other entries. "
-    "Without FILE.toml, run all bundled experiments. Default: no file is updated.",
+    help="Write each experiment's result to this Markdown file, leaving the entries of other "
+    "experiments unchanged. If no FILE.toml is given, all bundled experiments are run. "
+    "Default: no file is updated.",
 )
 @JOBS
 @DRY_RUN

@@ -47,14 +47,15 @@ from splitbrain.commands.help import Command
 @click.option(
     "--key",
     metavar="KEY",
-    help="Export only the operations on this key. In EDN their values are then written without the "
-    "key, as Knossos expects. Default: all keys.",
+    help="Export only the operations on this key. EDN output then contains each value alone "
+    "instead of a [key value] pair, which is the form that Knossos expects. Default: all "
+    "keys.",
 )
 @click.option(
     "--all",
     "include_internal",
     is_flag=True,
-    help="Include the harness's internal operations in EDN output.",
+    help="Include splitbrain's internal operations, such as phase markers, in EDN output.",
 )
 def command(
     path: Path,

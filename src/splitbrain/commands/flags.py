@@ -72,12 +72,19 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
     if setting.type is bool:
         return click.option(*names, is_flag=True, help=setting.help)
     kind = getattr(setting.type, "__origin__", setting.type)
+
+    def restore_default(ctx: click.Context, _: click.Parameter, value: Any) -> Any:
+        # spec.json omits a number only if it is the default object itself, not an equal one.
+        source = ctx.get_parameter_source(setting.name)
+        return setting.default if source is click.core.ParameterSource.DEFAULT else value
+
     return click.option(
         *names,
         type=kind if kind in (int, float) else str,
         multiple=setting.default in ((), {}),
         default=shown_default(setting) or None,
         show_default=bool(setting.default),
+        callback=restore_default if isinstance(setting.default, float) else None,
         metavar=setting.metavar or None,
         help=setting.help or None,
         shell_complete=_COMPLETERS.get(setting.name),
@@ -123,7 +130,7 @@ INDEPENDENT = click.option(
     "--independent/--no-independent",
     default=None,
     help="Whether the file's values are [key value] pairs, as in Jepsen's independent tests. "
-    "Default: inferred from its reads.",
+    "Default: inferred from the read operations in the file.",
 )
 
 RETENTION_FLAGS = ("--keep-runs", "--keep-days", "--keep-size")
@@ -132,9 +139,24 @@ RETENTION_FLAGS = ("--keep-runs", "--keep-days", "--keep-size")
 def retention_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the flags that limit what the results directory keeps."""
     for name, kind, metavar, help_text in (
-        ("--keep-size", str, "SIZE", "Keep the results directory below this size, such as 2G."),
-        ("--keep-days", click.FloatRange(min=0), "DAYS", "Keep results for this many days."),
-        ("--keep-runs", click.IntRange(min=1), "N", "Keep N results per workload or drill."),
+        (
+            "--keep-size",
+            str,
+            "SIZE",
+            "Remove the oldest results until the total is below this size, such as 2G.",
+        ),
+        (
+            "--keep-days",
+            click.FloatRange(min=0),
+            "DAYS",
+            "Remove results that are older than this many days.",
+        ),
+        (
+            "--keep-runs",
+            click.IntRange(min=1),
+            "N",
+            "Keep the newest N results of each workload or drill, and remove older ones.",
+        ),
     ):
         command = click.option(
             name, type=kind, metavar=metavar, help=f"{help_text} Default: no limit."

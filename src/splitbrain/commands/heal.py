@@ -18,7 +18,8 @@ from splitbrain.commands.output import exit_with
 def command() -> None:
     """Undo the faults and other changes that killed runs left on this machine.
 
-    Tests that are still running, and anything that splitbrain did not change, are left alone.
+    This command undoes only changes that splitbrain made, and does not affect tests that are still
+    running.
     """
     from splitbrain.substrates.heal import heal
 

@@ -24,7 +24,12 @@ from splitbrain.commands.flags import (
     shown_default,
 )
 from splitbrain.commands.help import Command
-from splitbrain.commands.output import LiveScreen, exit_with, shrunk_text
+from splitbrain.commands.output import (
+    LiveScreen,
+    exit_with,
+    print_default_system_note,
+    shrunk_text,
+)
 from splitbrain.contracts.settings import SETTINGS, duration_text
 from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
@@ -71,8 +76,9 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     exit_codes={
         0: "No failure was found.",
         1: "A run failed.",
-        3: "Clients did not recover after the faults, or no run reached a verdict.",
-        4: "Runs ended with errors, or the target does not support hunting.",
+        3: "Clients still failed after the faults were healed, or every run was "
+            "inconclusive.",
+        4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(
         "splitbrain hunt --minutes 5",
@@ -94,13 +100,14 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     help="Duration of the hunt.",
 )
 @setting_option(SETTINGS["seed"])
-@click.option("--first", is_flag=True, help="Stop at the first finding.")
+@click.option("--first", is_flag=True, help="Stop the hunt as soon as it finds a failure.")
 @click.option(
     "--directory",
     type=DIRECTORY,
     metavar="DIR",
-    help="Directory for findings and coverage, from which a later hunt resumes. Default: hunt/ in "
-    "the results directory.",
+    help="Directory in which the hunt saves its failures and coverage. A later hunt with the "
+    "same directory resumes from the saved state. Default: hunt/ in the results "
+    "directory.",
 )
 @SHRINK
 @click.option(
@@ -128,11 +135,13 @@ def command(
 ) -> None:
     """Search for bugs by running many short, randomized simulations.
 
-    Each run chooses its workload, cluster and faults from its seed. Name one or more WORKLOADs to
-    restrict the choice. A failing run is repeated, shrunk and written up in a report.
+    Each run gets a random workload, cluster configuration and set of faults. To use only certain
+    workloads, name them as arguments. When a run fails, the hunt repeats it, reduces it to a
+    smaller test that still fails, and writes a report.
 
-    A simulated hunt accepts only --system, --bug, --option and --load as test settings. On real
-    nodes, for example with --on local, the other settings also apply and runs are sequential.
+    A simulated hunt chooses most test settings at random, so you can set only --system, --bug,
+    --option and --load. A hunt on real nodes (for example, with --on local) also accepts settings
+    such as --nodes and --nemesis, and runs one test at a time.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.configurations import Target
@@ -159,7 +168,12 @@ def command(
         shrink=shrink,
     )
     if dask and not target.simulated:
-        raise RequestError("--dask supports only simulated hunts; remove --on")
+        raise RequestError(
+            "--dask supports only simulated hunts, but --on selects real nodes; remove one "
+            "of them"
+        )
+    system = settings.get("system", SETTINGS["system"].default)
+    print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json)
     for reason in why_slow() if target.simulated else ():
         click.echo(f"note: {reason}", err=True)

@@ -59,14 +59,15 @@ _HUNT_DIRECTORY = Path("store", "hunt")
     "--directory",
     type=DIRECTORY,
     metavar="DIR",
-    help="For coverage-points, show how often the hunts in this directory reached each one. "
-    "Default: store/hunt.",
+    help="With 'list coverage-points', also show how many runs of the hunts in this directory "
+    "reached each coverage point. Default: store/hunt.",
 )
 @click.option(
     "--system",
     metavar="NAME",
     shell_complete=completers.names("systems"),
-    help="For options, show only those that apply to this system. Default: all systems.",
+    help="With 'list options', show only the options that apply to this system. Default: all "
+    "systems.",
 )
 @JSON
 @LOAD
@@ -98,7 +99,10 @@ def command(
         return
     if kind == "bugs":
         for name, short, seeds, anomalies, run in rows:
-            click.echo(f"{name} ({short}): causes {anomalies}; found by {seeds}\n    {run}")
+            click.echo(
+                f"{name} ({short}): causes {anomalies}; this command finds the bug with "
+                f"{seeds}:\n    {run}"
+            )
         return
     width = max((len(row[0]) for row in rows), default=0)
     for row in rows:

@@ -30,15 +30,16 @@ from splitbrain.errors import RequestError
 def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None:
     """Record a fault that you cause yourself, such as a failover, in the history of a running test.
 
-    RUN is the test's run directory, and FAULT is a name of your choice. If you give a COMMAND, the
-    fault is active while it runs. Otherwise it is active until you end it with --over.
+    RUN is the test's run directory, and FAULT is a name of your choice. If you give a COMMAND,
+    splitbrain runs it and records the fault as active until the command exits. Otherwise the fault
+    counts as active until you run 'splitbrain mark' again with --over.
     """
     from splitbrain.runner.marks import begin, during, end
 
     if command and over:
         raise RequestError(
-            "--over cannot be used with a command, because the fault ends when the command "
-            "exits"
+            "--over cannot be combined with a COMMAND, because the fault is recorded as "
+            "ended when that command exits; remove --over"
         )
     if command:
         exit_with(during(run, fault, command))
@@ -48,4 +49,6 @@ def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None
         begin(run, fault)
         # Resolve the path, because store/latest may point to another run by then.
         end_command = shlex.join(["splitbrain", "mark", str(run.resolve()), fault, "--over"])
-        click.echo(f"marked {fault} as active; to end it, run {end_command}")
+        click.echo(
+            f"recorded the start of the fault {fault}; to record its end, run {end_command}"
+        )

@@ -46,5 +46,8 @@ def system(name: str, endpoints: bool, sql: bool) -> None:
     files = write_system(name, Path(), catalogs.builtin(), endpoints=endpoints, sql=sql)
     width = len(str(files.test))
     click.echo(f"{files.plugin!s:{width}}  the plugin; edit the parts marked REPLACE")
-    click.echo(f"{files.test}  its test; run it with pytest {files.test}")
-    click.echo(f"\nTry it unchanged first, against the small bundled server:\n\n{files.first}")
+    click.echo(f"{files.test}  a test for the plugin; run it with pytest {files.test}")
+    click.echo(
+        "\nBefore you edit the plugin, try it against the small bundled "
+        f"server:\n\n{files.first}"
+    )

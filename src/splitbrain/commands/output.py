@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from splitbrain.harness.driver import Progress
     from splitbrain.results.hunts import Shrunk
     from splitbrain.results.prune import Pruned
+    from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.result import RunResult
 
 EXIT_USAGE, EXIT_CANNOT = 2, 4
@@ -52,6 +53,14 @@ def explain(error: BaseException) -> tuple[str, int]:
 # --- text ---------------------------------------------------------------------------------------
 
 
+def print_default_system_note(catalog: Catalog, system: str, *, err: bool) -> None:
+    """Print a note if a plugin defines systems, but the current command has no ``--system``."""
+    source = click.get_current_context().get_parameter_source("system")
+    note = catalog.default_system_note(system, "--system {}")
+    if note and source is click.core.ParameterSource.DEFAULT:
+        click.echo(f"note    {note}", err=err)
+
+
 def print_finished(finished: RunResult) -> None:
     """Print a run's verdict and paths. Unless it is valid, also print how to repeat it."""
     click.echo(str(finished))
@@ -62,13 +71,16 @@ def print_finished(finished: RunResult) -> None:
     if finished.overlap >= _OVERLAP_MIN:
         hidden = stats.get("hidden")
         hidden_text = (
-            f"; the effect of {' and '.join(hidden)} was always masked by other faults"
+            f"; other faults always prevented observing the effect of {' and '.join(hidden)}"
             if hidden
             else ""
         )
-        click.echo(f"faults  overlapped for {finished.overlap:.0%} of the test{hidden_text}")
+        click.echo(
+            f"overlap two or more faults were active at the same time for {finished.overlap:.0%} "
+            f"of the test{hidden_text}"
+        )
     if stats.get("not_shown"):
-        click.echo(f"faults  {_unproven_faults_text(stats['not_shown'])}")
+        click.echo(f"note    {_unproven_faults_text(stats['not_shown'])}")
     if finished.exceptions:
         first, *others = finished.exceptions
         others_text = f", and {len(others)} more" if others else ""

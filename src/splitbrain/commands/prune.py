@@ -36,7 +36,8 @@ def command(store: Path, dry_run: bool, **arguments: Any) -> None:
     retention = retention_of(arguments)
     if retention is None:
         raise RequestError(
-            "no limit was specified; use --keep-runs, --keep-days or --keep-size"
+            "prune needs a limit on which results to keep; add --keep-runs, --keep-days or "
+            "--keep-size"
         )
     now_s = datetime.now(UTC).timestamp()
     pruned = prune(store, retention, now_s=now_s, dry_run=dry_run)

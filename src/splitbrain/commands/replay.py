@@ -27,8 +27,9 @@ from splitbrain.results.text import plural
 def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> None:
     """Repeat the stored run in the directory RUN, and compare the results.
 
-    A simulated run must produce an identical history. If it does not, the first differing event is
-    shown. On real nodes, the same faults and operations are replayed and the verdicts are compared.
+    Replaying a simulated run must produce exactly the stored history. If the two histories differ,
+    the first differing event is shown. For a run on real nodes, the same faults and operations are
+    replayed, and only the verdicts are compared.
     """
     from splitbrain.campaigns.replay import replay, stored_catalog
 
@@ -42,10 +43,13 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
     elif difference is None:
         more = f" ({replayed.partial})" if replayed.partial else ""
         click.echo(
-            f"the history is identical: {plural(replayed.events, 'event')}, byte for byte{more}"
+            "the replayed history is identical to the stored one: "
+            f"{plural(replayed.events, 'event')}, byte for byte{more}"
         )
     else:
-        click.echo(f"the histories first differ at event {difference.index}")
+        click.echo(
+            f"the stored and replayed histories first differ at event {difference.index}"
+        )
         click.echo(f"stored  {difference.stored or '(end of history)'}")
         click.echo(f"now     {difference.repeated or '(end of history)'}")
         click.echo(f"cause   {difference.why}")

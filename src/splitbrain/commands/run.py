@@ -20,6 +20,7 @@ from splitbrain.commands.output import (
     error_row,
     exit_with,
     explain,
+    print_default_system_note,
     print_finished,
     run_row,
     verdict_counts,
@@ -80,7 +81,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Print the test's spec, or the commands that it would execute, without running it.",
+    help="Do not run the test. Print the commands that it would execute, or its settings as "
+    "JSON if there are no commands to show.",
 )
 @STORE
 @LOAD
@@ -98,11 +100,13 @@ def command(
 
     request = Request(settings, dry_run=dry_run)
     test = request.test(request.spec.seed)
+    if not (as_json or dry_run):
+        is_plugin = test.spec.system in request.catalog.plugin_systems
+        announce(test.spec, _outside_model(test), is_plugin=is_plugin)
+    print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return
-    if not as_json:
-        announce(test.spec, test.outside)
     _run_all(request, test, test_count, store, as_json=as_json)
 
 
@@ -119,8 +123,21 @@ def _print_dry_run(test: Test, *, as_json: bool) -> None:
         click.echo("\n".join(lines))
 
 
-def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
-    """Print the settings of a test that is about to run."""
+def _outside_model(test: Test) -> list[str]:
+    """Name the test's faults that the fault model omits, or allows only at a smaller magnitude."""
+    from splitbrain.contracts.system import fault_model_of
+
+    model = fault_model_of(test.system, test.spec)
+    return [f"{kind} of this magnitude" if kind in model else kind for kind in test.outside]
+
+
+def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = False) -> None:
+    """Print the settings of a test that is about to run.
+
+    Args:
+        outside_model: the requested faults that are outside the system's fault model.
+        is_plugin: whether a plugin defines the system, so that the user can edit its fault model.
+    """
     from splitbrain.results.bands import left_out_lines
 
     faults = ", ".join(spec.nemesis)
@@ -129,13 +146,19 @@ def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
     sites = f" ({spec.topology})" if spec.topology else ""
     bugs = f", seeded bug: {', '.join(spec.bugs)}" if spec.bugs else ""
     click.echo(
-        f"{spec.workload} on {spec.substrate}: {plural(len(spec.nodes), 'node')}{sites}, "
+        f"{spec.workload} on {spec.system} ({spec.substrate}): "
+        f"{plural(len(spec.nodes), 'node')}{sites}, "
         f"{plural(spec.concurrency, 'worker')}, {spec.time_limit_s:g} s, "
         f"faults: {faults or 'none'}{bugs}, seed {spec.seed}"
     )
-    if outside_model:
-        names = ", ".join(sorted(outside_model))
-        click.echo(f"outside the system's fault model: {names}; an invalid verdict is expected")
+    if names := sorted(outside_model):
+        noun = "fault" if len(names) == 1 else "faults"
+        advice = ". The system's fault_model attribute lists the faults that it must survive"
+        click.echo(
+            f"note    {spec.system} does not declare that it survives the {noun} "
+            f"{', '.join(names)}, so an invalid verdict may not be a bug"
+            f"{advice if is_plugin else ''}"
+        )
     for line in left_out_lines(spec):
         click.echo(line)
 

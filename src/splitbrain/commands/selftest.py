@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     metavar="MINUTES",
     default=10,
     show_default=True,
-    help="CPU time limit for each bug, including time that earlier self-tests spent on it.",
+    help="CPU time limit for finding each bug. When a self-test is resumed, the time already "
+    "spent on a bug counts toward this limit.",
 )
 @click.option(
     "--seed",
@@ -57,8 +58,8 @@ if TYPE_CHECKING:
     "--directory",
     type=DIRECTORY,
     metavar="DIR",
-    help="Directory for the progress, from which a later self-test resumes. Default: selftest/ in "
-    "the results directory.",
+    help="Directory in which progress is saved, so that a later self-test can resume. "
+    "Default: selftest/ in the results directory.",
 )
 @SHRINK
 @JOBS
@@ -76,8 +77,9 @@ def command(
 ) -> None:
     """Verify that hunts find the bugs that are seeded in minitikv.
 
-    Each BUG is enabled in turn, and a hunt searches for it without any hint about its workload or
-    faults. By default all bugs are tested; see 'splitbrain list bugs'.
+    Each BUG is enabled in turn, and a hunt searches for it with random workloads and faults, rather
+    than with those that are known to trigger it. By default all bugs are tested; see 'splitbrain
+    list bugs'.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit

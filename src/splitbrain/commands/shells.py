@@ -145,8 +145,8 @@ def respond(root: click.Command, variable: str, instruction: str) -> str:
     name, _, action = instruction.partition("_")
     if name not in _SHELLS or action not in ("source", "complete"):
         raise click.UsageError(
-            f"invalid value {instruction!r} for {variable}; to set up shell completion, use "
-            "'splitbrain completion'"
+            f"invalid value {instruction!r} for the environment variable {variable}; to set "
+            "up shell completion, use 'splitbrain completion'"
         )
     shell = _SHELLS[name](root, {}, "splitbrain", variable)
     return shell.source().strip() if action == "source" else shell.complete()

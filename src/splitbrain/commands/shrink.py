@@ -51,8 +51,8 @@ def command(
 ) -> None:
     """Search for a smaller test that produces the same anomaly as the run in the directory RUN.
 
-    The result has fewer faults, nodes, clients and operations. It comes with its own report and a
-    pytest file that reproduces it.
+    The search removes as many faults, nodes, clients and operations as it can. It then writes a
+    report of the smaller test, and a pytest file that reproduces the anomaly.
     """
     from splitbrain.campaigns.shrink.execution import shrink_run
 

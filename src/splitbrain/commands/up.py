@@ -90,20 +90,21 @@ _LOG_INTERVAL_S = 10.0
     "spec_path",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
     metavar="FILE",
-    help="Keep the cluster in the state that this file declares, and follow changes to the file. "
-    "Default: a fixed cluster.",
+    help="Configure the cluster as this file declares, and reconfigure it whenever the file "
+    "changes. Default: a fixed cluster.",
 )
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="With --spec, print the next steps and their reasons without performing them.",
+    help="With --spec, print the steps that would bring the cluster to the declared state, "
+    "and the reason for each, without performing them.",
 )
 @click.option(
     "--growth",
     type=NumberRange(0.01, 1000),
     metavar="FACTOR",
-    help="With --dry-run, print the steps for a simulated week in which the data grows by this "
-    "factor. Default: no simulation.",
+    help="With --dry-run, simulate a week in which the data grows by this factor, and print "
+    "the changes that would be made to the cluster. Default: no simulation.",
 )
 @click.option(
     "--on",
@@ -191,7 +192,8 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
         _reject_options_of_spec()
         if arguments["growth"] is not None and not dry_run:
             raise click.UsageError(
-                "--growth requires --dry-run, because the growth is only simulated"
+                "--growth requires --dry-run, because it only simulates data growth and does "
+                "not change the cluster"
             )
         if dry_run:
             if arguments["growth"] is None:

@@ -145,9 +145,9 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 class Injection(msgspec.Struct):
     """One occurrence of a fault, from the time it is drawn until it is stopped.
 
-    ``FaultInjector.start`` updates the injection with the nodes it affected and the values it
-    chose. The updated injection is passed to ``stop``, and is recorded in the history so that a
-    replay can repeat the fault.
+    ``FaultInjector.start`` stores the affected nodes and any parameters that it chose in the
+    ``Injection``. The updated injection is passed to ``stop``, and is recorded in the history so
+    that a replay can repeat the fault.
 
     Attributes:
         fault: the name of the fault. Its operations are called ``start-NAME`` and ``stop-NAME``.
@@ -172,12 +172,14 @@ class Proof(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         target: a node name, or a link in the form ``n1->n2``.
         effective: True if the fault was observed, False if it was observed to have no effect, and
             None if no observation was possible.
-        masked: the reason why no proof can be expected. This is the name of another fault that had
-            killed or paused the target, ``idleness`` if the target did nothing that the fault could
-            affect, or ``no-moment`` if the fault waited for a trigger point that was never reached.
-        observed: a short description of the observation, such as ``state T``.
-        throughout: applies to the proof of a stop. True if the observation covers the whole time
-            since the start, as a counter does. False if it only shows that the fault was healed.
+        masked: the reason why the effect could not be observed, if there is one. This is the name
+            of another fault that had killed or paused the target, ``idleness`` if the target did
+            nothing that the fault could affect, or ``no-moment`` if the fault waited for a trigger
+            point that was never reached.
+        observed: a short description of the observation, such as ``state T`` for a stopped process.
+        throughout: used only in proofs that ``FaultInjector.stop`` returns. True if the observation
+            covers the whole time for which the fault was active, as a count of dropped packets
+            does. False if it only shows that the fault was healed.
     """
 
     target: str

@@ -96,9 +96,17 @@ def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[s
         try:
             numbers[node.strip()] = float(number)
         except ValueError:
-            raise _invalid(name, text, "expected NODE=MS,NODE=MS, such as n1=20,n3=5") from None
+            raise _invalid(
+                name,
+                text,
+                "expected a comma-separated list of NODE=MILLISECONDS pairs, such as "
+                "n1=20,n3=5",
+            ) from None
         if node.strip() not in nodes or not 0 <= numbers[node.strip()] <= 60_000:
-            expected = f"a node ({', '.join(nodes)}) and 0 to 60000 milliseconds"
+            expected = (
+                f"NODE=MILLISECONDS, with one of the nodes {', '.join(nodes)} and 0 to 60000 "
+                "milliseconds"
+            )
             raise _invalid(name, pair, f"expected {expected}")
     return numbers
 
@@ -260,12 +268,13 @@ def option(
     alone: str = "",
     kind: str = "value",
 ) -> Any:
-    """Declare an attribute of an ``Options`` class.
+    """Declare an option, as an attribute of an ``Options`` subclass.
 
     Args:
         default: the default value. Use None, and annotate ``TYPE | None``, if the default is
             computed or if it matters whether the option was given.
-        help: a sentence that makes sense on its own. Listings add the default and the range.
+        help: the option's help text, as a complete sentence. ``splitbrain list options`` adds the
+            default and the allowed range.
         between: the smallest and largest allowed number. The default is 0 to 1,000,000.
         one_of: the allowed values of a ``str``, if they cannot be written as a ``Literal``.
         some_of: the allowed items of a ``tuple[str, ...]``, which users separate with commas.
@@ -311,8 +320,8 @@ class _Attribute:
 class Options:
     """Base class of a component's options.  Instances are immutable and hold typed values.
 
-    A subclass inherits the options of its bases, which keep their owners.  It changes the default
-    of an inherited option by assigning a plain value:
+    A subclass inherits the options of its base classes. To change the default of an inherited
+    option, assign the new default directly, without calling ``option``:
 
     >>> class PoolOptions(Options, owner="pool"):
     ...     size: int = option(4, "Number of connections.")

@@ -139,8 +139,8 @@ _ROWS = (
     Setting(
         "compose",
         NonEmptyStr,
-        "With --on docker, test the containers of this Compose project, and restore them "
-        "afterwards. Default: start new containers.",
+        "With --on docker, use the existing containers of this Compose project as nodes, and "
+        "undo the faults afterwards. Default: start new containers.",
         metavar="PROJECT",
         scope="run",
     ),
@@ -204,7 +204,7 @@ _ROWS = (
     Setting(
         "nemesis_interval",
         Seconds,
-        "Mean time between faults. Default: 5 election timeouts.",
+        "Mean time between faults, in seconds. Default: 5 times the system's election timeout.",
         metavar="SECONDS",
         field="nemesis_interval_s",
     ),
@@ -224,8 +224,8 @@ _ROWS = (
     Setting(
         "operations",
         NonEmptyStr,
-        "Run the client operations in this JSON Lines file, which may be a run's "
-        "history.jsonl. Default: random operations.",
+        "Read the operations that clients perform from this JSON Lines file, such as the "
+        "history.jsonl of an earlier run. Default: random operations.",
         metavar="FILE",
         scope="python",
     ),
@@ -247,8 +247,9 @@ _ROWS = (
     Setting(
         "checks",
         StrTuple,
-        "Check to run at the end of the test: replicas or none. Can be repeated. Default: "
-        "all that the system supports.",
+        "Additional check to run at the end of the test: replicas (verify that all replicas "
+        "hold the same data) or none. Can be repeated. Default: every check that the system "
+        "supports.",
         (),
         "--check",
         "NAME",
@@ -302,8 +303,8 @@ def check_numbers(spec: TestSpec) -> None:
     workers = 1 + max((operation.worker for operation in spec.operations), default=0)
     if workers > spec.concurrency:
         raise RequestError(
-            f"--concurrency {spec.concurrency} is too low, because the scripted operations "
-            f"use worker {workers - 1}; raise it to {workers}"
+            f"--concurrency {spec.concurrency} is too low, because the --operations script "
+            f"uses worker {workers - 1}, counting from 0; raise --concurrency to {workers}"
         )
     if not spec.nodes:
         raise RequestError("invalid value 0 for --nodes: expected at least 1")

@@ -28,22 +28,27 @@ class RunOptions(Options, owner="run"):
         60, "Seconds to wait for the system to become ready.", between=(0.001, NUMBER_MAX)
     )
     recovery_seconds: float = option(
-        30, "Seconds to wait for every client to succeed after the last fault is healed."
+        30,
+        "Seconds to wait, after the last fault is healed, for every client to complete "
+        "an operation successfully.",
     )
     served_clients: Literal["work", "rest"] = option(
         "work",
-        "What a client does after its first success in the final phase: keep issuing "
-        "operations (work), or wait until all clients have succeeded (rest).",
+        "After the last fault is healed, the test waits until every client has completed an "
+        "operation successfully. This option sets whether clients that have already "
+        "succeeded keep issuing operations during that wait (work) or stay idle (rest).",
     )
     answered_share: float = option(
         0.9,
-        "Minimum fraction of the operations outside fault intervals that must get a "
-        "response for the verdict to be valid.",
+        "Minimum fraction of operations that must get a response while no fault is active. "
+        "If fewer do, the verdict is unknown instead of valid.",
         between=(0.0, 1.0),
     )
     unproven_share: float = option(
         0.2,
-        "Maximum fraction of a fault's injections that may have no proof of effect.",
+        "Maximum fraction of a fault's injections for which splitbrain may fail to confirm "
+        "that the fault took effect. Above this fraction, the verdict is unknown instead of "
+        "valid.",
         between=(0.0, 1.0),
     )
     check: tuple[Literal["replicas", "none"], ...] = option(
@@ -61,14 +66,14 @@ class RunOptions(Options, owner="run"):
     require_recovery: bool = option(
         False,
         "With check=replicas, require that by the end of the run all data is fully "
-        "replicated, no membership change is in progress, and every client has received a "
-        "response or given up.",
+        "replicated, no membership change is in progress, and no client operation is left "
+        "hanging without a response or a timeout.",
     )
     check_seconds: float = option(60, "Time limit for the checkers, in seconds.")
     trigger_seconds: float = option(
         10,
-        "CPU time, in seconds, for identifying which faults triggered an anomaly in a "
-        "simulation (0: do not search).",
+        "Seconds of CPU time to spend, after a simulation finds an anomaly, on identifying "
+        "which faults triggered it (0: skip this step).",
     )
     endpoints: str | None = option(
         None, "Addresses of an existing cluster to test, as with --endpoints."
@@ -88,8 +93,8 @@ class ConsistencyOptions(Options, owner="consistency"):
         "snapshot", "read-uncommitted", "read-committed", "repeatable-read", "serializable"
     ] = option(
         "snapshot",
-        "The isolation level that transactions request, using the system's name for it. SQL "
-        "databases have their own default.",
+        "The isolation level that transactions request, as the system under test names it. "
+        "Each SQL database has its own default, which replaces the one listed here.",
     )
     level: str | None = option(
         None,

@@ -87,7 +87,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         nodes: the names of the nodes, in order.
         concurrency: the number of workers (Jepsen calls them threads).
         rate_hz: invocations per second across all workers (0: no limit).
-        time_limit_s: the length of the main phase, in seconds on the substrate's clock.
+        time_limit_s: how long the workload and faults run, in seconds (simulated seconds in a
+            simulation).
         nemesis: the names of the faults to inject at random.
         nemesis_interval_s: the mean time between nemesis operations, in seconds. None means 5
             election timeouts.
@@ -105,8 +106,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         vocabulary: the set of operations that the workload uses, such as ``kv`` or ``txn``. It is
             filled in when the workload is resolved.
         level: the isolation level against which transactions are checked. It is filled in with the
-            requested level, or otherwise the level that the system guarantees. It is empty if the
-            level follows from the options.
+            requested level, or otherwise the level that the system guarantees. If it is empty, the
+            workload derives the level from the test's options.
         timestamps: whether the system reports the timestamps of transactions. It is filled in when
             the system is resolved.
     """

@@ -113,8 +113,8 @@ class System:
         data_files: the names or glob patterns (such as ``**/*.log``) of a node's data files,
             relative to its ``data_dir``. The ``bit-flip`` and ``truncate`` faults corrupt these
             files.
-        bound: whether each session is served only by the node that it connected to. If so, an
-            operation that succeeds while that node is paused proves that the pause had no effect.
+        bound: whether each client is served only by the node that it connected to. If True, an
+            operation that succeeds while that node is paused shows that the pause had no effect.
         asked_who_leads: whether to poll ``RunningSystem.primaries`` a few times per second, so that
             the report can show the leader. Leave it False if the nodes report leader changes as
             events.
@@ -128,8 +128,9 @@ class System:
             shapes also apply to this one.
         places: the system's coverage points by name. These are rare states that its nodes and
             clients report in simulation.
-        draws: a function that draws the options that ``--nemesis all`` varies with the seed. If
-            None, ``all`` varies no options and does not inject faults in waves.
+        draws: a function that chooses random option values, based on the seed, for runs with
+            ``--nemesis all``. If None, such runs randomize no options, and do not inject faults in
+            overlapping groups (waves).
     """
 
     name: str = ""
@@ -202,9 +203,10 @@ class System:
         return ""
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        """Draw the system's options for one run configuration of a hunt.
+        """Choose random values of the system's options for one run of a hunt.
 
-        Use ``choices`` for every random choice, and stay within the fault model.
+        Use ``choices`` for every random choice, and return only values with which the system claims
+        to be correct.
         """
         return {}
 

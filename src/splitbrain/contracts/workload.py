@@ -213,11 +213,11 @@ class Queues(Protocol):
 
 
 class Taken(Undetermined):
-    """Raised by a queue session that received ``elements`` but could not finish the operation.
+    """Raised by a queue client that received ``elements`` but could not finish the operation.
 
-    Use the code ``unacknowledged`` if the acknowledgment may not have reached the system, so that
-    the elements may be redelivered. Use ``unfinished`` if a drain stopped early, so that more
-    elements may remain.
+    Use the code ``unacknowledged`` if the client's acknowledgment of the elements may not have
+    reached the system, which may then deliver them again. Use ``unfinished`` if a ``drain`` call
+    stopped early, and the queue may still contain elements.
     """
 
     def __init__(self, code: str, elements: Sequence[Any], detail: str = "") -> None:
@@ -258,10 +258,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             ``queue`` or a custom name.
         generator: produces the operations of the main phase. The harness adds the rate limit and
             the time limit.
-        final_generator: produces the operations that end the test, such as final reads. In the
-            final phase, the main generator continues until every worker has had a success, and then
-            this generator runs to completion. Its ``update`` method receives all client events from
-            the start of the test.
+        final_generator: produces the operations that end the test, such as final reads. After the
+            faults are healed, ``generator`` continues until every worker has completed an operation
+            successfully. ``final_generator`` then runs to completion. Its ``update`` method
+            receives all client events from the start of the test.
         client: creates the client, given a function that opens a session of the vocabulary.
         functions: the ``f`` values of the client operations. Each must succeed at least once.
         answers: the ``Definite`` codes that are normal results rather than errors, such as

@@ -74,8 +74,8 @@ def make_model_check(
     """Create the check for a model. ``recorded`` holds the options implied by the file format."""
     if options.level is not None and not applicable_options(catalog, model, {"level": None}):
         raise RequestError(
-            f"--level applies only to transactions, but --model {model} has none; use --txn "
-            "list-append or --txn rw-register, or remove --level"
+            f"--level applies only to transactions, but --model {model} does not check "
+            "transactions; use --txn list-append or --txn rw-register, or remove --level"
         )
     given = {**applicable_options(catalog, model, recorded), **options.model_options()}
     return _ModelCheck(model, given, catalog, budget)

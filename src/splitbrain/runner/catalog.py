@@ -75,6 +75,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         overridden_options: the plugin options that are hidden from built-in objects.
         loaded: the paths of the plugin files.
         plugin_options: the names of all options that plugins declare.
+        plugin_systems: the names of the systems that plugins define.
     """
 
     workloads: Mapping[str, Factory]
@@ -88,6 +89,22 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     overridden_options: frozenset[str] = frozenset()
     loaded: tuple[str, ...] = ()
     plugin_options: frozenset[str] = frozenset()
+    plugin_systems: frozenset[str] = frozenset()
+
+    def default_system_note(self, system: str, selector: str) -> str | None:
+        """Return a note for a user who loaded a plugin's systems but selected none of them.
+
+        Args:
+            system: the system that is tested instead.
+            selector: how to select a system, with ``{}`` in place of its name.
+        """
+        if not self.plugin_systems or system in self.plugin_systems:
+            return None
+        choices = " or ".join(map(selector.format, sorted(self.plugin_systems)))
+        return (
+            f"testing {system}, because no system was selected. To test your plugin's system "
+            f"instead, add {choices}"
+        )
 
     def option_name(self, key: str) -> str:
         """Return the documented name of the option that specs store under ``key``.
@@ -113,7 +130,8 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         for name in options:
             if (key := self.option_key(name)) != name and key in options:
                 raise RequestError(
-                    f"option {name} is set twice, because {key} is an older name for it; remove {key}"
+                    f"both the option {name} and its older name, {key}, were given; remove "
+                    f"{key}"
                 )
         return {self.option_key(name): value for name, value in options.items()}
 
@@ -142,7 +160,7 @@ def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
 
 
 def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:
-    """Return a bundled class or factory function by name, for plugins that build on it.
+    """Look up a built-in workload, checker, model or system, so that a plugin can extend it.
 
     >>> bundled("workload", "register")(TestSpec(workload="register")).vocabulary
     'kv'
@@ -199,6 +217,9 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
     if own_names["options"]:
         declared = catalog.plugin_options | own_names["options"]
         catalog = msgspec.structs.replace(catalog, plugin_options=declared)
+    if own_names["systems"]:
+        defined = catalog.plugin_systems | own_names["systems"]
+        catalog = msgspec.structs.replace(catalog, plugin_systems=defined)
     overridden = frozenset(own_names["options"]) - FIRST
     return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
 

@@ -136,7 +136,8 @@ def check(
         return _check_events(source, options, catalog).result
     except SystemExit as error:
         raise HarnessError(
-            f"a model or a plugin called sys.exit({error.code!r}); raise an exception instead"
+            "the check was aborted, because a model or a plugin called "
+            f"sys.exit({error.code!r}); change it to raise an exception instead"
         ) from error
 
 
@@ -269,8 +270,8 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     file = path / "history.jsonl"
     if not file.exists() and file.with_suffix(".jsonl.gz").exists():
         raise RequestError(
-            f"{path}: the run's history is compressed; decompress {file}.gz, or check that file "
-            "with --model or --txn"
+            f"{path}: cannot check this run directory, because its history is compressed; "
+            f"decompress {file}.gz, or check that file directly with --model or --txn"
         )
     spec = read_spec(path / "spec.json")
     default_s = _BUDGET_S if options.model is not None else RunOptions.of(spec).check_seconds
@@ -355,8 +356,8 @@ def _run_checkers(
         elif name != "witness" and _RUN_CHECKERS.get(name, set()).isdisjoint(checkers):
             raise RequestError(
                 f"{path}: {flag_of(name)} does not apply to a {spec.workload} run, which is "
-                "checked with its own settings; remove the option, or add --model or --txn "
-                "to check the history alone"
+                "checked with the settings that it ran with; remove the option, or add "
+                "--model or --txn to ignore those settings and check only the run's history"
             )
     return parts, {name.replace("_", "-"): value for name, value in given.items()}
 
@@ -447,7 +448,8 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
     """Check events in memory, with the same result as for a JSON Lines file that contains them."""
     if options.format not in ("auto", "jsonl"):
         raise RequestError(
-            f"format={options.format!r} applies only to files; remove the argument"
+            f"format={options.format!r} applies only to history files, but the history was "
+            "passed as Python objects; remove the argument"
         )
     budget = _budget(options, time.monotonic())
     source = FileEvents(path=_IN_MEMORY, ops=_json_copies(events), line_at=lambda _: None)
@@ -591,7 +593,8 @@ def _reject_real_time(file: str | os.PathLike[str], options: CheckOptions) -> No
     else:
         return
     raise RequestError(
-        f"{file}: {given} depends on real time, which this format does not record; {remedy}"
+        f"{file}: {given} needs the start and end times of transactions, which this file "
+        f"format does not record; {remedy}"
     )
 
 

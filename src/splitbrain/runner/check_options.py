@@ -113,7 +113,8 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
     if "guarantee" in values:
         if "promise" in values:
             raise RequestError(
-                "guarantee is set twice, because promise is an older name for it; remove promise"
+                "both the argument guarantee and its older name, promise, were given; remove "
+                "promise"
             )
         values["promise"] = values.pop("guarantee")
     initial_is_nil = "initial" in arguments and arguments["initial"] is None

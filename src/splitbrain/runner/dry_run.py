@@ -75,7 +75,9 @@ class _Running:
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         """Raise ConnectionRefusedError, since no node is running."""
-        raise ConnectionRefusedError("the system is not running")
+        raise ConnectionRefusedError(
+            "cannot send an admin request, because a dry run starts no nodes"
+        )
 
 
 class _Pacer:

@@ -52,7 +52,7 @@ _GRACE_S = 1.0
 _LAST_EVENTS = 100
 """The replica comparison occurs within this many events of the end of a run."""
 _INDEPENDENT_HINT = (
-    "every request's value is a pair, so add --independent if they mean [key value]"
+    "every operation's value is a pair; add --independent if these are [key value] pairs"
 )
 
 

@@ -46,19 +46,26 @@ def begin(run: Path, fault: str) -> None:
     history = run / "history.jsonl"
     size = history.stat().st_size if history.exists() else 0
     if fault in marks_of(run).values():
-        raise RequestError(f"the fault {fault} is already marked as active; end it with --over")
+        raise RequestError(
+            f"the fault {fault} is already marked as active in this run; to record its end, "
+            "run 'splitbrain mark' with --over"
+        )
     file = run / "marks" / f"{fault}.{time.time_ns()}"
     try:
         file.parent.mkdir(exist_ok=True)
         file.touch()
     except OSError as error:
-        raise HostError(f"cannot mark {fault} in {run}: {error.strerror}") from error
+        raise HostError(
+            f"cannot record the start of the fault {fault} in the run directory {run}: "
+            f"{error.strerror}"
+        ) from error
     until_s = time.monotonic() + _RECORDED_WITHIN_S
     while not _contains(history, f'"start-{fault}"', size):
         if time.monotonic() > until_s:
             file.unlink(missing_ok=True)
             raise HostError(
-                f"the run in {run} did not record the mark; check that it is still running"
+                f"the test in {run} did not add the fault {fault} to its history in time; "
+                "check that the test is still running"
             )
         time.sleep(_POLL_S)
 
@@ -72,7 +79,8 @@ def end(run: Path, fault: str) -> None:
     names = [name for name, marked_fault in marks_of(run).items() if marked_fault == fault]
     if not names:
         raise RequestError(
-            f"{run}: cannot end the fault {fault}, because it is not marked as active"
+            f"{run}: cannot record the end of the fault {fault}, because it is not marked as "
+            "active in this run"
         )
     for name in names:
         (run / "marks" / name).unlink(missing_ok=True)
@@ -107,12 +115,13 @@ def _check_markable(run: Path, fault: str) -> None:
         )
     if read_spec(run / "spec.json").substrate == "sim":
         raise RequestError(
-            f"cannot mark a fault in the simulated run {run}; schedule faults with --faults "
-            "instead"
+            f"cannot record an external fault in {run}, because that run is a simulation; "
+            "schedule faults with --faults instead"
         )
     if (run / "result.json").exists():
         raise RequestError(
-            f"the run {run} has finished; faults can be marked only while a test is running"
+            f"the run {run} has finished; 'splitbrain mark' can record a fault only while the "
+            "test is running"
         )
 
 

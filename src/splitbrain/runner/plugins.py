@@ -98,7 +98,9 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
 
     entries = getattr(module, table, {})
     if not isinstance(entries, Mapping):
-        raise error(f"{table} must be a mapping, not {type(entries).__name__}")
+        raise error(
+            f"the plugin's {table} table must be a mapping, not {type(entries).__name__}"
+        )
     for name, entry in entries.items():
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise error(
@@ -106,7 +108,9 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
                 "as in my-register ('latest' is reserved)"
             )
         if table != "OPTIONS" and not callable(entry):
-            raise error(f"{table}[{name!r}] is not callable")
+            raise error(
+                f"{table}[{name!r}] is not callable; it must be a class or a factory function"
+            )
         if table == "NEMESES" and not isinstance(getattr(entry, "faults", None), frozenset):
             raise error(
                 f"NEMESES[{name!r}] is not a fault; use a FaultInjector subclass or "

@@ -106,8 +106,8 @@ def _write(path: Path, data: ReportData) -> None:
         write_report(path, data)
     except OSError as error:
         raise HostError(
-            f"cannot write the report {path}: {error.strerror}; a run's verdict is still in "
-            "its result.json"
+            f"cannot write the report {path}: {error.strerror}. The verdict of a stored run "
+            "is still available in its result.json"
         ) from error
 
 

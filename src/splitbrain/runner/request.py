@@ -58,8 +58,9 @@ def run(
     'valid'
 
     This function prints nothing, and can be called from any thread that has no running event loop.
-    In the main thread, SIGINT or SIGTERM ends a stored run early. Its faults are then healed, its
-    history is checked, and the result is marked as ``interrupted``.
+    If it is called from the main thread and ``results_dir`` is not None, SIGINT or SIGTERM ends the
+    test early. splitbrain then heals the faults, checks the history recorded so far, and returns a
+    result whose ``interrupted`` attribute is True.
 
     Args:
         workload: the name of a workload, or a function that creates one from a ``TestSpec``.
@@ -80,7 +81,7 @@ def run(
     if store is not _DEFAULT_DIRECTORY:
         if results_dir is not _DEFAULT_DIRECTORY:
             raise RequestError(
-                "results_dir is set twice, because store is an older name for it; remove store"
+                "both results_dir and its older name, store, were given; remove store"
             )
         results_dir = store
     if not isinstance(results_dir, str | os.PathLike | None):
@@ -93,7 +94,12 @@ def run(
 
 
 def run_trial(
-    given: Mapping[str, Any], *, store: Path, seed: int, beside: Path | None = None
+    given: Mapping[str, Any],
+    *,
+    store: Path,
+    seed: int,
+    beside: Path | None = None,
+    on_note: Callable[[str], None] | None = None,
 ) -> WatchedResult:
     """Run a test for the pytest plugin. Unlike in ``run``, ``nemesis="all"`` randomizes no options.
 
@@ -102,8 +108,12 @@ def run_trial(
         seed: overrides the seed in ``given``.
         beside: the directory that is searched first for the files in ``load``, ``faults`` and
             ``operations``.
+        on_note: called with a note if a plugin defines systems, but ``given`` selects no system.
     """
     request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
+    note = request.catalog.default_system_note(request.spec.system, 'system="{}"')
+    if note and on_note and "system" not in given:
+        on_note(note)
     result = request.run(resolve(request.spec, request.catalog), store=store)
     return WatchedResult(**msgspec.structs.asdict(result))
 

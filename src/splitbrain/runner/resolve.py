@@ -81,7 +81,11 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             )
     for bug in spec.bugs:
         if bug not in system.bugs:
-            raise UnknownName("bug", bug, system.bugs)
+            no_bugs = (
+                f"{spec.system} has no seeded bugs, and only minitikv comes with them. Remove "
+                f"--bug. To configure {spec.system}, use --option NAME=VALUE"
+            )
+            raise UnknownName("bug", bug, system.bugs, if_empty=no_bugs)
     not_installed = _not_installed(system, spec)
     substrate = make_substrate(spec, catalog)
     wanted_kinds = _wanted_kinds(spec, faults)
@@ -194,7 +198,7 @@ def _reject_unused_options(
     if given.read_from == "stale" and not workload.stale:
         raise RequestError(
             f"option read-from=stale does not apply to the {spec.workload} workload, which "
-            "never reads old versions; use snapshot-reads or versioned"
+            "never reads old versions of a key; use the snapshot-reads or versioned workload"
         )
 
 

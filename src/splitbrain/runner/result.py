@@ -19,8 +19,9 @@ from splitbrain.runner.evaluation import EXIT_CODES
 class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """A finished run, with its verdict, the evidence, and the command that repeats it.
 
-    ``str()`` returns the full verdict. For a stored run, ``history``, ``faults`` and ``events`` are
-    read from the run directory on first use, so the object itself is small.
+    ``str(result)`` returns the verdict and its evidence as text. If the run was saved to a
+    directory, the attributes ``history``, ``faults`` and ``events`` are loaded from that directory
+    on first use.
 
     Attributes:
         spec: the test's settings, including its seed.
@@ -29,7 +30,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         sentence: the first line of the verdict.
         details: the remaining lines of the verdict, which give the evidence and the totals.
         operations: the number of client operations that were invoked.
-        seconds: the duration of the run on the substrate's clock.
+        seconds: the duration of the run in seconds (simulated seconds in a simulation).
         again: an older name for ``repeat_command``.
         cause: the system's own explanation of the first anomaly. Usually empty.
         server: the name and version of the tested servers.

@@ -142,8 +142,8 @@ def run(
             )
         if stop_on_anomaly:
             raise RequestError(
-                "stop_on_anomaly reads the stored history, so it cannot be used with "
-                "results_dir=None"
+                "stop_on_anomaly cannot be used with results_dir=None, because it reads the "
+                "history from the run directory"
             )
         return execution.check(execution.record_in_memory(), find_triggers=find_triggers)
     directory = create_run(store, test.spec, ci=ci_job(os.environ))
@@ -248,7 +248,8 @@ class _Execution:
                     end = test.substrate.run(partial(signals.run, main))
             except asyncio.CancelledError as error:
                 raise Abandoned(
-                    "the run was aborted by a second signal; all faults were healed"
+                    "the run was aborted by a second interrupt signal, without a verdict; "
+                    "all faults were healed"
                 ) from error
         self._seconds, self._coverage = end.time_s, info.visits.counts
         self._interrupted = end.interrupted and not (stopper and stopper.stopped)

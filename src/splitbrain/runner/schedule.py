@@ -274,7 +274,7 @@ def fit_schedule(
         if "at" in fault.parameters and not can_wait:
             missing_ability = (
                 f"{fault_name(fault)} at a trigger point",
-                "only simulated nodes report trigger points in time; use --on sim",
+                "faults can wait for trigger points only in simulation; use --on sim",
             )
         is_start = fault.f.startswith("start-")
         if not is_start and fault.id in omitted_ids:

@@ -122,7 +122,7 @@ def _operation_of_fields(value: Any) -> ScriptedOperation:
             raise ValueError(f"unknown field {unknown_fields[0]!r}")
     operation = msgspec.convert(value, ScriptedOperation)
     if operation.time_ns < 0 or operation.worker < 0:
-        raise ValueError("time_ns and worker must not be negative")
+        raise ValueError("the fields time_ns and worker must not be negative")
     return operation
 
 

@@ -39,8 +39,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         if values["system"] not in (DEFAULTS["system"], "client-program"):
             raise RequestError(
                 f"--system {values['system']} cannot be used with both --client-program and "
-                "--endpoints, because the program connects to the endpoints itself; remove "
-                "--system"
+                "--endpoints, because the client program connects to the endpoints itself; "
+                "remove --system"
             )
         values["system"] = "client-program"
     options = catalog.stored_options(options_of(values["options"]))
@@ -90,8 +90,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     for name in RotationOptions.of(spec).required or ():
         if name not in spec.nemesis:
             raise RequestError(
-                f"option required-faults includes {name}, but --nemesis does not; add it to "
-                "--nemesis"
+                f"option required-faults includes {name}, but --nemesis does not; add {name} "
+                "to --nemesis"
             )
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -103,7 +103,10 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         )
     if values["faults"] is None:
         if values["skip_unsupported"]:
-            raise RequestError("--skip-unsupported requires --faults FILE")
+            raise RequestError(
+                "--skip-unsupported applies only to a fault schedule; add --faults FILE, or "
+                "remove --skip-unsupported"
+            )
         return spec
     from splitbrain.runner.schedule import find_schedule, fit_schedule
 
@@ -195,8 +198,8 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):
         noun = "containers" if values["on"] == "docker" else "hosts"
         raise RequestError(
-            f"--nodes {values['nodes']} does not match the number of {noun} ({len(names)}), "
-            "each of which is one node; remove --nodes"
+            f"--nodes {values['nodes']} does not match the number of {noun} ({len(names)}). "
+            f"Remove --nodes, because the number of {noun} determines the number of nodes"
         )
     return names
 

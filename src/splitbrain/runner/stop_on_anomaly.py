@@ -166,7 +166,8 @@ def register_of(workload: Workload) -> Model:
             return checker.model
     raise RequestError(
         "--stop-on-anomaly supports only register workloads (register, cas-register, kv), "
-        f"and {workload.name} can be checked only after the run; remove the option"
+        f"but the {workload.name} workload can be checked only after the run has ended; "
+        "remove the option"
     )
 
 

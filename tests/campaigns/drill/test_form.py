@@ -74,7 +74,7 @@ HEAD = '[[scenario]]\nname = "a"\nworkload = "register"\non = "sim"\n'
         ('expect = "ok"',
          '5: scenario \'a\': expect: invalid value \'ok\': expected valid, invalid or unknown'),
         ("found = 1", '5: scenario \'a\': found requires expect = "invalid", but this scenario'),
-        ('expect = "invalid"\nfound = 2', "6: scenario 'a': found = 2, but there are only 1 seeds"),
+        ('expect = "invalid"\nfound = 2', "6: scenario 'a': found = 2 requires that many seeds"),
         ('expect = "invalid"\naccept = {}', '6: scenario \'a\': accept requires expect = "valid"'),
         ("accept = { losst = 0 }", "5: scenario 'a': accept: unknown key 'losst'; did you mean lost?"),
         ("accept = { availability = 2 }", "expected a number <= 1.0 - at `$.availability`"),
@@ -162,7 +162,7 @@ def test_missing_or_undecodable_file_is_rejected(
 ) -> None:
     result = invoke("drill", "nowhere.toml")
     assert result.exit_code == 2
-    assert one_line(result).startswith("nowhere.toml: no such file. ")
+    assert one_line(result).startswith("nowhere.toml: no such file, ")
     path = write("")
     path.write_bytes(b"\xff")
     result = invoke("drill", path)

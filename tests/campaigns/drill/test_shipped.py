@@ -38,7 +38,8 @@ def test_local_file_takes_precedence_over_a_bundled_drill(
     result = invoke("drill", "drills/smoke.toml", "--dry-run")
     assert result.exit_code == 2
     assert (
-        "no such file. The bundled drills can be run by name: databases.toml" in result.stderr
+        "no such file, and it is not one of the bundled drills, which are: databases.toml"
+        in result.stderr
     )
 
 

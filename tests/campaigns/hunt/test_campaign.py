@@ -134,5 +134,5 @@ def test_hunt_writes_its_page_but_does_not_overwrite_a_foreign_one(tmp_path, inv
 
     page.write_text("mine")
     result = invoke(*words)
-    assert "splitbrain did not create it" in result.output
+    assert "was not created by splitbrain" in result.output
     assert ("page       " in result.output, page.read_text()) == (False, "mine")

@@ -59,7 +59,11 @@ class Statement(msgspec.Struct, kw_only=True):
         if self.count and packet.number(1):
             self.types = [packet.number(2) for _ in range(self.count)]
         if len(self.types) != self.count:
-            raise SqlError(ER.WRONG_ARGUMENTS, "The parameter types are missing")
+            raise SqlError(
+                ER.WRONG_ARGUMENTS,
+                "Cannot execute the prepared statement, because the client did not send the "
+                "types of its parameters",
+            )
         values = []
         for index, kind in enumerate(self.types):
             value: Any = self.long_data.pop(index, None)

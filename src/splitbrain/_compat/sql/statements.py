@@ -52,7 +52,10 @@ def select_values(node: exp.Expr) -> Result:
     context = context_of(sql_of(node), "", "rows")
     tree = context.statement.tree
     if tree is None or tree.find(exp.Table):
-        raise unsupported("a table in select_values", "use execute")
+        raise unsupported(
+            "passing a query that reads a table to select_values()",
+            "pass the query to execute() instead",
+        )
     return result_of(Query(tree, None, context).run_without_table(), node)
 
 
@@ -78,7 +81,9 @@ async def show(node: exp.Expr, tables: Tables, database: str) -> Result:
     """Execute SHOW DATABASES, SHOW TABLES, SHOW COLUMNS or DESCRIBE."""
     context = context_of(sql_of(node), database, "show")
     if not any(map(context.statement.root.get, ("databases", "tables", "table"))):
-        raise unsupported(f"SHOW {node.name} in this function", "use Session.run")
+        raise unsupported(
+            f"passing SHOW {node.name} to show()", "pass the statement to Session.run() instead"
+        )
     return result_of(await schema.show_schema(context, tables), node)
 
 

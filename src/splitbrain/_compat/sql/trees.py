@@ -22,7 +22,9 @@ def parsed(sql: str) -> exp.Expr | None:
         syntax.parsed(sql)  # raises an error that includes the position
         raise SqlError(ER.PARSE_ERROR, f"This SQL cannot be parsed; {SUPPORTED}") from None
     if len(nodes) > 1:
-        raise unsupported("more than one statement at a time", "send each statement separately")
+        raise unsupported(
+            "more than one statement at a time", "send each SQL statement in a separate query"
+        )
     if not nodes:
         return None
     # Trees omit some keywords, such as AND CHAIN. Keep the source text, and use it unless the
@@ -46,7 +48,10 @@ def numbered(sql: str) -> tuple[str, int]:
 def table_name(node: exp.Expr, database: str) -> Name:
     """Return a table's qualified name. Raise SqlError if no database is selected."""
     if not isinstance(node, exp.Table) or node.catalog or node.args.get("joins"):
-        raise unsupported(f"{node.sql('mysql')!r:.60}", "name a single table")
+        raise unsupported(
+            f"{node.sql('mysql')!r:.60}",
+            "specify exactly one table, as TABLE or DATABASE.TABLE",
+        )
     if not (node.db or database):
         raise SqlError(ER.NO_DB_ERROR, "No database selected; select one with USE")
     return node.db or database, node.name
@@ -67,7 +72,9 @@ def sql_of(node: exp.Expr) -> str:
         return f"START TRANSACTION {', '.join(node.args.get('modes') or ())}"
     if any(item.text("kind") == "TRANSACTION" for item in node.find_all(exp.SetItem)):
         raise unsupported(
-            "SET TRANSACTION as a sqlglot tree", "the tree omits the scope, so use parsed()"
+            "passing SET TRANSACTION as a tree that was built with sqlglot",
+            "sqlglot drops the SESSION or GLOBAL keyword, so parse the statement with "
+            "parsed() instead",
         )
     node = node.copy()
     # Sqlglot prints ``a NOT IN (1) = b`` with NOT first

@@ -123,7 +123,10 @@ def prepare(request: Request, catalogs: Catalogs) -> tuple[Plan, tuple[str, ...]
     if request.archive is not None:
         check_archive(request.archive)
     if not request.seed_file.parent.is_dir():
-        raise RequestError(f"--seeds {request.seed_file}: the directory does not exist")
+        raise RequestError(
+            f"--seeds {request.seed_file}: the directory that should contain this file does "
+            "not exist"
+        )
     drill = read_drill(path, catalogs, missing_fails=request.missing_fails)
     failed_seeds = SeedFile(request.seed_file, drill.name).failed_seeds()
     names = {scenario.name for scenario in drill.scenarios}
@@ -253,7 +256,10 @@ def check_archive(path: Path) -> None:
         RequestError: the suffix is unknown, or the directory does not exist.
     """
     if not path.name.endswith(_TAR + _ZIP):
-        raise RequestError(f"--archive {path}: the name must end in .tar.gz, .tgz or .zip")
+        raise RequestError(
+            f"--archive {path}: unknown archive format; the file name must end in .tar.gz, "
+            ".tgz or .zip"
+        )
     if not path.parent.is_dir():
         raise RequestError(
             f"--archive {path}: the directory {path.parent} does not exist; create it first"

@@ -414,7 +414,10 @@ class _Reader:
                 self._add_problem((*table_path, key), text, name)
         seeds = len(values.get("seeds", (1,)))
         if values.get("found", 0) > seeds:
-            text = f"found = {values['found']}, but there are only {seeds} seeds"
+            text = (
+                f"found = {values['found']} requires that many seeds to find an anomaly, but the "
+                f"scenario has only {seeds}"
+            )
             self._add_problem((*table_path, "found"), text, name)
 
     def _line_of_key(self, table_path: TomlPath, key: TomlPath) -> int:

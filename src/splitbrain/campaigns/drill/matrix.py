@@ -135,7 +135,8 @@ def find_file(requested: Path, kind: str = "drills") -> Path:
     if str(requested) in names:
         return _bundled_directory(kind) / requested
     raise RequestError(
-        f"{requested}: no such file. The bundled {kind} can be run by name: {', '.join(names)}"
+        f"{requested}: no such file, and it is not one of the bundled {kind}, which are: "
+        f"{', '.join(names)}"
     )
 
 

@@ -276,7 +276,8 @@ def draw_configuration(
     candidates = workloads or tuple(_suitable(target, spec, catalog))
     if not candidates:
         raise RequestError(
-            f"{system} supports none of the default hunt workloads. Specify a workload"
+            f"{system} supports none of the workloads that a hunt runs by default. Name a "
+            "workload, as in 'splitbrain hunt WORKLOAD'"
         )
     spec = msgspec.structs.replace(
         spec,

@@ -115,8 +115,9 @@ class DaskWorkers:
                 continue
             if isinstance(result, BaseException):
                 raise HostError(
-                    f"cannot verify the code on worker {name}. Install the same code as on "
-                    f"this machine, and restart the worker. The worker reported: {result}"
+                    f"cannot verify that Dask worker {name} has the same code as this "
+                    "machine. Install the same code as on this machine, and restart the "
+                    f"worker. The worker reported: {result}"
                 )
             if result:
                 raise HostError(result)
@@ -221,7 +222,8 @@ def _check_versions(client: Any, address: str) -> None:
     for name, host in hosts.items():
         if _versions_of(host) != own_versions:
             raise HostError(
-                f"{name} has {_versions_of(host)}, but this machine has {own_versions}"
+                f"{name} has {_versions_of(host)}, but this machine has {own_versions}. "
+                "Install the same versions on both"
             )
 
 
@@ -268,7 +270,7 @@ def execute_task(hunt: str, data: bytes, code: bytes) -> bytes:
             idle.append(workers)
             return pickle.dumps(reply)
     workers.close()
-    raise InterruptedError("the hunt has ended")
+    raise InterruptedError("the run was canceled, because the hunt that started it has ended")
 
 
 def release(hunt: str) -> None:

@@ -126,7 +126,10 @@ def write_page(
     except OSError as error:
         raise HostError(f"cannot read {records.page}: {error.strerror}") from error
     if is_foreign:
-        raise HostError(f"not overwriting {records.page}, because splitbrain did not create it")
+        raise HostError(
+            f"cannot write the hunt's report: {records.page} already exists and was not "
+            "created by splitbrain, so it is not overwritten"
+        )
 
     def listed(findings: Sequence[Finding]) -> Sequence[ListedFinding]:
         return [ListedFinding(finding, _report_url(finding, records)) for finding in findings]

@@ -88,7 +88,8 @@ def shrink_run(
     result = stored_verdict(original, catalog)
     if result.verdict != INVALID:
         raise RequestError(
-            f"{directory}: the verdict is {result.verdict}, so there is nothing to shrink"
+            f"{directory}: the verdict is {result.verdict}, so there is nothing to shrink. "
+            "Only an invalid run can be shrunk"
         )
     kind = findings(result)[0].anomaly.kind
     if original.spec.substrate == "sim":
