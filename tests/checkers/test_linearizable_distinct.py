@@ -185,8 +185,8 @@ EXPLANATIONS = {
     ),
     ("mutex", "7 acquire, 8 acquire"): (
         "the mutex was acquired by process 8 at 0.300 s, although it had already been "
-        "acquired by process 7 at 0.100 s; every release that had begun by then belongs to "
-        "an earlier acquire"
+        "acquired by process 7 at 0.100 s; it cannot have been released in between, because "
+        "every release that had begun by then is needed to end an earlier acquire"
     ),
 }
 

@@ -33,8 +33,9 @@ def test_stale_read_is_explained():
     assert (result.verdict, anomaly.kind, anomaly.key) == ("invalid", "stale-read", "x")
     assert anomaly.explanation == (
         'key "x": at 0.300 s, process 1 wrote 9. At 0.700 s, process 7 read 3, although its '
-        "read started after that write had completed. The newer value was not lost: process "
-        "4 read 9 at 0.500 s"
+        "read started after that write had completed. At 0.500 s, process 4 read 9. "
+        "Either the newer value was lost, or the read was served from an outdated copy of "
+        "the data"
     )
     assert anomaly.ops == (0, 1, 2, 3, 4, 5, 6, 7)
     texts = [op["what"] for op in anomaly.picture["ops"]]

@@ -77,8 +77,8 @@ def test_witness_is_formatted_as_lines():
     assert witness_lines(result) == [
         'key "y": write 4 (outcome unknown), read 4',
         (
-            "  write 4 by process 5 at event 4 (timeout) took effect in this order, but other "
-            "orders may not need that"
+            "  write 4 by process 5 at event 4 (timeout) took effect in the order shown, but "
+            "another valid order may exist in which that is not required"
         ),
         'key "z": write 4 (outcome unknown), read 4',
         "  valid only if write 4 by process 7 at event 10 took effect",

@@ -124,9 +124,10 @@ def test_stale_read_beyond_the_bound_is_an_anomaly() -> None:
     assert (result.verdict, anomaly.kind, anomaly.key) == (INVALID, "stale-beyond-bound", 3)
     assert anomaly.ops == (2, 3, 6, 7)
     assert anomaly.explanation == (
-        "key 3: at 3.000 s, process 0's write of 2 had taken effect. At 6.000 s, process 2 "
+        "key 3: at 3.000 s, process 0's write of 2 had taken effect by this time. At 6.000 s, "
+        "process 2 "
         "started a read that returned the older value 1. The value was stale by 3.000 s, "
-        "and the bound is 2.500 s"
+        "but the maximum allowed staleness is 2.500 s"
     )
 
 

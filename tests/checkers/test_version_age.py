@@ -51,7 +51,9 @@ def test_version_is_outdated_once_a_client_has_a_larger_timestamp():
     assert result.verdict == "invalid"
     (anomaly,) = result.anomalies
     assert anomaly.kind == "stale-beyond-bound"
-    assert "stale by 2.000 s, and the bound is 1.000 s" in anomaly.explanation
+    assert (
+        "stale by 2.000 s, but the maximum allowed staleness is 1.000 s" in anomaly.explanation
+    )
     assert result.stats["nodes"] == {"n1": {"reads": 2, "worst_s": 2.0}}
     assert check(*txn(0, 0, 1, 90), *early, *late, bound_s=2.0).verdict == "valid"
 

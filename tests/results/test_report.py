@@ -157,7 +157,7 @@ def test_faults_outside_the_fault_model_are_noted_at_the_top(recorded: Recorded)
     text = Outline(build_report(outside_model)).text
     position = text.index("Outside the fault model, so anomalies are expected.")
     assert position < text.index("INVALID", text.index("splitbrain"))
-    assert "not designed to tolerate clock-drift" in text
+    assert "does not declare that it survives this fault: clock-drift" in text
 
 
 def test_history_without_timestamps_is_drawn_by_event_order() -> None:

@@ -19,6 +19,7 @@ from splitbrain.history.edn import read_edn
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.results.bands import Application
 from splitbrain.results.logs import log_lines_around, started_wall_ns
 from splitbrain.results.report import ReportData, build_report
 from splitbrain.results.report import cards as copies
@@ -378,7 +379,7 @@ def test_cards_link_to_each_other() -> None:
 def test_card_can_be_copied_as_text() -> None:
     html = build_report(data_of(LOST))
     text = html.split('<pre id="text-1" tabindex="0">')[1].split("</pre>")[0]
-    assert text.startswith("lost write on key x\n  3.000 s  process 1 wrote 2")
+    assert text.startswith("lost write on key x\n  3.000 s  process 1 (via n1) wrote 2")
     assert "read 1 needs the value 1, but it is 2" in text
     assert "&lt;- offending operation" in text
     assert "lost: never read" in text
@@ -405,3 +406,15 @@ def test_many_invalid_keys_are_listed_with_distinguishable_times() -> None:
     card = html.partition('<article class="card"')[2].partition("</table>")[0]
     for time in ("0.00000 s", "0.00004 s", "0.00008 s"):
         assert f'<td class="n">{time}</td>' in card
+
+
+@pytest.mark.parametrize(
+    ("fault", "period"),
+    [
+        ("power", "at 3.00 s and had been restarted by 5.00 s"),
+        ("pause", "from 3.00 s to 5.00 s"),
+    ],
+)
+def test_node_is_not_described_as_down_while_it_restarts(fault: str, period: str) -> None:
+    band = Application(fault=fault, start_ns=3 * SECOND, end_ns=5 * SECOND)
+    assert copies._period_text(band) == period

@@ -42,8 +42,9 @@ def test_readable_text_is_unchanged() -> None:
     [
         ("3", '"3"'),
         (3, "3"),
-        (None, "null"),
-        ([1, [2, None]], "[1, [2, null]]"),
+        (None, "nil"),
+        ([1, [2, None]], "[1, [2, nil]]"),
+        (['"null', None], '["\\"null", nil]'),
         ({"a": 1}, '{"a": 1}'),
     ],
 )

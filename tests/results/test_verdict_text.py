@@ -37,6 +37,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import bands_of
 from splitbrain.results.report import ReportData
+from splitbrain.results.report import advice as report_advice
 from splitbrain.results.runs import read_run
 from splitbrain.results.stored_result import TriedFault, with_tried_faults
 from splitbrain.results.verdict_text import (
@@ -160,22 +161,91 @@ def test_trigger_is_named_even_if_it_had_ended() -> None:
     result, history = lost_write(heal_s=3.79)
     text = verdict_text(with_partition_tried(result, clean=True), history, SPEC)
     assert text.evidence[2:] == (
-        ("trigger", f"{PARTITIONED} (ended 310 ms before the anomaly)"),
+        ("trigger", f"{PARTITIONED} (the fault ended 310 ms before the anomaly)"),
     )
-    assert not verdict_text(with_partition_tried(result, clean=False), history, SPEC).evidence[
-        2:
-    ]
+    text = verdict_text(with_partition_tried(result, clean=False), history, SPEC)
+    assert [label for label, _ in text.evidence[2:]] == ["fault"]
 
 
 @pytest.mark.parametrize("heal_s", [1.5, 3.79])
 def test_fault_that_had_ended_is_named_only_as_an_aftermath(heal_s: float) -> None:
     """This holds even if it was active during another operation of the evidence."""
     result, history = lost_write(heal_s=heal_s)
-    assert not lines_labeled(verdict_text(result, history, SPEC), "fault")
+    (line,) = lines_labeled(verdict_text(result, history, SPEC), "fault")
+    assert line.startswith(f"{PARTITIONED} (the fault ended ")
     text = anomaly_text(
         result.anomalies[0], history, bands_of(history), SPEC.nodes, aftermath_ns=SECOND
     )
     assert len(lines_labeled(text, "fault")) == (heal_s > 3.1)
+
+
+@pytest.mark.parametrize(("read_s", "is_named"), [(4, True), (9, False)])
+def test_recent_power_loss_is_named_with_the_data_that_it_discarded(
+    read_s: int, is_named: bool
+) -> None:
+    lost = "lost unsynced changes to 1 file (log), 482 bytes"
+    proof = {"target": "n1", "effective": True, "observed": f"process absent, {lost}"}
+    value = {"id": "p", "targets": ["n1"], "proof": [proof]}
+    history = History([
+        *(Op(time_ns=at_s * SECOND, process=NEMESIS, type="info", f=f, value=value)
+          for at_s, f in [(1, "start-power")] * 2 + [(2, "stop-power")] * 2),
+        Op(time_ns=read_s * SECOND, process=0, type="invoke", f="read"),
+        Op(time_ns=read_s * SECOND, process=0, type="ok", f="read"),
+    ])  # fmt: skip
+    result = invalid(Anomaly(kind="stale-read", explanation="old", ops=(4, 5)))
+    line = f"n1 was powered off (the fault ended 2.00 s before the anomaly); n1 {lost}"
+    assert lines_labeled(verdict_text(result, history, SPEC), "fault") == [line] * is_named
+
+
+@pytest.mark.parametrize(("reader", "via"), [("n2", " (via n2)"), ("n1", ""), (None, "")])
+def test_evidence_names_nodes_only_if_there_are_several(reader: str | None, via: str) -> None:
+    result, history = lost_write()
+    ops = [replace(op, node=reader if op.f == "read" else "n1") for op in history]
+    write, read = (line for _, line in verdict_text(result, History(ops)).evidence[:2])
+    assert write.startswith("process 6 (via n1) wrote" if via else "process 6 wrote")
+    assert read.startswith(f"process 0{via} read 85")
+
+
+@pytest.mark.parametrize(
+    ("script", "kind"),
+    [("write 1, write 2, read 1", "lost-write"), ("write 1, read 1, read nil", "stale-read")],
+)
+def test_old_value_is_explained_by_data_loss_or_an_outdated_copy(
+    script: str, kind: str
+) -> None:
+    result = LinearizableChecker("register").check(scripted(script), {}, Budget(10))
+    (anomaly,) = result.anomalies
+    advice = report_advice.advice_for(kind)
+    assert anomaly.kind == kind
+    assert advice is not None
+    for text in (anomaly.explanation, advice.means):
+        assert "was lost" in text
+        assert "outdated copy" in text
+    assert "synced to disk" in advice.look
+    assert "followers" in advice.look
+
+
+def test_read_of_nil_names_the_value_that_it_missed() -> None:
+    assert "read nil, although 1 had already been written" in str(
+        check("write 1, read 1, read nil")
+    )
+
+
+@pytest.mark.parametrize(
+    ("reason", "fields", "seconds"),
+    [
+        ("vacuous", {"time_limit_s": 12.0}, 30),
+        ("no-effect", {"time_limit_s": 3.0, "nemesis": ("kill", "pause", "power")}, 40),
+        ("no-effect", {"time_limit_s": 3.0, "nemesis": ("kill",), "nemesis_interval_s": 20.0}, 80),
+    ],
+)  # fmt: skip
+def test_advice_to_run_longer_suggests_a_time_limit(
+    reason: str, fields: Any, seconds: int
+) -> None:
+    result = Result(verdict="unknown", summary="", reason=reason)
+    assert f"run longer (try --time-limit {seconds})" in advice_for(
+        result, replace(SPEC, **fields)
+    )
 
 
 def test_fault_without_effect_is_not_named() -> None:
@@ -350,7 +420,9 @@ def test_cycle_is_short_and_includes_the_edge_that_closes_it(
     name = "write skew" if length == 2 else "anti-dependency cycle"
     assert text.headline.startswith(f"{name} (G2-item)")
     assert re.search(rf"T{length}\b.*\bT1\b", str(text))
-    assert lines_labeled(text, "level") == ["the history violates strong-serializable"]
+    assert lines_labeled(text, "level") == [
+        "the strong-serializable level forbids this anomaly"
+    ]
     assert len(text.evidence) <= 12
 
 

@@ -42,11 +42,12 @@ class Budget:
     """The time and memory that a check may use.
 
     Args:
-        seconds: the wall-clock time, starting now.
-        megabytes: the memory in MiB, in addition to what the process already uses.
+        seconds: the limit on wall-clock time, measured from the creation of the budget.
+        megabytes: the memory in MiB that the check may use, in addition to what the process already
+            uses.
         whole: apply ``megabytes`` to the total memory of the process instead of its growth.
-        clock: returns the time in seconds since an arbitrary origin.
-        memory: returns the number of bytes that the process uses.
+        clock: a function that returns the time in seconds since an arbitrary origin.
+        memory: a function that returns the number of bytes that the process uses.
     """
 
     __slots__ = ("_bytes", "_clock", "_deadline", "_memory", "_memory_check_at", "seconds")
@@ -93,7 +94,7 @@ class Budget:
         return None
 
     def part(self, seconds: float) -> Budget:
-        """Return a budget that ends after ``seconds`` or with this one, whichever comes first."""
+        """Return a budget that expires after ``seconds``, or earlier if this budget expires."""
         budget = object.__new__(Budget)
         budget.seconds = min(seconds, self.remaining_s())
         budget._clock, budget._memory, budget._bytes = self._clock, self._memory, self._bytes

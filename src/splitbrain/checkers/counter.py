@@ -215,7 +215,12 @@ def _wrong_sum(read: Read, total: int, unknown_sums: Sums) -> Anomaly:
     text = f"{_read_text(read)}, but the acknowledged adds sum to {total}"
     steps = [step(read[1], text)]
     if unknown_sums.least != unknown_sums.most:
-        steps.append(because("no combination of indeterminate adds explains the difference"))
+        steps.append(
+            because(
+                "the adds with an unknown outcome cannot explain the difference, whichever of "
+                "them took effect"
+            )
+        )
     return anomaly_from_steps("wrong-sum", steps, *read)
 
 

@@ -525,8 +525,8 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     if present_on:
         steps.append(
             because(
-                f"node {present_on[0]} has the write, and {read.invoke.node} is not just "
-                "lagging, since it has later writes"
+                f"node {present_on[0]} has the write, but {read.invoke.node} is missing it; "
+                f"{read.invoke.node} is not just lagging, because it has later writes"
             )
         )
     ops = (write.invoke, write.end, read.invoke, read.end)

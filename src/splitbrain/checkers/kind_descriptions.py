@@ -51,12 +51,15 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
     "Single keys": {
         "stale-read": _Entry(
             "stale read",
-            "A read returned an old value, although a newer value had been acknowledged or "
-            "read before the read began.",
+            "A read returned an old value, although a newer value had been acknowledged, or "
+            "returned by another read, before this read began. Either the read was served "
+            "from an outdated copy of the data, or the newer value was lost.",
         ),
         "lost-write": _Entry(
             "lost write",
-            "A write was acknowledged, but it is missing from later reads or from the stored data.",
+            "A write was acknowledged, but it is missing from later reads or from the stored "
+            "data. If it is missing only from reads, those reads may instead have been served "
+            "from an outdated copy of the data.",
         ),
         "future-read": _Entry(
             "read of a future write",
@@ -65,7 +68,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "garbage-read": _Entry(
             "read of an unwritten value",
-            "A value was read or stored that no operation wrote, or that cannot be decoded.",
+            "The system returned or stored a value that no operation wrote, or a value that "
+            "cannot be decoded.",
         ),
         "failed-write-visible": _Entry(
             "read of a failed write",
@@ -78,7 +82,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         "not-linearizable": _Entry(
             "linearizability violation",
             "No order of the operations is consistent with both their results and their "
-            "timing. Each pair of operations may still look correct.",
+            "timing. This can happen even if no single pair of operations is contradictory.",
         ),
         "version-order": _Entry(
             "version order violation",
@@ -131,8 +135,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "G-monotonic": _Entry(
             "non-monotonic view (G-monotonic)",
-            "A transaction read one write of another transaction, and then read a value older "
-            "than another of that transaction's writes.",
+            "A transaction observed one write of a transaction T, but a later read in the "
+            "same transaction missed another write of T.",
         ),
         "dirty-update": _Entry(
             "dirty update",
@@ -202,8 +206,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "cyclic-versions": _Entry(
             "cyclic version order",
-            "The order of a key's versions that follows from the assumptions given with "
-            "`--versions` contains a cycle.",
+            "The assumptions given with `--versions` lead to a contradiction: one version of "
+            "a key would have to be both older and newer than another.",
         ),
         "version-changed": _Entry(
             "inconsistent historical reads",
@@ -228,13 +232,13 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
     "Transaction timestamps and stored records": {
         "timestamp-order": _Entry(
             "timestamps out of order",
-            "A timestamp was issued twice, or is smaller than one that had been issued before "
-            "it was requested.",
+            "The same timestamp was issued twice, or a request received a smaller timestamp "
+            "than one that was issued before the request began.",
         ),
         "stale-snapshot": _Entry(
             "stale snapshot",
-            "A transaction began after another one was acknowledged, but its snapshot is older "
-            "than that commit.",
+            "A transaction began after another transaction's commit was acknowledged, but it "
+            "read from a snapshot that is older than that commit.",
         ),
         "snapshot-changed": _Entry(
             "changed snapshot",
@@ -243,8 +247,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "commit-below-read": _Entry(
             "commit behind an earlier read",
-            "A transaction committed with a timestamp below that of a read that had already "
-            "been served. This changed the snapshot after it was read.",
+            "After a read had been served at some timestamp, a transaction committed with an "
+            "earlier timestamp. The commit changed a snapshot that had already been read.",
         ),
         "commit-ts-too-early": _Entry(
             "premature commit timestamp",
@@ -253,7 +257,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "commit-ts-mistold": _Entry(
             "misreported commit timestamp",
-            "The commit timestamp that a client received differs from the one stored with its writes.",
+            "The commit timestamp that a client received differs from the timestamp that is "
+            "stored with the transaction's writes.",
         ),
         "duplicate-commit-ts": _Entry(
             "duplicate commit timestamp",
@@ -262,7 +267,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         "commit-order": _Entry(
             "commits out of order",
             "The stored commit records of a key are in an impossible order. For example, a "
-            "commit timestamp is not greater than its start timestamp.",
+            "transaction's commit timestamp is not greater than its start timestamp.",
         ),
         "write-overlap": _Entry(
             "undetected write conflict",
@@ -300,11 +305,13 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "two-locks": _Entry(
             "conflicting locks",
-            "A key is locked by two transactions at the same time, and the locks are not both shared.",
+            "A key is locked by two transactions at the same time, and at least one of the "
+            "locks is exclusive.",
         ),
         "lock-left": _Entry(
             "leftover lock",
-            "A transaction still holds a lock after its locks were resolved.",
+            "A transaction still holds a lock, although lock resolution should have committed "
+            "or rolled back all of its locks.",
         ),
     },
     "Sets": {
@@ -350,8 +357,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
     "Counters, locks and other services": {
         "wrong-sum": _Entry(
             "wrong final counter value",
-            "A node's final counter value is not the sum of the acknowledged adds, whichever "
-            "adds of unknown outcome are included.",
+            "A node's final counter value differs from the sum of the acknowledged adds, and "
+            "the adds with an unknown outcome cannot explain the difference.",
         ),
         "impossible-sum": _Entry(
             "impossible counter value",
@@ -360,17 +367,17 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "duplicate-value": _Entry(
             "duplicate increment result",
-            "Two increments of a counter returned the same value, so one of them was lost.",
+            "Two increments of a counter returned the same value, so one increment was lost.",
         ),
         "value-order": _Entry(
             "increments out of commit order",
-            "An increment with a later commit timestamp set a counter to a smaller value than "
-            "an earlier increment.",
+            "Of two increments of a counter, the one with the later commit timestamp produced "
+            "the smaller value.",
         ),
         "value-went-back": _Entry(
             "decreasing value",
-            "An increment set a counter to a smaller value than an increment that had "
-            "completed before it began.",
+            "One increment of a counter began after another had completed, but it produced a "
+            "smaller value.",
         ),
         "two-holders": _Entry(
             "mutual exclusion violation",
@@ -398,7 +405,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "replicas-differ": _Entry(
             "diverged transaction records",
-            "Replicas at the same applied index have different locks or commit records.",
+            "Replicas that have applied the same log entries have different locks or commit records.",
         ),
         "lost-table": _Entry(
             "lost table",
@@ -406,8 +413,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "node-crash": _Entry(
             "node crash",
-            "A node exited or failed an assertion although no fault stopped it, or it could "
-            "not restart after a power loss.",
+            "A node exited or failed an assertion without being killed by an injected fault, "
+            "or a node could not restart after a power loss.",
         ),
         "unhandled-error": _Entry(
             "unhandled client error",
@@ -428,14 +435,17 @@ ORDER_SUFFIXES: Final[Mapping[str, KindDescription]] = {
     "process": KindDescription(
         "session order violation",
         "Transactions",
-        "A kind that ends in `-process` is an anomaly only because each client's transactions "
-        "must take effect in the order in which the client ran them.",
+        "The suffix `-process` means that the anomaly violates session order: each client's "
+        "transactions must take effect in the order in which that client ran them. Without "
+        "this requirement, the result would be allowed.",
     ),
     "realtime": KindDescription(
         "real-time order violation",
         "Transactions",
-        "A kind that ends in `-realtime` is an anomaly only because a transaction must take "
-        "effect after those that completed before it began. A stale read is the usual cause.",
+        "The suffix `-realtime` means that the anomaly violates real-time order: a "
+        "transaction must take effect after all transactions that completed before it began. "
+        "Without this requirement, the result would be allowed. A stale read is the usual "
+        "cause.",
     ),
 }
 """Suffixes that the isolation checkers append to a kind, as in ``G-single-realtime``."""
@@ -530,7 +540,8 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "order": UnknownReason(
         "the verdict depends on an order of events that the history leaves ambiguous",
-        "record more precise times from a single clock, or give each event an index and omit the times",
+        "record more precise times from a single clock, or omit the times and give each event "
+        "an index that defines its position",
     ),
     "refused-request": UnknownReason(
         "a checker rejected the history or its options",

@@ -65,7 +65,7 @@ class LongForkChecker:
                             f"process {second.process} saw the write to key {second_key}, but "
                             f"not the one to key {first_key}",
                         ),
-                        because("neither write can have come first"),
+                        because("the two reads disagree on which write happened first"),
                     ]
                     forks.append(
                         anomaly_from_steps(

@@ -45,7 +45,11 @@ def _anomalies(history: History) -> Iterator[Anomaly]:
             node = op.node or "the system"
             detail = (op.error or "").partition(": ")[2]
             steps = [
-                step(last, f"{node} served process {last.process} from the test's table"),
+                step(
+                    last,
+                    f"{node} still had the test's table, because an operation of process "
+                    f"{last.process} succeeded there",
+                ),
                 step(op, f"{node} reported that the table no longer exists: {detail}"),
             ]
             yield anomaly_from_steps(LOST_TABLE, steps, last, op)

@@ -240,13 +240,16 @@ def _overwritten(writes: Mapping[Any, _Write]) -> dict[Any, _Write]:
 def _beyond_bound(read: StaleRead, bound: Any) -> Anomaly:
     old, new = show(freeze(read.end.value)), show(freeze(read.newer.value))
     steps = [
-        step(read.since, f"process {read.newer.process}'s write of {new} had taken effect"),
+        step(
+            read.since,
+            f"process {read.newer.process}'s write of {new} had taken effect by this time",
+        ),
         step(
             read.invoke,
             f"process {read.invoke.process} started a read that returned the older value {old}",
         ),
         because(
-            f"the value was stale by {exact(read.age_ns)}, and the bound is "
+            f"the value was stale by {exact(read.age_ns)}, but the maximum allowed staleness is "
             f"{exact(int(float(bound) * 1e9))}"
         ),
     ]

@@ -35,8 +35,8 @@ class Step(msgspec.Struct, frozen=True):
     """One line of the evidence for an anomaly, such as ``process 6 wrote 103``.
 
     Attributes:
-        op: the index of the event that the line describes, or -1 for a conclusion.  Conclusions are
-            printed last, with the label ``because``.
+        op: the index of the event that the line describes, or -1 if the line states a conclusion
+            instead.  Conclusions are printed last, with the label ``because``.
         time_ns: the time of that event.  It is negative if the history has no times.
         text: what happened.  It contains no time, because the time is printed in front of it.
     """
@@ -54,7 +54,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         explanation: a few sentences that name the processes, values and times involved.
         ops: the indexes of the relevant events, in order.
         key: the affected object, or None.
-        picture: JSON-serializable data for the report's diagram.  Its form depends on the kind.
+        picture: JSON-serializable data for the report's diagram.  Its structure depends on ``kind``.
         steps: the evidence as short lines, which the verdict prints in time order.  Without steps,
             the verdict prints the explanation.
     """
@@ -119,7 +119,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             ``no-effect``.
         anomalies: the evidence.  An invalid result needs at least one anomaly.
         stats: JSON-serializable statistics.
-        kernel: the engine that ran, such as ``zones`` or ``wgl``.
+        kernel: the name of the checking algorithm that was used, such as ``zones`` or ``wgl``.
         assumed: the assumptions on which the verdict depends.
         undecided: the parts that could not be decided, such as keys that exceeded their budget.
         checkers: the results of the individual checkers by name, if this result combines several.
@@ -140,7 +140,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def evidence(self) -> tuple[Anomaly, ...]:
-        """The anomalies of all parts (or of this result, if it has no parts), sorted by rank."""
+        """All anomalies, including those of nested ``checkers``, with the most important first."""
         parts = self.checkers.values()
         return sort_anomalies(
             (anomaly for part in parts for anomaly in part.evidence)
@@ -186,7 +186,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Checker(Protocol):
-    """Checks a history.  A checker is pure: the same history always gives the same result."""
+    """Checks a history.  A checker must always return the same result for the same history."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         """Check ``history`` within ``budget``."""

@@ -154,7 +154,7 @@ def _beyond_bound(read: StaleVersion, bound: Any) -> Anomaly:
             f"process {read.invoke.process} started a read that used an older version",
         ),
         because(
-            f"the version was stale by {exact(read.age_ns)}, and the bound is "
+            f"the version was stale by {exact(read.age_ns)}, but the maximum allowed staleness is "
             f"{exact(int(float(bound) * 1e9))}"
         ),
     ]

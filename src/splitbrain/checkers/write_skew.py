@@ -49,13 +49,15 @@ class WriteSkewChecker:
                     *(
                         step(
                             op,
-                            f"process {op.process} committed a transaction to switch one member off",
+                            f"process {op.process} committed a transaction to switch off one "
+                            "of the two flags in the pair",
                         )
                         for op in leaves
                     ),
                     step(
                         end,
-                        f"process {end.process} read both members as off, but one must always stay on",
+                        f"process {end.process} read that both flags in the pair were off, but "
+                        "at least one must always stay on",
                     ),
                 ]
                 anomalies.append(

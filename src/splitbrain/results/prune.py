@@ -203,7 +203,9 @@ def _directories(parent: Path) -> list[Path]:
 def _read_entry(directory: Path, latest: Path, inspect: _Inspect, size: int) -> Entry:
     time_s = began_s(directory.name)
     if time_s is None:
-        raise _NotPrunable("splitbrain does not create directories with this name")
+        raise _NotPrunable(
+            "the directory name is not a timestamp, so splitbrain did not create the directory"
+        )
     group, failed, invalid = inspect(directory)
     return Entry(
         path=directory,
@@ -225,7 +227,7 @@ def _inspect_run(directory: Path) -> tuple[str, bool, bool]:
     try:
         spec = read_spec(directory / "spec.json")
     except NewerStore as error:
-        raise _NotPrunable("it was written by a newer version of splitbrain") from error
+        raise _NotPrunable("the run was written by a newer version of splitbrain") from error
     except MalformedFile as error:
         raise _NotPrunable("the run is incomplete (its spec.json cannot be read)") from error
     if not (directory / "result.json").is_file() or not (directory / "report.html").is_file():
@@ -268,7 +270,7 @@ def _decode(path: Path, kind: type[_T]) -> _T:
     try:
         return decode_record(path.read_bytes(), kind)
     except (OSError, msgspec.MsgspecError) as error:
-        raise _NotPrunable(f"its {path.name} cannot be read") from error
+        raise _NotPrunable(f"the file {path.name} cannot be read") from error
 
 
 def _points_to(link: Path, directory: Path) -> bool:

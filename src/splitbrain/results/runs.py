@@ -400,7 +400,11 @@ def read_spec(path: Path) -> TestSpec:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise MalformedFile(path, None, f"not a run directory: {error.strerror}") from error
+        raise MalformedFile(
+            path,
+            None,
+            f"not a run directory, because this file cannot be read: {error.strerror}",
+        ) from error
     try:
         raw = decode_record(data, dict[str, Any])
         if int(raw.get("format", FORMAT)) > FORMAT:

@@ -7,7 +7,7 @@ a value cannot hide, reorder or break the surrounding text.
     >>> visible("a\x00b\u202e")
     'a␀b⟨U+202E⟩'
     >>> value_text([1, None, "x"])
-    '[1, null, "x"]'
+    '[1, nil, "x"]'
     >>> clock(12_409_000_000)
     '12.41 s'
 """
@@ -39,12 +39,21 @@ def visible(text: str) -> str:
     return _HIDDEN.sub(_visible_symbol, text)
 
 
+_STRING_OR_NULL = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|null')
+
+
 def value_text(value: Any) -> str:
-    """Format a value as JSON without ASCII escapes, or with ``repr`` if that fails."""
+    """Format a value as JSON without ASCII escapes, or with ``repr`` if that fails.
+
+    An absent value is written as ``nil``, as it is in the checkers' explanations.
+    """
     try:
-        return visible(json.dumps(value, ensure_ascii=False, default=repr))
+        text = json.dumps(value, ensure_ascii=False, default=repr)
     except (TypeError, ValueError, RecursionError):
         return visible(repr(value))
+    if "null" in text:
+        text = _STRING_OR_NULL.sub(lambda match: match[1] or "nil", text)
+    return visible(text)
 
 
 def key_text(key: Any) -> str:

@@ -7,7 +7,9 @@
     6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
 A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
-that was active is labeled ``fault``, which does not claim that it caused the anomaly.
+that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
+was
+active, the one that ended most recently is shown, provided that it ended within ``AFTERMATH_NS``.
 
 The text is a pure function of the result, the history and the faults, and never changes the verdict.
 
@@ -21,6 +23,7 @@ A long order is shortened to its two ends and the neighbors of operations with a
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -69,7 +72,7 @@ NAMES_MAX: Final = 10
 FAULTS_MAX: Final = 3
 """The maximum number of triggers, and of other active faults, that are listed."""
 AFTERMATH_NS = 5_000_000_000
-"""If no fault was active, a report names one that ended at most this long before the anomaly."""
+"""If no fault was active, the verdict names one that ended at most this long before the anomaly."""
 
 REASONS = {name: reason.meaning for name, reason in UNKNOWN_REASONS.items()}
 """The meaning of each reason for an unknown verdict."""
@@ -138,7 +141,8 @@ def verdict_text(
         hints = _hints(result)
         lines += _anomaly_lines(anomalies[0], history, hints)
         lines += _level_lines(result, anomalies[0])
-        lines += _fault_lines(anomalies[0], history, bands, spec.nodes if spec else ())
+        nodes = spec.nodes if spec else ()
+        lines += _fault_lines(anomalies[0], history, bands, nodes, AFTERMATH_NS)
         lines += _crash_lines(anomalies)
         if spec is None:  # a run has a report that lists every key
             lines += _other_keys_lines(result, anomalies)
@@ -377,9 +381,37 @@ def _anomaly_lines(
     events = sorted((step for step in steps if step.op >= 0), key=lambda step: step.op)
     conclusions = [("because", shorten_times([s.text])[0]) for s in steps if s.op < 0]
     conclusions = _elided(conclusions, CONCLUSIONS_MAX)
-    texts = (shorten_times([step.text])[0] for step in events)
+    texts = (shorten_times([text])[0] for text in _texts_with_nodes(events, history))
     lines = list(zip(_event_labels(events, history), texts, strict=True))
     return [*_elided(lines, min(LINES_MAX, LINES_MAX + 2 - len(conclusions))), *conclusions]
+
+
+def _texts_with_nodes(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
+    """Return the texts of the steps, with each process's node if several nodes are involved."""
+    ops = pick(history, (step.op for step in steps))
+    if len({op.node for op in ops.values() if op.node}) < 2:
+        return [step.text for step in steps]
+    return [_with_node(step.text, ops.get(step.op)) for step in steps]
+
+
+def _with_node(text: str, op: Op | None) -> str:
+    """Insert an event's node after its process, unless the text already names that node.
+
+    >>> op = Op(process=9, type="ok", f="cas", node="n2")
+    >>> _with_node("process 9's cas failed", op), _with_node("T1 (process 9) committed", op)
+    ("process 9's cas (via n2) failed", 'T1 (process 9, via n2) committed')
+    """
+    if (
+        op is None
+        or not op.node
+        or re.search(rf"\b(on|node|from) {re.escape(op.node)}(?!\w)", text)
+    ):
+        return text
+    match = re.search(rf"\bprocess {op.process}\b('s [\w-]+)?", text)
+    if match is None or text.startswith(f"{op.node} "):
+        return text
+    before, after, via = text[: match.end()], text[match.end() :], f"via {_short_key(op.node)}"
+    return f"{before}, {via}{after}" if after.startswith(")") else f"{before} ({via}){after}"
 
 
 def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
@@ -476,7 +508,9 @@ def _fault_lines(
         targets = tuple(target for target in band.targets if target in nodes or not nodes)
         text = describe(msgspec.structs.replace(band, targets=targets), nodes)
         gap_ns = first_ns - band.until_ns(last_ns)
-        return f"{text} (ended {span(gap_ns)} before the anomaly)" if gap_ns > 0 else text
+        if gap_ns > 0:
+            text += f" (the fault ended {span(gap_ns)} before the anomaly)"
+        return "; ".join([text, *_discarded_data(band)])
 
     bands = [band for band in bands if band.effect != "no-effect"]
     triggers = [band for band in bands if band.triggered(last_ns)]
@@ -494,6 +528,19 @@ def _fault_lines(
         (label, text)
         for label, group in (("trigger", triggers), ("fault", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
+    ]
+
+
+_DISCARDED: Final = re.compile(r"\blost unsynced changes to .*\d bytes?")
+"""The part of a power loss's proof of effect that describes the discarded data."""
+
+
+def _discarded_data(band: Application) -> list[str]:
+    """Describe the unsynced data that each node lost in a power loss."""
+    return [
+        f"{key_text(proof.get('target'))} {match[0]}"
+        for proof in band.proof
+        if band.fault == "power" and (match := _DISCARDED.search(str(proof.get("observed"))))
     ]
 
 
@@ -612,13 +659,34 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     if (
         decider.reason == "budget" and decider.kernel == "counter"
     ):  # a fixed limit, not the budget
-        return "add smaller numbers, or record a history with fewer timeouts"
+        return "record a history in which the adds use smaller amounts, or in which fewer adds time out"
     if decider.reason == "budget" and _exhausted_resource(decider) == "memory":
         if spec is None:
             return "raise --budget-mb, or split the history by key"
         return "recheck this run with splitbrain check and a larger --budget-mb"
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
+    if spec is not None and 0 < spec.time_limit_s < math.inf:
+        seconds = _longer_time_limit_s(spec, needs_faults=decider.reason == "no-effect")
+        advice = advice.replace("with `--time-limit`", f"(try --time-limit {seconds})")
     return advice.replace("`", "")
+
+
+_USUAL_INTERVAL_S: Final = 5.0
+"""The assumed nemesis interval.  The real default depends on the system, not only on the spec."""
+
+
+def _longer_time_limit_s(spec: TestSpec, *, needs_faults: bool) -> int:
+    """Estimate a sufficient time limit: at least twice the current one, rounded up to 10 s.
+
+    In the first round, a random fault and the quiet period after it take at most two intervals.
+    """
+    estimates = [2 * spec.time_limit_s]
+    if needs_faults and spec.nemesis:
+        interval_s = spec.nemesis_interval_s or _USUAL_INTERVAL_S
+        estimates.append(2 * interval_s * (len(spec.nemesis) + 1))
+    if needs_faults:
+        estimates += [fault.time_ns / 1e9 + _USUAL_INTERVAL_S for fault in spec.schedule]
+    return 10 * math.ceil(max(estimates) / 10)
 
 
 # --- witnesses ------------------------------------------------------------------------------------
@@ -695,8 +763,8 @@ def _uncertain_lines(operations: Sequence[Mapping[str, Any]]) -> Iterator[str]:
         yield f"  valid only if {_operations_text(needed)} took effect"
     if optional:
         yield (
-            f"  {_operations_text(optional)} took effect in this order, but other orders may not "
-            "need that"
+            f"  {_operations_text(optional)} took effect in the order shown, but another valid "
+            "order may exist in which that is not required"
         )
 
 

@@ -207,5 +207,5 @@ def test_read_skew_on_registers_is_explained() -> None:
     )
     assert anomaly.explanation.splitlines()[:2] == [
         "read skew: T1 must precede T2, because T2 read T1's write of 1 to key x;",
-        "but T2 must precede T1, because T2 read key y as null, before T1 overwrote it with 1.",
+        "but T2 must precede T1, because T2 read key y as nil, before T1 overwrote it with 1.",
     ]

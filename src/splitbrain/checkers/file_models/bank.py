@@ -66,8 +66,9 @@ class Bank(FileModel):
         if initial is not None:
             if accounts is not None or total is not None:
                 raise RequestError(
-                    "--initial cannot be combined with --accounts or --total, because it "
-                    "determines both"
+                    "--initial cannot be combined with --accounts or --total, because the "
+                    "initial balances already determine the accounts and the total. Remove "
+                    "one of the options"
                 )
             balances = balances_of(initial) if _are_balances(initial) else {}
             if not balances or None in balances.values():
@@ -94,7 +95,8 @@ class Bank(FileModel):
             and all(is_name(value[side]) for side in ("from", "to"))
         ):
             raise bad_value(
-                invoke, "a map with the accounts from and to, and an integer amount"
+                invoke,
+                "a map with the fields 'from' and 'to' (two accounts) and 'amount' (an integer)",
             )
         if self._accounts is not None and not self._accounts.issuperset(_accounts_of(invoke)):
             raise bad_value(

@@ -184,7 +184,11 @@ def require_no_result(invoke: Op, ok: Op | None) -> None:
             ok, f"nil or the same value as in the invocation, {excerpt(invoke.value)}"
         )
         if ok.value is False:
-            raise BadOperation(ok, f"{error.problem}. Record a rejected {ok.f} with type fail")
+            raise BadOperation(
+                ok,
+                f"{error.problem}. If the system rejected this {ok.f}, set the completion's "
+                "type to fail instead of ok",
+            )
         raise error
 
 

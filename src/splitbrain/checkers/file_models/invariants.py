@@ -62,12 +62,14 @@ class WriteSkew(_ReadInvariant):
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f != "read":
             if not is_integer(invoke.value) or invoke.value not in (0, 1):
-                raise bad_value(invoke, "0 or 1, to select a member of the pair")
+                raise bad_value(
+                    invoke, "0 or 1, the index of the flag that the transaction switches off"
+                )
             require_no_result(invoke, ok)
             return
         require_no_argument(invoke, ok)
         if ok and not (is_pair(ok.value) and all(isinstance(on, bool) for on in ok.value)):
-            raise bad_value(ok, "a list of two booleans")
+            raise bad_value(ok, "a list of two booleans, such as [true, false]")
 
 
 class SnapshotReads(_ReadInvariant):
@@ -93,7 +95,11 @@ class SnapshotReads(_ReadInvariant):
         if ok and not (
             passes and all(isinstance(values, list) and values for values in passes)
         ):
-            raise bad_value(ok, "a list of passes, each of which lists the value of every key")
+            raise bad_value(
+                ok,
+                "a list of lists, such as [[1, 1], [1, 1]], where each inner list holds the "
+                "values from one scan of all keys",
+            )
 
 
 class Versioned(FileModel):

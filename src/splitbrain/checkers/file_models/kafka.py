@@ -69,7 +69,12 @@ class Kafka(FileModel):
         invocations = [invoke for invoke, _ in history.invocations()]
         for invoke in invocations:
             if (invoke.key is None) != (invocations[0].key is None):
-                raise bad_value(invoke, "a key in either all operations or none", "key")
+                raise bad_value(
+                    invoke,
+                    "either every operation or no operation to have a key, but this history "
+                    "mixes both forms",
+                    "key",
+                )
         has_keys = bool(invocations) and invocations[0].key is not None
         logs = logs_of_run(history) if has_keys else _logs_of_jepsen(history, context)
         for log in logs.values():
@@ -94,7 +99,10 @@ def _validate_run_form(invoke: Op, ok: Op | None) -> None:
     elif invoke.f in ("poll", "read"):
         require_no_argument(invoke, ok)
         if ok and not (_is_record(ok.value) and _are_records(ok.value[1])):
-            raise bad_value(ok, "[start [[offset message] ...]]")
+            raise bad_value(
+                ok,
+                "a start offset and a list of records, in the form [start [[offset message] ...]]",
+            )
     else:
         raise bad_value(invoke, "nil", "key")
 
@@ -109,8 +117,9 @@ def _validate_micros(invoke: Op, ok: Op | None) -> None:
     if ok is not None and not _are_results(requests, ok.value):
         raise bad_value(
             ok,
-            "[:send key [offset message]] for each send of its invocation, and "
-            "[:poll {key [[offset message] ...]}] for each poll",
+            "one result for each send or poll in the invocation. The result of a send is "
+            "[:send key [offset message]], and the result of a poll is "
+            "[:poll {key [[offset message] ...]}]",
         )
 
 

@@ -113,7 +113,9 @@ class LongFork(FileModel):
             for member in members:
                 if members_of.setdefault((freeze(key), member), members) != members:
                     raise bad_value(
-                        end, f"the same keys as the earlier reads of key {excerpt(member)}"
+                        end,
+                        f"the same keys as the earlier reads of key {excerpt(member)}, because "
+                        "a key must always be read with the same group of keys",
                     )
         keys_with_groups = {(key, members) for (key, _), members in members_of.items()}
         is_key_per_group = len({key for key, _ in keys_with_groups}) == len(keys_with_groups)
@@ -172,7 +174,10 @@ def _validate_transaction(invoke: Op, ok: Op | None) -> None:
     if ok is not None:
         results = _micros(ok.value, "r")
         if results is None or (requests and dict(requests).keys() != dict(results).keys()):
-            raise bad_value(ok, "[:r key value] for each key in the invocation")
+            raise bad_value(
+                ok,
+                "one result of the form [:r key value] for each key that the invocation reads",
+            )
 
 
 def _in_run_form(invoke: Op, end: Op | None) -> tuple[str, Any]:

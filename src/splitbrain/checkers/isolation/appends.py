@@ -175,7 +175,8 @@ class _Reader:
                 if value in writers:
                     raise NoTransactions(
                         f"{json_excerpt(value)} is appended to key {json_excerpt(key)} twice. "
-                        "Append each element only once, so that a read identifies its writers",
+                        "Append each element only once, so that the checker can determine "
+                        "which transaction appended it",
                         event,
                     )
                 writers[value] = txn
@@ -538,6 +539,11 @@ def check_key_type(op: Op, key: Any, earlier_type: type) -> type:
             op,
         )
     return type(key)
+
+
+def value_excerpt(value: Any, most: int = 60) -> str:
+    """Format a value for an explanation, in which an absent value is ``nil``."""
+    return "nil" if value is None else json_excerpt(value, most)
 
 
 def json_excerpt(value: Any, most: int = 60) -> str:

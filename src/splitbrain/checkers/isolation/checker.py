@@ -127,7 +127,7 @@ class RwRegisterChecker(IsolationChecker):
         super().__init__(
             level,
             "each value is written to a key at most once (this was verified)",
-            "every key is null until it is first written",
+            "every key is nil until it is first written",
             _UNKNOWN_OUTCOME,
             *(f"as requested, {ASSUMPTIONS[name]}" for name in self._versions),
         )

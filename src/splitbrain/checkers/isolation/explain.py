@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, json_excerpt
+from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, value_excerpt
 from splitbrain.checkers.isolation.components import tuples
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle
 from splitbrain.checkers.isolation.cycles import Step as Edge
@@ -337,9 +337,9 @@ class Explainer:
         )
         verb = "wrote" if self._has_registers else "appended"
         texts = [
-            f"read key {key} as {json_excerpt(value, _LINE_VALUE_MAX)}"
+            f"read key {key} as {value_excerpt(value, _LINE_VALUE_MAX)}"
             if f == "r"
-            else f"{verb} {json_excerpt(value, _LINE_VALUE_MAX)} to key {key}"
+            else f"{verb} {value_excerpt(value, _LINE_VALUE_MAX)} to key {key}"
             for f, key, value in micros[:_LINE_MICROS_MAX]
         ]
         if len(micros) > _LINE_MICROS_MAX:
@@ -376,22 +376,22 @@ class Explainer:
         elif kind == RW:
             read, value, write, element = self._missed_write(before, after, key)
             micros = read, write
-            missed_text = f"without {second}'s {noun} of {json_excerpt(element)}"
+            missed_text = f"without {second}'s {noun} of {value_excerpt(element)}"
             if self._has_registers:
-                missed_text = f"before {second} overwrote it with {json_excerpt(element)}"
-            why = f"{first} read key {key} as {json_excerpt(value)}, {missed_text}"
+                missed_text = f"before {second} overwrote it with {value_excerpt(element)}"
+            why = f"{first} read key {key} as {value_excerpt(value)}, {missed_text}"
             note = f"misses {word(element)}"
         elif kind == WR:
             write, read, element = self._observed_write(after, before, key)
             micros = write, read
-            why = f"{second} read {first}'s {noun} of {json_excerpt(element)} to key {key}"
+            why = f"{second} read {first}'s {noun} of {value_excerpt(element)} to key {key}"
             note = f"sees {word(element)}"
         else:
             (old_write, old), (new_write, new) = self._consecutive_writes(before, after, key)
             micros = old_write, new_write
             why = (
-                f"{second} {verb} {json_excerpt(new)} to key {key} "
-                f"after {first}'s {json_excerpt(old)}"
+                f"{second} {verb} {value_excerpt(new)} to key {key} "
+                f"after {first}'s {value_excerpt(old)}"
             )
             note = f"{word(new)} after {word(old)}"
         return Step(
@@ -410,7 +410,10 @@ class Explainer:
             for write, element in writer.writes(key):
                 if element not in self._elements(value):
                     return read, value, write, element
-        raise LookupError(f"no read of {key} missed a write")
+        raise LookupError(
+            f"internal error: a dependency on key {key} implies that a read missed a write, "
+            "but no such read was found"
+        )
 
     def _observed_write(self, reader: _Txn, writer: _Txn, key: Any) -> tuple[int, int, Any]:
         """Return the last write of ``writer`` that a read saw, the read, and the element."""
@@ -419,7 +422,10 @@ class Explainer:
             for element in reversed(self._elements(value)):
                 if element in writes:
                     return writes[element], read, element
-        raise LookupError(f"no read of {key} saw a write")
+        raise LookupError(
+            f"internal error: a dependency on key {key} implies that a read observed a write, "
+            "but no such read was found"
+        )
 
     def _consecutive_writes(
         self, before: _Txn, after: _Txn, key: Any
@@ -438,7 +444,10 @@ class Explainer:
             ]
             if candidates:
                 return max(candidates)[1:], (new_write, new)
-        raise LookupError(f"no write to {key} follows another")
+        raise LookupError(
+            f"internal error: a dependency on key {key} implies that one write followed "
+            "another, but no such writes were found"
+        )
 
     def _elements(self, value: Any) -> Sequence[Any]:
         return (value,) if self._has_registers else value
@@ -446,9 +455,9 @@ class Explainer:
     def _summary(self, txn: _Txn) -> str:
         verb = "write" if self._has_registers else "append"
         micros = [
-            f"read {key} {json_excerpt(value, 30) if txn.outcome == 'ok' else '?'}"
+            f"read {key} {value_excerpt(value, 30) if txn.outcome == 'ok' else '?'}"
             if f == "r"
-            else f"{verb} {key} {json_excerpt(value)}"
+            else f"{verb} {key} {value_excerpt(value)}"
             for f, key, value in txn.micros[:_MICROS_MAX]
         ]
         more = ", ..." if len(txn.micros) > _MICROS_MAX else ""
@@ -497,7 +506,7 @@ class RegisterExplainer(Explainer):
                 ends = txns[step.source], txns[step.target]
                 _, older, _, newer = self._missed_write(*ends, key)
                 order_text = (
-                    f"key {key} held {json_excerpt(older)} before {json_excerpt(newer)}"
+                    f"key {key} held {value_excerpt(older)} before {value_excerpt(newer)}"
                 )
                 premises.append(f"{order_text}, as the two writes did not overlap in time")
         sentences = [_common_name(edges) + _sentence(steps, ";\n"), *premises]
@@ -531,9 +540,9 @@ class RegisterExplainer(Explainer):
         """Explain a read that returned the initial state although a write was visible to it."""
         columns = (orders.reader, orders.before, orders.key)
         reader, writer, number = (int(column[place]) for column in columns)
-        key, value = self._keys[number], json_excerpt(self._value(number, writer))
+        key, value = self._keys[number], value_excerpt(self._value(number, writer))
         text = (
-            f"T1 read key {key} as null, although it depends on T2, which wrote {value} to "
+            f"T1 read key {key} as nil, although it depends on T2, which wrote {value} to "
             "that key"
         )
         txns = [self._txn(reader), self._txn(writer)]
@@ -551,7 +560,7 @@ class RegisterExplainer(Explainer):
             reader = readers.get(order) if edge.kind == WW else None
             (step,) = self._steps([edge], txns)
             if reader is not None:
-                value = json_excerpt(self._value(edge.key, edge.target))
+                value = value_excerpt(self._value(edge.key, edge.target))
                 why = (
                     f"T{self._txn_index(reader, txns) + 1} saw T{step.source + 1}, which "
                     f"wrote key {self._keys[edge.key]}, and still read T{step.target + 1}'s "
@@ -567,7 +576,7 @@ class RegisterExplainer(Explainer):
 
     def _key_order(self, order: tuple[int, int, int]) -> str:
         key, older, newer = order
-        first, second = (json_excerpt(self._value(key, writer)) for writer in (older, newer))
+        first, second = (value_excerpt(self._value(key, writer)) for writer in (older, newer))
         return f"key {self._keys[key]} held {first} before {second}"
 
 

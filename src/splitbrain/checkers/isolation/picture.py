@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.isolation.appends import Micro, json_excerpt
+from splitbrain.checkers.isolation.appends import Micro, value_excerpt
 
 _VERSIONS_MAX: Final = 12
 _WHOLE_ORDER_MAX: Final = 8
@@ -122,7 +122,7 @@ class Picture(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def word(value: Any) -> str:
     """Return a key or an element as a short string."""
-    text = value if isinstance(value, str) else json_excerpt(value)
+    text = value if isinstance(value, str) else value_excerpt(value)
     return text if len(text) <= _WORD_MAX else f"{text[: _WORD_MAX - 1]}{_ELLIPSIS}"
 
 

@@ -179,7 +179,8 @@ class _Reader:
             if value in self._writers[key]:
                 raise NoTransactions(
                     f"{json_excerpt(value)} is written to key {json_excerpt(name)} twice. "
-                    "Write each value to a key only once, so that a read identifies its writer",
+                    "Write each value to a key only once, so that the checker can determine "
+                    "which transaction wrote it",
                     event,
                 )
             self._writers[key][value] = txn

@@ -91,24 +91,29 @@ KEYS_LISTED: Final = 1_000
 
 
 class LinearizableChecker:
-    """Each operation has a linearization point between its invocation and its completion.
+    """Checks that each operation appears to take effect at one instant between its start and end.
 
-    Options of ``check`` override the arguments of the same name.  The option ``file`` is for
-    histories recorded by other programs.  With it, a value that a bundled model would ignore is
-    rejected, and the verdict is unknown if no operation observed the state.
+    The ``options`` passed to ``check`` override the constructor arguments of the same name.
 
-    If the verdict is valid, ``stats["crashed_needed"]`` counts the indeterminate operations that
-    must have taken effect to explain the reads, and ``stats["needed"]`` lists the indexes of some
-    of them.  For any verdict, the result's ``longest_order()`` returns the operations in an order
-    that fits.
+    Set the option ``file`` to true for a history that another program recorded.  The checker is
+    then stricter in two ways.  It raises an error for values that a bundled model would otherwise
+    ignore, and it returns unknown if no operation observed the object's state.
+
+    An operation whose outcome is unknown, for example after a timeout, may or may not have taken
+    effect.  In a valid result, ``stats["crashed_needed"]`` counts those that must have taken effect
+    to explain the reads, and ``stats["needed"]`` lists the indexes of some of them.
+
+    Call ``longest_order()`` on the result to get the longest sequence of operations that is
+    consistent with the model.  This works for any verdict.
 
     Args:
         model: a model, or the name of one.
-        key_seconds: the time limit for one attempt at a key.  It applies if it is less than the
-            key's part of the budget.
-        witness: if the history is valid, put an order for each key in ``stats["witness"]``.
-        order: the field of completions in which the server reports the order, such as ``revision``.
-            It defaults to the model's ``ordered_by``, if there is one.
+        key_seconds: the maximum time in seconds for one attempt to check a key.  An attempt also
+            ends when it has used that key's fraction of the total budget.
+        witness: if true and the history is valid, ``stats["witness"]`` contains, for each key, an
+            order of the operations that explains their results.
+        order: the name of a completion field, such as ``revision``, in which the server reports the
+            order of operations.  It defaults to the model's ``ordered_by``.
     """
 
     greedy = True
@@ -215,7 +220,7 @@ class LinearizableChecker:
         return result
 
     def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
-        """Decide whether some order of simultaneous events explains a file.  See ``coarse_clocks``."""
+        """Decide whether events with equal timestamps can be ordered to make the history valid."""
         # Imported here because it loads numpy.
         from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
 
@@ -233,8 +238,8 @@ def _prepared(
     model.init()  # report an invalid initial state even if no operation needs it
     if order is not None and not any(has_version(op, order) for op in history):
         raise RequestError(
-            f"cannot order operations by {order!r}: no completion has that field in its ext "
-            "or in its value"
+            f"cannot order operations by {order!r}: no completion has that field, either in "
+            "its value or among its extra fields (ext)"
         )
     ordered_by = getattr(model, "ordered_by", None)
     field = order or ordered_by
@@ -281,9 +286,9 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
         )
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
-            f"--order {requested_order} has no effect: no successful write has that field, "
-            "and in other responses it may be part of the result. Remove --order, or set "
-            "ordered_by in a custom model"
+            f"--order {requested_order} has no effect: no successful write has that field. "
+            "Other responses are not used for ordering, because the field could be part of "
+            "the data that they return. Remove --order, or set ordered_by in a custom model"
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
@@ -505,8 +510,8 @@ def decide(
         return check_zones(calls, model)
     if engine == "zones":
         raise RequestError(
-            "the zones engine supports only reads and writes, and every value that is read "
-            "must be written only once. Use --engine auto"
+            "the zones engine cannot check this history: it supports only reads and writes, "
+            "and every value that is read must be written only once. Use --engine auto"
         )
     if engine in ("auto", "distinct"):
         distinct = _distinct(calls, model, budget, steps_max)

@@ -18,8 +18,9 @@ when there is more evidence than a single read:
     write 1, write 2, read 1              no later write replaced 2, and still no read saw it
     write 1, write 2, cas 1 to 5          the object continued from the old value
 
-Otherwise the read is classified as stale, and the explanation names both possibilities.  Calls on
-other keys are not considered.
+Otherwise the read is classified as stale.  Calls on other keys are not considered.  The kind is only
+the likelier reading: a replica can lag forever, and a value can be lost after it was read.  The
+explanation of either kind therefore names both causes.
 
 **Stale or applied twice?**  An indeterminate write that was read, overwritten and read again was
 applied twice, unless the newer value is read again later.  In that case the second read was stale.
@@ -265,24 +266,26 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     new_value = newest.action[-1]
     is_reused = any(call.action[1] == new_value for call in key.observations)
     never_read = f"no {'later read' if is_reused else 'read ever'} returned {show(new_value)}"
+    text = f"{_overwritten_text(observer, newest, model)}, and {never_read}. {_causes_text(observer)}"
     if not overwrite.newer_reads and _is_lost(observer, overwrite, key):
-        text = (
-            f"{_overwritten_text(observer, newest, model)}. The {newest.invoke.f} is lost: "
-            f"{never_read}"
-        )
         steps = (
             _acknowledged_step(newest, model),
             call_step(observer, model, f"; {never_read}"),
         )
         return Diagnosis("lost-write", text, (*earlier, observer), steps)
     stale = _stale_read(observer, model, earlier)
-    doubt = f"{never_read}, so it may be lost"
+    older = "" if observer.action[1] == NIL else ", an older value"
+    remark = f"{older}; {never_read}, which may have been lost"
     return stale._replace(
-        explanation=(
-            f"{_overwritten_text(observer, newest, model)}. Either the value is stale or the "
-            f"{newest.invoke.f} is lost, because {never_read}"
-        ),
-        steps=(*stale.steps[:-1], call_step(observer, model, f", an older value; {doubt}")),
+        explanation=text, steps=(*stale.steps[:-1], call_step(observer, model, remark))
+    )
+
+
+def _causes_text(observer: Call) -> str:
+    """Name both causes of an old value, because a history cannot distinguish them."""
+    return (
+        f"Either the newer value was lost, or the {observer.invoke.f} was served from an "
+        "outdated copy of the data"
     )
 
 
@@ -325,9 +328,13 @@ def _stale_read(
         else _acknowledged_step(newer, model)
     )
     if witness is not None and witness is not newer:
-        text += f". The newer value was not lost: {call_text(witness, model)} at {when(witness.last)}"
+        text += f". At {when(witness.last)}, {call_text(witness, model)}"
         steps.append(call_step(witness, model))
-    remark = f", although {show(observer.action[1])} had been overwritten"
+    text += f". {_causes_text(observer)}"
+    if observer.action[1] == NIL:
+        remark = f", although {show(newer.action[-1])} had already been written"
+    else:
+        remark = f", although {show(observer.action[1])} had been overwritten"
     steps += [start_step(observer), call_step(observer, model, remark)]
     calls = (*earlier, observer, *([witness] if witness else []))
     return Diagnosis("stale-read", text, calls, tuple(steps))

@@ -66,7 +66,10 @@ class Counts:
             OverflowError: there are too many identical crashed calls.
         """
         if self.get(vector, which) == COUNT_MAX:
-            raise OverflowError(f"more than {COUNT_MAX} identical crashed calls")
+            raise OverflowError(
+                f"the history has more than {COUNT_MAX} identical operations with an unknown "
+                "outcome, which is more than the checker supports"
+            )
         return vector + (1 << (BITS * which)) + (1 << (BITS * self.size))
 
     def dominates(self, less: int, more: int) -> bool:

@@ -183,7 +183,12 @@ def unexplained(key: Any, calls: Calls, outcome: Outcome) -> Anomaly:
         explanation=f"{key_prefix(key)}{text}. The checker ran out of time before it found the cause",
         ops=_indexes(calls[number] for number in (*outcome.blamed, *failed)),
         key=key,
-        steps=(because(f"{text}; the checker ran out of time before it found the cause"),),
+        steps=(
+            because(
+                f"{text}; the checker ran out of time before it could identify the offending "
+                "operations"
+            ),
+        ),
     )
 
 

@@ -147,8 +147,8 @@ class LinearizableResult(Result, frozen=True, kw_only=True, omit_defaults=True, 
         """
         if "remembered" not in self.__dict__:
             raise RequestError(
-                "longest_order() needs the result that LinearizableChecker returned, not a "
-                "copy or a stored result"
+                "longest_order() was called on a copied or stored result. Call it on the "
+                "original result that LinearizableChecker returned"
             )
         parts, model, decide = self.__dict__["remembered"]
         if key is None:

@@ -296,7 +296,8 @@ def require_acknowledgement(invoke: Op, completion: Op, model: str) -> None:
         raise unusable(
             completion,
             model,
-            "it must be nil, true, false (rejected) or the value of the request, "
+            "the response to an update must be nil, true, false (if the update was rejected) "
+            "or the value of the request, "
             f"{excerpt(invoke.value)}. To record a revision, put it in a separate field and "
             "name that field with --order",
         )
@@ -308,7 +309,8 @@ def require_no_argument(invoke: Op, completion: Op, model: str) -> None:
         raise unusable(
             invoke,
             model,
-            f'{invoke.f} takes no argument. To name an object, use the field "key"',
+            f"{invoke.f} takes no argument. If the value identifies the object to operate on, "
+            'move it to the field "key"',
         )
 
 

@@ -38,7 +38,9 @@ def with_contract(model: Any) -> Model:
         TypeError: the argument is not a model.
     """
     if isinstance(model, type):
-        raise TypeError(f"expected a model instance, but got a class. Write {model.__name__}()")
+        raise TypeError(
+            f"expected a model instance, but got a class. Pass {model.__name__}() instead"
+        )
     missing_methods = [name for name in _RULES if not callable(getattr(model, name, None))]
     if missing_methods:
         raise TypeError(

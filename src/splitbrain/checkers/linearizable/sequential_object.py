@@ -51,16 +51,22 @@ ANY: Final = _Any()
 
 
 class SequentialObject:
-    """A model of an object.  Its actions are hashable tuples ``(f, value, result)``.
+    """The base class for a model, which defines how an object behaves without concurrency.
+
+    To write a model, subclass ``SequentialObject`` and implement ``apply``.  The checker represents
+    each operation as an *action*, which is a hashable tuple of the function name, the argument and
+    the result: ``(f, value, result)``.
 
     Attributes:
-        functions: the operations that the object supports.  If it is empty, ``apply`` decides.
+        functions: the names of the operations that the object supports.  If it is empty, every
+            operation is passed to ``apply``.
         observing: the operations that do not change the state.
         initial: the hashable state before the first operation.
-        ordered_by: the field of completions in which the server reports the order, such as
-            ``revision``.
-        family: selects the fast algorithms that support the model's actions.  With None, the
-            general search is used.  Custom models do not inherit it.
+        ordered_by: the name of a completion field, such as ``revision``, in which the server
+            reports the order of operations.
+        family: the type of object, such as ``queue``, which lets the checker use a faster,
+            specialized algorithm.  If it is None, the general search is used.  A custom subclass
+            does not inherit this attribute.
     """
 
     name: str = "object"
@@ -83,7 +89,7 @@ class SequentialObject:
         return plain_value(value) if self.has_plain_values() else freeze(value)
 
     def has_plain_values(self) -> bool:
-        """Return whether this model receives plain values.  See ``plain_value``."""
+        """Return whether ``apply`` receives booleans and maps as such, not as internal markers."""
         model: type = type(self)
         return takes_plain_values(model) != self._swaps_values
 
@@ -92,7 +98,9 @@ class SequentialObject:
 
         Lists arrive as tuples, and maps as immutable dictionaries.
         """
-        raise NotImplementedError(f"model {self.name} must override apply or step")
+        raise NotImplementedError(
+            f"model {self.name} implements neither apply() nor step(). Override one of these methods"
+        )
 
     def init(self) -> State:
         """Return the initial state."""
@@ -133,7 +141,7 @@ class SequentialObject:
         return is_same_result(result, observed.get("value"))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """Return the action of a call, or None if it failed or is an indeterminate observation."""
+        """Return the action of a call, or None for a failed call or a read with no known result."""
         if self.functions and invoke.f not in self.functions:
             raise unknown_function(invoke, f"model {self.name}", self.functions)
         if completion is not None and completion.type == "fail":
@@ -252,7 +260,8 @@ class PlainMap(dict[Any, Any]):
 
     def _immutable(self, *_arguments: Any, **_keywords: Any) -> NoReturn:
         raise TypeError(
-            "a model must not modify a map in place. Modify a copy, made with dict(value)"
+            "the model tried to modify a read-only map. Make a copy with dict(value), and "
+            "modify the copy"
         )
 
     __setitem__ = __delitem__ = __ior__ = _immutable

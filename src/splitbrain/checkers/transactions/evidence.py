@@ -213,6 +213,8 @@ def dumps_of(history: History) -> Iterator[tuple[int, Dump]]:
             try:
                 dump = msgspec.convert(op.value, Dump)
             except msgspec.ValidationError as error:
-                raise ValueError(f"event {op.index}: invalid dump: {error}") from error
+                raise ValueError(
+                    f"event {op.index}: invalid dump of the stored transaction records: {error}"
+                ) from error
             last[dump.node] = (op.index, dump)
     yield from last.values()

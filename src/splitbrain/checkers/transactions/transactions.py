@@ -209,7 +209,8 @@ def _footprint(end: Op | None) -> Footprint | None:
         return msgspec.convert(end.ext, Footprint)
     except msgspec.ValidationError as error:
         raise ValueError(
-            f"event {end.index}: invalid transaction footprint in ext: {error}"
+            f"event {end.index}: invalid transaction details (timestamps, reads and writes) in "
+            f"the field ext: {error}"
         ) from error
 
 

@@ -98,7 +98,11 @@ def read_drill_record(directory: Path) -> DrillRecord:
     try:
         return decode_record(path.read_bytes(), DrillRecord)
     except OSError as error:
-        raise MalformedFile(path, None, f"not a drill directory: {error.strerror}") from error
+        raise MalformedFile(
+            path,
+            None,
+            f"not a drill directory, because this file cannot be read: {error.strerror}",
+        ) from error
     except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"invalid drill record: {error}") from error
 

@@ -225,7 +225,9 @@ def write_step_summary(record: DrillRecord, path: Path) -> None:
                 written += os.pwrite(file.fileno(), content[written:], written)
             file.truncate(len(content))
     except OSError as error:
-        raise HostError(f"cannot write the step summary {path}: {error.strerror}") from error
+        raise HostError(
+            f"cannot write the GitHub Actions step summary {path}: {error.strerror}"
+        ) from error
 
 
 def insert_section(

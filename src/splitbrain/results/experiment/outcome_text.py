@@ -67,16 +67,15 @@ def ranking_text(record: ExperimentRecord) -> str:
     ranking, title = record.ranking, figure_of(record.measure).title
     if ranking is None:
         return (
-            f"The arms cannot be ranked, because {record.measure} was not measured in all of "
-            "them"
+            f"The arms cannot be ranked, because {record.measure} was not measured in every arm"
         )
     if len(ranking.order) == 1:
         return f"All arms have about the same {title}"
     ranks = ", ".join(" ≈ ".join(arms) for arms in ranking.order)
     seeds = plural(len(ranking.seeds), "seed")
     return (
-        f"Ranked by {title}, best first: {ranks} (same order with {len(ranking.agree)} of "
-        f"{seeds})"
+        f"Ranked by {title}, best first: {ranks} "
+        f"(this ranking holds with {len(ranking.agree)} of {seeds})"
     )
 
 
@@ -117,7 +116,7 @@ def headline(record: ExperimentRecord) -> tuple[str, str, str]:
     if record.judged is not None:
         judged = record.judged
         words = (
-            f"this holds only if {judged.words}"
+            f"this claim holds only if {judged.words}"
             if judged.outcome == "holds if"
             else judged.words
         )

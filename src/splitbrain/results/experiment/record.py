@@ -8,7 +8,7 @@ run's figures, by arm and seed.
 Ranking(order=(('fast',), ('slow',)), agree=(1,), seeds=(1, 2))
 >>> half = Condition(arm="fast", figure="p99-ms", at_most=0.5, of="slow")
 >>> half.words, [half.is_met({"fast": fast, "slow": slow}, seed) for seed in (1, 2)]
-('"fast" has at most 0.5 times the p99 of "slow"', [True, False])
+('"fast" has at most 0.5 times the p99 latency of "slow"', [True, False])
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import msgspec
 from msgspec import Meta
 
 from splitbrain.results.drill.record import RunRecord, Status
-from splitbrain.results.measurements import FIGURES, figure_of
+from splitbrain.results.measurements import BYTES, FIGURES, figure_of
 from splitbrain.results.runs import CiJob
 from splitbrain.results.text import count
 
@@ -85,10 +85,30 @@ class Condition(
         return " and ".join(f"{word} {limit:g}" for word, limit in limits if limit is not None)
 
     def _describe(self, amount: str, verb: str) -> str:
+        if not self.of:
+            return self._describe_absolute(amount, verb)
+        if amount == "1":
+            return f'"{self.arm}" {verb} the same {self._noun} as "{self.of}"'
+        return f'"{self.arm}" {verb} {amount} times the {self._noun} of "{self.of}"'
+
+    def _describe_absolute(self, amount: str, verb: str) -> str:
+        noun, unit = self._noun, figure_of(self.figure).unit
+        if self.figure == "kept":
+            return f'"{self.arm}" {verb} {amount} times its normal throughput during faults'
+        if noun.endswith("s") and unit in ("", BYTES):
+            return f'"{self.arm}" {verb} {amount} {noun}'
+        article = "an" if noun.startswith(tuple("aeiou")) else "a"
+        return f'"{self.arm}" {verb} {article} {noun} of {amount} {unit}'.rstrip()
+
+    @property
+    def _noun(self) -> str:
+        """The name of the figure in a sentence.  Its title is abbreviated for table columns."""
         figure = figure_of(self.figure)
-        if self.of:
-            return f'"{self.arm}" {verb} {amount} times the {figure.title} of "{self.of}"'
-        return f'{figure.title} of "{self.arm}": {amount} {figure.unit}'.rstrip()
+        if self.figure.endswith(("p50-ms", "p99-ms")):
+            return f"{figure.title} latency"
+        if self.figure in ("outage-s", "recovery-s"):
+            return f"{figure.title} time"
+        return f"{figure.title} bytes" if figure.unit == BYTES else figure.title
 
     @property
     def full_words(self) -> str:
@@ -102,8 +122,9 @@ class Condition(
         ratios = [value / measure for value, measure in pairs if value is not None and measure]
         if ratios:
             return self._describe(_digits(ratios), "had")
-        amount = f'{_digits(values)} ("{self.of}" had 0)' if values else "not measured"
-        return f'{figure_of(self.figure).title} of "{self.arm}": {amount}'
+        if values:
+            return f'{self._describe_absolute(_digits(values), "had")}, and "{self.of}" had 0'
+        return f'"{self.arm}" had no measurement of {self._noun}'
 
     def _values(self, figures: Figures, seed: int) -> tuple[float | None, float | None]:
         """The arm's value, and the value with which it is compared."""
@@ -314,7 +335,7 @@ def _case_text(case: str, seeds_met: Sequence[int], seeds: int) -> str:
     """Describe a case and, unless it holds with all seeds, the seeds with which it holds.
 
     >>> _case_text("there are 512 clients", [1, 3], 5)
-    'there are 512 clients, and then only with 2 of 5 seeds'
+    'there are 512 clients (but only with 2 of 5 seeds)'
     >>> _case_text("", [1, 2, 4], 5)
     'the seed is 1, 2 or 4 (3 of 5 seeds)'
     """
@@ -322,7 +343,7 @@ def _case_text(case: str, seeds_met: Sequence[int], seeds: int) -> str:
         return case
     count_text = f"{len(seeds_met)} of {seeds} seeds"
     if case:
-        return f"{case}, and then only with {count_text}"
+        return f"{case} (but only with {count_text})"
     *others, last = map(str, seeds_met)
     choices = f"{', '.join(others)} or {last}" if others else last
     return f"the seed is {choices} ({count_text})"
@@ -343,5 +364,5 @@ def _outcome(
         if case_seeds
     ]
     if cases_met:
-        return "holds if", "; or if ".join(cases_met)
+        return "holds if", ", or if ".join(cases_met)
     return "refuted", ""

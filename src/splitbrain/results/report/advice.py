@@ -2,8 +2,8 @@
 
 Kinds that are not listed get no advice.
 
-    >>> advice_for("stale-read").look.split("?")[0]
-    'Which node served the read, and what allowed it to (a quorum or a lease)'
+    >>> advice_for("stale-read").means.split(".")[0]
+    'A read missed a write that had taken effect before the read began'
 """
 
 from __future__ import annotations
@@ -23,18 +23,23 @@ class Advice(msgspec.Struct, frozen=True):
     look: str
 
 
+_LOSS_CHECKS: Final = (
+    "For data loss, check whether writes are synced to disk and stored on a majority before "
+    "they are acknowledged, and whether a node restarted or the leader changed after the write."
+)
+_STALENESS_CHECKS: Final = (
+    "For an outdated copy, check which node served the read, whether followers or caches "
+    "serve reads on their own, and whether that node was partitioned, paused or newly elected."
+)
 _LOST: Final = Advice(
-    "A write was acknowledged, but later reads did not return it.",
-    "Was the write acknowledged before a majority had stored it? Which leader took over "
-    "afterwards, and did its log contain the write? Did a restart lose data that had not "
-    "been synced to disk?",
+    "A write was acknowledged, but later reads did not return it. Either the write was lost, "
+    "or the reads were served from an outdated copy of the data.",
+    f"{_LOSS_CHECKS} {_STALENESS_CHECKS}",
 )
 _STALE: Final = Advice(
-    "A read returned a value that had already been overwritten when the read began.",
-    "Which node served the read, and what allowed it to (a quorum or a lease)? Had that "
-    "node been partitioned, paused or just elected? Do caches or followers serve reads on "
-    "their own? If no client ever read the newer value, had a majority stored it when it "
-    "was acknowledged?",
+    "A read missed a write that had taken effect before the read began. Either the read was "
+    "served from an outdated copy of the data, or the write was lost.",
+    f"{_STALENESS_CHECKS} {_LOSS_CHECKS}",
 )
 _GARBAGE: Final = Advice(
     "The system returned or stored a value that no operation in this history wrote.",
@@ -81,8 +86,8 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "write-applied-twice": _TWICE,
     "duplicate": _TWICE,
     "future-read": Advice(
-        "A value was read before its write began, or by a transaction whose snapshot is "
-        "older than the value.",
+        "A value was read before the write of that value began, or a transaction read a value "
+        "that is newer than its snapshot.",
         "Look for clocks that are used to order operations, and for reads that choose their "
         "own timestamp. Does the client record the invocation before it sends the request?",
     ),
@@ -114,8 +119,8 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "timestamps.",
     ),
     "not-linearizable": Advice(
-        "No order of the operations explains all results, although each pair of them may "
-        "look correct.",
+        "No order of the operations explains all of their results, even if no single pair of "
+        "operations is contradictory.",
         "Find the two results between which the object changed unexpectedly. The order in "
         "the diagram and the list of the key's versions can help.",
     ),

@@ -32,7 +32,7 @@ from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.edn_ops import line_of_op, unmarked
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
-from splitbrain.results.bands import describe
+from splitbrain.results.bands import Application, describe
 from splitbrain.results.logs import windows_of
 from splitbrain.results.report import picture
 from splitbrain.results.report.advice import Advice, advice_for
@@ -350,10 +350,22 @@ def _faults(case: _Case, page: Page) -> list[str]:
     for band in active_bands[:6]:
         text = describe(band, page.nodes)
         if not page.timeless:
-            end = clock(band.end_ns) if band.end_ns is not None else "the end of the run"
-            text += f" from {clock(band.start_ns)} to {end}"
+            text += f" {_period_text(band)}"
         texts.append(f"{text} (trigger)" if band.triggered(case.occurred_ns) else text)
     return texts
+
+
+def _period_text(band: Application) -> str:
+    """Describe when a fault was active.
+
+    The interval of a crash includes the restart, so the node may respond before the interval ends.
+    """
+    start = clock(band.start_ns)
+    if band.end_ns is None:
+        return f"from {start} to the end of the run"
+    if band.fault in ("kill", "power", "oom"):
+        return f"at {start} and had been restarted by {clock(band.end_ns)}"
+    return f"from {start} to {clock(band.end_ns)}"
 
 
 def _picture(
@@ -402,12 +414,12 @@ def _value_text(interval: Interval, value_max: int) -> str:
     argument_text = "" if argument is None else value_text(abbreviate(argument, value_max))
     if end is None or end is interval.begin or end.value == argument:
         return (
-            "null"
+            "nil"
             if argument is None and end is not None and end.type == "ok"
             else argument_text
         )
     if end.value is None:
-        return f"{argument_text} \u2192 null" if argument_text else ""
+        return f"{argument_text} \u2192 nil" if argument_text else ""
     return f"{argument_text} \u2192 {value_text(abbreviate(end.value, value_max))}".lstrip()
 
 

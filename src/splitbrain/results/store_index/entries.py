@@ -107,7 +107,7 @@ def read_entry(store: Path, location: Location) -> StoreEntry:
         return entry
     try:
         if resolve_inside(store, directory) is None:  # replaced since it was found
-            raise _Unreadable("it is no longer in the results directory")
+            raise _Unreadable("this entry is no longer in the results directory")
         fields = _READERS[location.kind](_Files(store, directory))
     except _Unreadable as why:
         return msgspec.structs.replace(entry, kind="unreadable", problem=str(why))

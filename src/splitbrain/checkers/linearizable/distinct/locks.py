@@ -128,8 +128,8 @@ def _mutex_order(calls: Calls) -> list[Call]:
         )
     raise Contradictory(
         f"the mutex was acquired {origin(call)}, although it had already been acquired "
-        f"{origin(last_change)}; every release that had begun by then belongs to an earlier "
-        "acquire",
+        f"{origin(last_change)}; it cannot have been released in between, because every "
+        "release that had begun by then is needed to end an earlier acquire",
         *(last_change, call),
     )
 

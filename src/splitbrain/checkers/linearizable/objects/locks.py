@@ -101,8 +101,9 @@ class Mutex(BundledObject):
         raise unusable(
             end,
             self.name,
-            "it must be nil, true, false (rejected), the value of the request, or a map "
-            'such as {"client": "c1"}. If it is a fence, use --model fenced-lock',
+            "the response must be nil, true, false (if the operation was rejected), the value "
+            "of the request, or a map "
+            'such as {"client": "c1"}. If the value is a fencing token, use --model fenced-lock',
         )
 
     def _check_entries(self, op: Op) -> None:
@@ -142,8 +143,9 @@ class Lock(Mutex):
                         invoke,
                         f"the {with_owner.f} at event {with_owner.index} names the owner "
                         f"{with_owner.value!r}, but the {without_owner.f} at event "
-                        f"{without_owner.index} names no owner. Name the owner in every "
-                        "invocation, or in none to make the process the owner",
+                        f"{without_owner.index} names no owner. Either name the owner in every "
+                        "invocation, or omit it everywhere, so that each process counts as an "
+                        "owner",
                     )
         return parts
 
@@ -171,7 +173,7 @@ class ReentrantLock(Lock):
 
 
 class FencedLock(Lock):
-    """A lock for which each acquire returns a fence that is larger than all earlier ones.
+    """A lock for which each acquire returns a fencing token larger than all earlier ones.
 
     The fence is the value of the response, or its entry ``fence``.  A release may repeat it.
     """
@@ -223,11 +225,22 @@ class FencedLock(Lock):
 
     def _check_bare_response(self, end: Op) -> None:
         if end.f == "release":
-            raise unusable(end, self.name, 'write the fence of a release as {"fence": 1}')
+            raise unusable(
+                end,
+                self.name,
+                "a release cannot return a bare value. To record its fencing token, use a map "
+                'such as {"fence": 1}',
+            )
 
     def _check_fence(self, op: Op) -> None:
         if fence_of(op) and (op.type, op.f) == ("invoke", "acquire"):
-            raise unusable(op, self.name, "the fence belongs in the response", "fence")
+            raise unusable(
+                op,
+                self.name,
+                "the fencing token of an acquire must be recorded in the response, not in the "
+                "request",
+                "fence",
+            )
 
 
 class _ReentrantFencedLock(FencedLock):
@@ -289,14 +302,18 @@ class Semaphore(Mutex):
             raise unusable(
                 invoke,
                 self.name,
-                'it must be a positive number of permits, or a name such as "c1"',
+                'the value must be a positive number of permits, or a client name such as "c1"',
             )
         if action is None:
             return None
         granted = entry(completion, "permits")
         if completion is not None and granted not in (None, permits or 1):
             raise unusable(
-                completion, self.name, f"the request was for {permits or 1}", "permits"
+                completion,
+                self.name,
+                "the number of permits in the response differs from the number requested, "
+                f"which is {permits or 1}",
+                "permits",
             )
         return invoke.f, None if permits == 1 else permits, ANY
 
@@ -444,10 +461,18 @@ def require_known_entries(invoke: Op, end: Op, model: str) -> None:
         for name in op.value if isinstance(op.value, dict) else ():
             if name not in FIELDS:
                 raise unusable(
-                    op, model, f"the only allowed entries are {', '.join(FIELDS)}", name
+                    op,
+                    model,
+                    f"this field is not supported. The supported fields are {', '.join(FIELDS)}",
+                    name,
                 )
         if freeze(entry(op, "owner")) not in (None, _stated_owner(op)):
-            raise unusable(op, model, 'it differs from the field "client"', "owner")
+            raise unusable(
+                op,
+                model,
+                'the fields "owner" and "client" must name the same client, but they differ',
+                "owner",
+            )
     request_id = entry(invoke, "uid") if isinstance(invoke.value, dict) else invoke.value
     uid = entry(end, "uid")
     if (
@@ -455,4 +480,10 @@ def require_known_entries(invoke: Op, end: Op, model: str) -> None:
         and uid != request_id
         and freeze(request_id) != _stated_owner(end)
     ):
-        raise unusable(end, model, f"the request has the ID {excerpt(request_id)}", "uid")
+        raise unusable(
+            end,
+            model,
+            "the ID in the response differs from the ID in the request, which is "
+            f"{excerpt(request_id)}",
+            "uid",
+        )

@@ -97,7 +97,10 @@ class MultiRegister(BundledObject):
                 is_unknown = end.value is None and self._wildcard
                 if not is_unknown and any(kind == "r" for kind, _, _ in requests):
                     raise unusable(
-                        end, self.name, "a txn must return its reads with their values"
+                        end,
+                        self.name,
+                        "the response of a transaction must list each of its reads with the "
+                        "value that was read",
                     )
                 continue
             for (kind, _, value), result in zip(requests, self._micros(end), strict=False):
@@ -105,8 +108,8 @@ class MultiRegister(BundledObject):
                     raise unusable(
                         invoke,
                         self.name,
-                        "in a request, the value of a read must be nil or the result of the "
-                        "read",
+                        "the value of a read in the request must be nil, or equal to the "
+                        "value that the response reports for that read",
                     )
         return self
 

@@ -68,8 +68,8 @@ class FifoQueue(BundledObject):
         if invoke.value is None:
             raise BadOperation(
                 invoke,
-                f"this {insert} has no value. An element cannot be nil, because a {remove} "
-                "that returns nil means that there was no element",
+                f"this {insert} has no value. An element cannot be nil, because nil is "
+                f"reserved for a {remove} that finds no element",
             )
         if action is None or is_rejection(invoke, completion):
             return None
@@ -122,7 +122,7 @@ class Stack(FifoQueue):
 
 
 class UnorderedQueue(FifoQueue):
-    """A queue with enqueue, dequeue and drain whose elements leave in any order, each only once."""
+    """A queue with enqueue, dequeue and drain.  Each element is dequeued only once, in any order."""
 
     name, family = "unordered-queue", "unordered-queue"
 
@@ -143,7 +143,7 @@ class UnorderedQueue(FifoQueue):
 
 
 class PriorityQueue(FifoQueue):
-    """A queue whose smallest element leaves first.  Elements are numbers or [priority, element]."""
+    """A queue that dequeues the smallest element first, given as a number or [priority, element]."""
 
     name, family = "priority-queue", None
 

@@ -89,7 +89,8 @@ class SequentialSet(BundledObject):
                     raise unusable(
                         end,
                         self.name,
-                        "it contains an element twice. Use --model set to report duplicates "
+                        "the set that was read contains an element twice. Use --model set to "
+                        "report duplicates "
                         "as anomalies",
                     )
         return self

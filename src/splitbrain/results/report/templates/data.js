@@ -75,7 +75,7 @@ const stopMs = (at) => (ops.d[at] < 0 ? Math.max(meta.end, startMs(at)) : (ops.t
 function valueText(at) {
   const argument = text("a", at);
   const result = text("r", at);
-  if (ops.o[at] === 0 && !argument && !result) return "null";
+  if (ops.o[at] === 0 && !argument && !result) return "nil";
   if (!result || result === argument) return argument;
   return argument ? `${argument} → ${result}` : `→ ${result}`;
 }
