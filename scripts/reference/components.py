@@ -82,9 +82,9 @@ def faults_page() -> Iterator[str]:
             yield f"### {name}"
             yield from docstring(fault.__doc__ or fault.description)
             if name not in bundled.nemeses:
-                yield "This name can be used only in a schedule."
+                yield "This fault can be used only in a schedule, not with `--nemesis`."
             if fault.required_parameters:
-                yield f"In a schedule, it requires {code_list(fault.required_parameters)}."
+                yield f"A schedule entry must set {code_list(fault.required_parameters)}."
 
 
 def _summary(fault: type[FaultInjector]) -> str:

@@ -6,6 +6,7 @@ import inspect
 import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
 from typing import Any
 
 _SECTION_COLUMNS = {"Args:": "Parameter", "Attributes:": "Attribute", "Raises:": "Exception"}
@@ -62,25 +63,22 @@ def signature(name: str, function: Callable[..., Any]) -> str:
 
 def docstring(text: str | None) -> Iterator[str]:
     """Yield the blocks of a Google-style docstring."""
-    examples: list[str] = []
-    for paragraph in re.split(r"\n\s*\n", inspect.cleandoc(text or "")):
-        if paragraph.lstrip().startswith(">>>"):
-            examples.append(textwrap.dedent(paragraph))
-        elif paragraph:
-            yield from _examples(examples)
-            yield _block(paragraph)
-    yield from _examples(examples)
+    paragraphs = filter(None, re.split(r"\n\s*\n", inspect.cleandoc(text or "")))
+    for language, group in groupby(paragraphs, _language):
+        if language:
+            code = textwrap.dedent(("\n" if language == "pycon" else "\n\n").join(group))
+            # The doctests of the combinators import from an internal module.
+            code = code.replace("splitbrain.harness.generator ", "splitbrain.generators ")
+            yield fenced(language, code)
+        else:
+            yield from map(_block, group)
 
 
-def _examples(examples: list[str]) -> Iterator[str]:
-    """Yield consecutive doctests as one code block, and clear the list."""
-    if examples:
-        # The doctests of the combinators import from an internal module.
-        code = "\n".join(examples).replace(
-            "splitbrain.harness.generator ", "splitbrain.generators "
-        )
-        yield fenced("pycon", code)
-        examples.clear()
+def _language(paragraph: str) -> str:
+    """Return the language of a code block, or an empty string for prose."""
+    if paragraph.lstrip().startswith(">>>"):
+        return "pycon"
+    return "text" if paragraph.startswith(" ") else ""
 
 
 def _block(paragraph: str) -> str:
@@ -91,8 +89,6 @@ def _block(paragraph: str) -> str:
         )
         rows = [(f"`{name}`", sentence(text)) for name, _, text in entries]
         return table((_SECTION_COLUMNS[heading], "Description"), rows)
-    if paragraph.startswith(" "):
-        return fenced("text", textwrap.dedent(paragraph))
-    introduction, *items = re.split(r"(?:^|\n)[-*] ", paragraph)
+    introduction, *items = re.split(r"(?:^|\n)[-*] ", paragraph.replace("::", ":"))
     bullets = "\n".join(f"- {inline(item)}" for item in items)
     return "\n\n".join(filter(None, [inline(introduction), bullets]))

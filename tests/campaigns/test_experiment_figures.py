@@ -190,7 +190,7 @@ def test_the_measured_value_is_reported_when_the_baseline_is_zero():
     failed = arms("failed", hasty=[114, 120, 107], patient=[0, 0, 0])
     more_failures = limit(arm="hasty", figure="failed", of="patient")
     assert judge("x", [more_failures], failed).found == (
-        'failures of "hasty": 114 ("patient" had 0)',
+        '"hasty" had 114 failures, and "patient" had 0',
     )
     few_failures = limit(arm="patient", figure="failed", of="", at_most=1)
-    assert judge("x", [few_failures], failed).found == ('failures of "patient": 0',)
+    assert judge("x", [few_failures], failed).found == ('"patient" had 0 failures',)

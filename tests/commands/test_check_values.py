@@ -176,11 +176,16 @@ def test_values_affect_the_verdict(options, script, code, invoke, tmp_path):
         ("stack", "drain -> []", 1, "does not support the function 'drain'"),
         ("sequential-set", "add 5 -> 0", 2, "whether the set changed"),
         ("sequential-set", "add 5; read -> [5 5]", 4, "an element twice"),
-        ("multi-register", "txn [[:r :x nil]] -> true", 2, "must return its reads"),
+        ("multi-register", "txn [[:r :x nil]] -> true", 2, "must list each of its reads"),
         ("mutex", "acquire -> 7", 2, "--model fenced-lock"),
         ("lock", "acquire {:ttl 5}", 1, 'field "ttl" of this acquire request is 5'),
         ("lock", 'acquire {:client "a"} -> {:client "b"}', 2, 'names the owner "b"'),
-        ("fenced-lock", "acquire -> 1; release -> 2", 4, "the fence of a release"),
+        (
+            "fenced-lock",
+            "acquire -> 1; release -> 2",
+            4,
+            "a release cannot return a bare value",
+        ),
         ("semaphore --initial 3", "acquire 2 -> 1", 2, "acquire response is 1"),
         ("semaphore --initial 3", "acquire 0", 1, "a positive number of permits"),
         pytest.param(

@@ -28,7 +28,7 @@ PAGE = (ROOT / "docs" / "getting-started" / "own-service.md").read_text()
 VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
 STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
-FAULT_LINES = re.compile(r"^ *faults .*\n", re.MULTILINE)
+FAULT_LINES = re.compile(r"^ *(faults|overlap|\d+ indeterminate) .*\n", re.MULTILINE)
 
 
 def run(directory: Path, command: str) -> tuple[int, str, StoredRun]:

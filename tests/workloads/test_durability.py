@@ -197,7 +197,10 @@ def test_the_wait_continues_while_replicas_make_progress():
 def test_a_replica_that_has_later_writes_is_not_lagging():
     result = run("wr", Store(losing=("n3",))).result.checkers["durability"]
     assert result.verdict == "invalid"
-    assert "n1 has the write, and n3 is not just lagging" in result.summary.lower()
+    assert (
+        "n1 has the write, but n3 is missing it; n3 is not just lagging"
+        in result.summary.lower()
+    )
 
 
 def test_a_history_that_ends_before_replicas_could_catch_up_is_unknown():

@@ -147,11 +147,11 @@ def _beyond_bound(read: StaleVersion, bound: Any) -> Anomaly:
     steps = [
         step(
             read.past,
-            f"process {read.past.process} completed an operation with a newer timestamp",
+            f"process {read.past.process} completed an operation at a certain timestamp",
         ),
         step(
             read.invoke,
-            f"process {read.invoke.process} started a read that used an older version",
+            f"process {read.invoke.process} started a read at an older timestamp than that operation",
         ),
         because(
             f"the version was stale by {exact(read.age_ns)}, but the maximum allowed staleness is "

@@ -10,7 +10,7 @@ from splitbrain.commands.help import Command
 @click.command(
     "doctor",
     cls=Command,
-    short_help="Show which substrates and systems work on this machine.",
+    short_help="Show which databases and faults work on this machine.",
     examples=("splitbrain doctor", "splitbrain doctor --details"),
 )
 @click.option(
@@ -19,7 +19,7 @@ from splitbrain.commands.help import Command
     help="List every package, system and fault, and explain how to enable those that are missing.",
 )
 def command(details: bool) -> None:
-    """Show which substrates, systems and faults this machine supports."""
+    """Show where this machine can run nodes, and which databases and faults it supports."""
     from splitbrain.runner import catalog as catalogs
     from splitbrain.runner.doctor import diagnose, summarize
 

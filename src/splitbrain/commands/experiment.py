@@ -137,7 +137,7 @@ def print_plan(experiment: Experiment, jobs: int = 1) -> None:
 
     click.echo(experiment_text(plan_of(experiment), jobs))
     click.echo(
-        f"all arms: {setting_text(experiment)}; seeds {seeds_text(list(experiment.seeds))}"
+        f"shared settings: {setting_text(experiment)}; seeds {seeds_text(list(experiment.seeds))}"
     )
     arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
     click.echo(aligned([(arm.name, differences_text(differs)) for arm, differs in arms]))

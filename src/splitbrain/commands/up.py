@@ -112,7 +112,7 @@ _LOG_INTERVAL_S = 10.0
     default="local",
     show_default=True,
     shell_complete=completers.choices("local"),
-    help="Substrate on which the nodes run. Only local is supported.",
+    help="Where the nodes run. Only local is supported.",
 )
 @click.option(
     "--port-base",

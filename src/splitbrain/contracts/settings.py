@@ -90,7 +90,7 @@ _ROWS = (
     Setting(
         "on",
         NonEmptyStr,
-        "Substrate on which the nodes run: sim (deterministic simulation), local (processes), "
+        "Where the nodes run: sim (deterministic simulation), local (processes), "
         "netns (processes in network namespaces), docker (containers) or ssh (remote hosts).",
         _SPEC.substrate,
         metavar="SUBSTRATE",
@@ -188,7 +188,7 @@ _ROWS = (
     Setting(
         "time_limit",
         Seconds,
-        "Duration of the test, greater than 0.",
+        "How long each run performs operations and injects faults (more than 0 seconds).",
         _SPEC.time_limit_s,
         metavar="SECONDS",
         field="time_limit_s",
@@ -273,7 +273,7 @@ _ROWS = (
     Setting(
         "options",
         Mapping[str, NonEmptyStr | int | float | bool],
-        "Set an option of the workload, system, substrate or faults (see 'splitbrain list "
+        "Set an option of the workload, system, faults or environment (see 'splitbrain list "
         "options'). Can be repeated.",
         {},
         "--option",

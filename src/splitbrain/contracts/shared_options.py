@@ -119,7 +119,7 @@ class TestbedOptions(Options, owner="substrates"):
     )
     link_jitter_ms: float = option(
         0,
-        "On the sim and local substrates, give each link between nodes a random jitter of "
+        "With --on sim or --on local, give each link between nodes a random jitter of "
         "up to this many milliseconds.",
         between=(0.0, 10_000.0),
     )

@@ -64,7 +64,7 @@ def summarize(rows: Sequence[Row]) -> list[str]:
     lines = _wrap("", f"splitbrain {notes['splitbrain']}, {machine}")
     if missing_packages := [name for name in _PACKAGES if not is_available[name]]:
         lines += _wrap("", f"Missing Python packages: {', '.join(missing_packages)}")
-    lines += ["", "Substrates (--on)"]
+    lines += ["", "Where nodes can run (--on)"]
     for name, available in names("--on ").items():
         unsupported = [fault for fault in Fault if not is_available.get(f"{name}: {fault}")]
         if not available:

@@ -124,7 +124,7 @@ def test_leader_checks_in_memory_locks_for_a_follower_read() -> None:
 
 def test_decide_rejects_read_requests() -> None:
     bench = Bench()
-    with pytest.raises(TypeError, match="not a transactional write: Get"):
+    with pytest.raises(TypeError, match="expected a transactional write, got Get"):
         bench.mvcc.decide(Get(b"k", 1), bench.state, bench.memory, ())  # type: ignore[arg-type]
 
 

@@ -261,7 +261,7 @@ class TxnClient:
             else:
                 self.conflict_stats.add(now_ns() - began_ns, None)
                 return result
-        raise AssertionError("unreachable: the last attempt raises")
+        raise AssertionError("internal error: the retry loop ended without a result")
 
     async def _run_once(
         self, body: Callable[[Transaction], Awaitable[T]], options: TxnOptions, version: int

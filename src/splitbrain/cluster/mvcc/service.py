@@ -277,7 +277,9 @@ class Mvcc:
                 case ResolveLock():
                     reply = self._resolve(request, draft, keys)
                 case _:
-                    raise TypeError(f"not a transactional write: {request!r}")
+                    raise TypeError(
+                        f"internal error: expected a transactional write, got {request!r}"
+                    )
         except Rejected as rejected:
             return Decision(error_reply(request, rejected.error))
         return draft.decision(reply)

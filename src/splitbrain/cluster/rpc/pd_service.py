@@ -118,7 +118,7 @@ async def _abort(context: Any, error: PdError) -> NoReturn:
     code, text = status
     detail = ((DETAIL, encode_detail(error)),)
     await context.abort(grpc.StatusCode[code], text, trailing_metadata=detail)
-    raise AssertionError("unreachable: gRPC's abort always raises")
+    raise AssertionError("internal error: gRPC did not abort the call")
 
 
 # -- a static placement driver -----------------------------------------------------------------

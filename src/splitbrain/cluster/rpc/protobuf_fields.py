@@ -201,7 +201,10 @@ class Codec:
         )
         if not wire_name:
             message_name = self.message_class.DESCRIPTOR.full_name
-            raise TypeError(f"{message_name} has no field for {self.kind.__name__}.{name}")
+            raise TypeError(
+                f"internal error: cannot convert the attribute {name} of {self.kind.__name__}, "
+                f"because the protobuf message {message_name} has no matching field"
+            )
         is_tuple = get_origin(hint) is tuple
         inner = next((arg for arg in get_args(hint) if arg is not type(None)), hint)
         if wire_fields[wire_name].message_type is not None:

@@ -81,7 +81,7 @@ def command_of(request: AnyRaw) -> DataCommand:
             return Batch(tuple((RAW, key, None) for key in request.keys), version)
         case m.RawDeleteRange():
             return DeleteRange(request.start, request.end, version)
-    raise AssertionError(f"{type(request).__name__} is not a write")
+    raise AssertionError(f"internal error: expected a write, got {type(request).__name__}")
 
 
 def reply_to(request: Request, outcome: Outcome) -> Reply:
@@ -129,7 +129,7 @@ def serve_raw_read(request: AnyRaw, state: Columns) -> Reply:
             limit = request.each_limit
             parts = [_pairs(request, state, *bounds, limit) for bounds in request.ranges]
             return m.RawBatchScanReply(tuple(pair for part in parts for pair in part))
-    raise AssertionError(f"{type(request).__name__} is not a read")
+    raise AssertionError(f"internal error: expected a read, got {type(request).__name__}")
 
 
 def _pairs(

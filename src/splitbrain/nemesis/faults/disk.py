@@ -188,7 +188,9 @@ class SlowDisk(_DiskFault):
 
 
 class DiskError(_DiskFault):
-    """Makes every disk write and fsync on the target nodes fail with an I/O error (EIO).
+    """Makes the disk of each target node fail with I/O errors (EIO).
+
+    On minitikv, every write and fsync fails. On other programs, an fsync of new data fails.
 
     To confirm that the fault took effect, splitbrain looks for a failed write in the node's log or
     in the disk's statistics. A node that exits because of the failed writes is not reported as a

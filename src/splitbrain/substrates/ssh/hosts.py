@@ -274,7 +274,7 @@ class SshOptions(PortOptions, owner="ssh"):
         by_name = {entry.name: entry for entry in hosts}
         if missing := [name for name in nodes if name not in by_name]:
             raise RequestError(
-                f"option hosts has no host for node {missing[0]}: it lists "
+                f"the 'hosts' option has no host for node {missing[0]}: it lists "
                 f"{', '.join(by_name)}, but the test uses {', '.join(nodes)}"
             )
         return tuple(by_name[name] for name in nodes)

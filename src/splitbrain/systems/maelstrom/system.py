@@ -110,11 +110,11 @@ class Maelstrom(ProgramSystem):
         if shutil.which(argv[0]) is None and spec.substrate in ON_THIS_MACHINE:
             if "/" not in argv[0]:
                 raise NotInstalled(
-                    f"option program runs {argv[0]}, which is not installed. Install it, or "
+                    f"the Maelstrom node program {argv[0]} is not installed. Install it, or "
                     "add its directory to the PATH."
                 )
             raise RequestError(
-                f"option program runs {argv[0]!r}, which cannot be executed. Build it, or "
+                f"cannot execute the Maelstrom node program {argv[0]!r}. Build it, or "
                 "make it executable with chmod +x."
             )
 

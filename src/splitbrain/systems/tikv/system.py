@@ -72,7 +72,7 @@ class Tikv(System):
         options = TikvOptions.of(spec)
         if options.ca is None and (options.cert, options.key) != (None, None):
             raise RequestError(
-                "option cert or key is set, but option ca is not. Set ca to the certificate "
+                "the 'cert' and 'key' options require the 'ca' option. Set it to the certificate "
                 "file of the CA that signed the servers' certificates"
             )
         reject_faults(spec)

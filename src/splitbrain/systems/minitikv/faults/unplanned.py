@@ -37,7 +37,7 @@ Change = tuple[
 
 
 class UnplannedChange(RegionFault):
-    """Changes a region by sending a request directly to its leader, bypassing the placement driver.
+    """Splits or merges a region, or demotes one of its replicas, bypassing the placement driver.
 
     The request splits the region, merges it with a neighbor, or makes one of its replicas
     non-voting. If possible, the fault picks a region into which another region is currently being
