@@ -76,7 +76,7 @@ def test_columns_intern_values_and_distinguish_true_from_one():
         ([op(0, "invoke", index=3)], "has index 3, but is at position 0"),
         (
             [op(-1, "ok", "write", value=1)],
-            "Give clients process numbers of 0 or higher",
+            "A client's process number must be 0 or higher",
         ),  # otherwise it would be silently ignored
     ],
 )

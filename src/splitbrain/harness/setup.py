@@ -189,8 +189,8 @@ class Setup:
         opener = getattr(self.running, test.workload.vocabulary, None)
         if opener is None:
             raise HarnessError(
-                f"workload {test.workload.name!r} needs {test.workload.vocabulary!r} "
-                f"operations, which system {test.system.name!r} does not support"
+                f"workload {test.workload.name!r} requires the {test.workload.vocabulary!r} "
+                f"client interface, which system {test.system.name!r} does not provide"
             )
         factory = test.workload.client(opener)
         workers: dict[int, Worker] = {}

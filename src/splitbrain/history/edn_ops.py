@@ -266,8 +266,8 @@ def op_of_value(
         if split is None:
             raise EdnError(
                 line,
-                "the operation's :value is not a [key value] pair, which is required in a "
-                "history with independent keys",
+                "the operation's :value must be a [key value] pair, because the file is "
+                "being read as a history of several independent keys",
             )
         return split
     map_ = value.value if isinstance(value, Tagged) else value

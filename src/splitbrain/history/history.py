@@ -363,7 +363,7 @@ def _pair_fault(
             f"process {NEMESIS} is reserved for the nemesis, whose events must have type "
             f"info, not {op.type}"
         )
-        raise Mispaired(position, f"{problem}. Give clients process numbers of 0 or higher")
+        raise Mispaired(position, f"{problem}. A client's process number must be 0 or higher")
     if op.f in UNPAIRED_EVENTS:
         return
     fault_id = op.value.get("id") if isinstance(op.value, Mapping) else None

@@ -232,7 +232,7 @@ def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
         end = block.rfind(b"\n") + 1
         if not end and len(block) == _BLOCK:
             raise msgspec.DecodeError(
-                "the file has a line that is too long for the fast JSON Lines reader"
+                "the file has a very long line, so a slower JSON Lines reader will be used"
             )
         if end:
             yield rest + block[:end]
@@ -313,8 +313,8 @@ def _require_own_form(data: bytes) -> None:
     check_json_depth(data, _DEPTH_MAX)
     if _JEPSEN_FLAG.search(data):
         raise msgspec.DecodeError(
-            "the file contains a Jepsen-specific field that the fast JSON Lines reader does "
-            "not support"
+            "the file contains a Jepsen-specific field, so a slower JSON Lines reader will "
+            "be used"
         )
 
 

@@ -154,6 +154,7 @@ def _value(
             access.line,
             f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen either the "
             f"initial value of key {access.key} or the write of the same value on line "
-            f"{write_line}. Change the value of that write, and of the reads that saw it",
+            f"{write_line}. Give that write a different, unique value, and update the reads "
+            "that saw it",
         )
     return None

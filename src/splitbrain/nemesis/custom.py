@@ -237,8 +237,7 @@ class FunctionFault(FaultInjector):
             return self.proof(
                 node,
                 None,
-                "the fault's probe function detected the fault neither before nor after "
-                "it was healed",
+                "the probe function never detected the fault, so healing cannot be confirmed",
             )
         observed_text = observed_text or (
             "the probe still detects the fault after healing"

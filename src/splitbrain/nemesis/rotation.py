@@ -50,15 +50,17 @@ from splitbrain.nemesis.targets import ROLES
 class RotationOptions(Options, owner="nemesis"):
     rotation: Literal["turns", "waves", "storm"] | None = option(
         None,
-        "How random faults are scheduled. With turns, faults mostly occur one at a time. "
-        "With waves, several faults overlap, and a quiet period follows. With storm, the "
-        "waves are denser, and no fault is deliberately run alone. The default is turns, "
-        "except that --nemesis all uses waves on systems that support them.",
+        "How random faults are scheduled. With 'turns', faults mostly occur one at a time. "
+        "With 'waves', several faults overlap, and a quiet period follows. 'storm' is like "
+        "'waves', but with more overlap, and no fault is deliberately run alone. The default "
+        "is 'turns', or 'waves' if you pass --nemesis all and the system supports waves.",
     )
     targets: tuple[str, ...] | None = option(
         None,
-        "Comma-separated list of the node roles that random faults target, one role after "
-        f"another: {', '.join(ROLES)}, or a role that the system defines.",
+        "Comma-separated list of node roles. Random faults target each listed role in turn. "
+        f"The roles are {', '.join(ROLES)}, and any that the system defines. 'store' is one "
+        "node that serves clients, 'stores' is all such nodes, and 'busy' is a node in the "
+        "middle of a change such as an election.",
     )
     quiet: float | None = option(
         None,
@@ -68,15 +70,15 @@ class RotationOptions(Options, owner="nemesis"):
     )
     required_faults: tuple[str, ...] | None = option(
         None,
-        "Comma-separated list of the faults that must each have a confirmed effect, or else "
-        "the verdict is unknown. With the value none, it is enough that any one fault has a "
-        "confirmed effect. The default is every fault that --nemesis lists by name, which "
-        "excludes those that are selected only by --nemesis all.",
+        "Comma-separated list of the faults whose effect must be confirmed. If any of them "
+        "is not confirmed, the verdict is unknown. With 'none', confirming any one fault is "
+        "enough. By default, every fault named in --nemesis is required. Passing --nemesis "
+        "all does not count as naming a fault.",
     )
     follow_leader: bool | None = option(
         None,
-        "When a fault schedule is replayed, inject each fault that targeted the leader in "
-        "the original run on whichever node is the leader now.",
+        "When replaying a fault schedule, redirect faults that originally targeted the "
+        "leader to the current leader, even if it is a different node.",
     )
 
     @property

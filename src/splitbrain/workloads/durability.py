@@ -26,13 +26,14 @@ from splitbrain.workloads.txn_keys import FINAL
 class DurabilityOptions(Options, owner="workloads"):
     check_durability: bool = option(
         True,
-        "Report lost acknowledged writes, even if the isolation level would allow them.",
+        "Report the loss of an acknowledged write, even if the isolation level allows such a "
+        "loss.",
     )
     catch_up_seconds: float = option(
         10.0,
-        "Seconds to wait for a lagging replica that has stopped catching up at the end of "
-        "the test. After this time, acknowledged writes that are still missing from the "
-        "replica are reported as lost.",
+        "At the end of the test, splitbrain waits for lagging replicas to catch up. If they "
+        "make no progress for this many seconds, the acknowledged writes that are still "
+        "missing are reported as lost.",
     )
 
 

@@ -30,9 +30,8 @@ class KeyCount(Options, owner="workloads"):
 class Window(KeyCount):
     key_skew: float = option(
         0.0,
-        "How unevenly operations are spread over the keys in use. With 0, all keys are "
-        "equally likely. Higher values send more operations to the keys that have been in "
-        "use longest.",
+        "How unevenly operations are spread over the keys that are currently in use. A value "
+        "of 0 spreads them evenly. Higher values send more operations to the oldest keys.",
         between=(0.0, 10.0),
     )
 

@@ -37,10 +37,10 @@ OPTIONS = MonotonicOptions.declarations()
 def monotonic(spec: TestSpec) -> Workload:
     """Counters and timestamps must never go backward (requires transactions).
 
-    Clients increment and read counters. An increment must return a higher value than any increment
-    of that counter that finished before it began, or that committed earlier. If the system issues
-    timestamps, they must be unique, and each must be higher than any that was issued before it was
-    requested.
+    Clients increment and read counters. If increment A finishes before increment B of the same
+    counter begins, or if A commits before B, then B must return a higher value than A. If the
+    system issues timestamps, they must be unique, and a request for a timestamp must return a
+    higher value than every request that finished before it began.
     """
     options, guarantee = MonotonicOptions.of(spec), Guarantee.of(spec)
 

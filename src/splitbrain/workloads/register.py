@@ -53,7 +53,7 @@ OPTIONS = RegisterOptions.declarations()
 
 
 def register(spec: TestSpec) -> Workload:
-    """Reads and writes on single keys must be linearizable, or meet a weaker guarantee.
+    """Reads and writes on single keys must be linearizable (the guarantee is configurable).
 
     Every write has a unique value, which makes the check fast. Use the ``guarantee`` option to
     check bounded staleness or eventual consistency instead of linearizability. Whichever guarantee

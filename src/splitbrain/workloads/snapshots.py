@@ -50,9 +50,8 @@ class SnapshotOptions(TxnWorkloadOptions, TxnWindow, StalenessOptions, ReadShare
     key_life = 100
     stay_s: float = option(
         0.0,
-        "In the versioned workload, the number of seconds for which reads of old versions "
-        "all use the same timestamp before they move to a newer one (0: each read chooses "
-        "its own timestamp).",
+        "In the versioned workload, all reads of old versions share one timestamp, which is "
+        "advanced at this interval in seconds (0: each read chooses its own timestamp).",
     )
 
 

@@ -62,8 +62,8 @@ class TxnWorkloadOptions(ConsistencyOptions, owner="workloads"):
         "", "2pc", "by-region", "parallel", "async", "1pc", "group", "mixed"
     ] = option(
         "",
-        "The protocol with which transactions commit. The value mixed cycles through several "
-        "protocols. By default, the system under test chooses the protocol.",
+        "The commit protocol that transactions use. With 'mixed', transactions alternate "
+        "between several protocols. By default, the system under test chooses the protocol.",
     )
 
 

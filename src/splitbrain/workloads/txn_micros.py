@@ -65,7 +65,7 @@ _READS: Final = {"append": ("r",), "wr": ("r",), "txn-kv": ("r", "r", "lock", "s
 
 
 def append(spec: TestSpec) -> Workload:
-    """Checks the isolation level with reads and appends on lists (requires transactions).
+    """Checks isolation by reading lists and appending to them (requires transactions).
 
     Random transactions read lists and append unique elements to them, as in the list-append test of
     Jepsen's Elle checker. The order of the elements in each list shows which transactions depend on
@@ -75,7 +75,7 @@ def append(spec: TestSpec) -> Workload:
 
 
 def wr(spec: TestSpec) -> Workload:
-    """Checks the isolation level with reads and writes on registers (requires transactions).
+    """Checks isolation by reading and writing single-value keys (requires transactions).
 
     Random transactions read registers and write unique values, as in the rw-register test of
     Jepsen's Elle checker. The checker searches for an order of the writes under which the history

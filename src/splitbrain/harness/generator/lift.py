@@ -205,8 +205,8 @@ class Concat(msgspec.Struct, frozen=True):
                 return None
             first, rest = lift(head_and_tail[0]), head_and_tail[1]
         raise HarnessError(
-            f"a list or iterator that is used as a generator yielded {_EMPTY_LIMIT} empty "
-            "generators in a row. Make it end when it has no more operations"
+            f"{_EMPTY_LIMIT} items in a row from a list or iterator produced no operations. "
+            "Make the list or iterator end when it has no more operations"
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:

@@ -49,10 +49,10 @@ class Stagger(Wrapper, frozen=True):
 def stagger(seconds: float, generator: Any) -> Generator:
     """Space operations at random intervals that average ``seconds``.
 
-    Each interval is uniform between 0 and 2 x ``seconds``. The rate applies to all threads
-    together, so ``stagger(1 / 100, g)`` yields about 100 operations per second at any concurrency.
-    If operations are delayed because all threads are busy, the generator does not speed up
-    afterward to make up for them.
+    Each interval is chosen uniformly at random between 0 and ``2 * seconds``. The rate applies to
+    all threads together, so ``stagger(1 / 100, g)`` yields about 100 operations per second at any
+    concurrency. If operations are delayed because all threads are busy, the generator does not
+    speed up afterward to make up for them.
 
     >>> from splitbrain.harness.generator import invocations, repeat
     >>> ops = invocations(stagger(0.1, repeat({"f": "read"})), max_ops=1000)

@@ -54,7 +54,7 @@ def perfect_info(op: Op, random: Stream) -> tuple[int, Op]:
 
 
 def imperfect(op: Op, random: Stream) -> tuple[int, Op]:
-    """Make each operation in ``simulate`` end after 10 ns, randomly as ok, fail or info.
+    """Make each operation in ``simulate`` end after 10 ns with a random outcome (ok, fail or info).
 
     >>> history = simulate([{"f": "a"} for _ in range(99)], completion=imperfect)
     >>> sorted({op.type for op in history})

@@ -77,8 +77,8 @@ class Filter(Wrapper, frozen=True):
                 return Emit(offer.op, Filter(offer.next, self.keep))
             generator = offer.next
         raise HarnessError(
-            f"filter {self.keep!r} dropped {_DROP_LIMIT} operations in a row. Check that its "
-            "predicate accepts some operations"
+            f"the filter predicate {self.keep!r} rejected {_DROP_LIMIT} operations in a row. "
+            "Check that it returns true for some operations"
         )
 
 

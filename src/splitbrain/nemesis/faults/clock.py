@@ -309,8 +309,9 @@ class ClockDrift(_ClockFault):
 class Clock(FaultInjector):
     """Injects ``clock-jump``, ``clock-strobe`` or ``clock-drift``, chosen at random each time.
 
-    To confirm that the fault took effect, splitbrain reads the clocks of the affected nodes. The
-    clocks are reset when the fault ends or, after a jump, at the latest near the end of the test.
+    To confirm that the fault took effect, splitbrain reads the clocks of the affected nodes. After
+    ``clock-strobe`` or ``clock-drift``, the clocks are reset when the fault ends. After
+    ``clock-jump``, a clock can stay wrong until all faults are healed near the end of the test.
     """
 
     name = "clock"

@@ -255,12 +255,13 @@ class BitFlip(_DataFault):
     """Kills each target node, flips one bit in one of its data files, and restarts the node.
 
     To confirm that the fault took effect, splitbrain reads the file back and checks that it has
-    changed. If the system claims to tolerate this fault, the node is also partitioned from the
-    other nodes while its data is corrupted.
+    changed. If the system claims to tolerate this fault, splitbrain also partitions the node from
+    the other nodes until the data is restored. This stops a node that has lost acknowledged writes
+    from voting in an election.
 
-    When the fault ends, splitbrain restores the original data and restarts the node. It skips this
-    repair if the node was not partitioned and has already overwritten the corrupted part of the
-    file.
+    When the fault ends, splitbrain restores the original data and restarts the node. The repair is
+    skipped if the node stayed connected to the cluster and has already overwritten the corrupted
+    part of the file.
     """
 
     name = "bit-flip"
@@ -279,11 +280,13 @@ class Truncate(_DataFault):
     """Kills each target node, truncates one of its data files, and restarts the node.
 
     To confirm that the fault took effect, splitbrain reads the file back and checks that it is
-    shorter than before. If the system claims to tolerate this fault, the node is also partitioned
-    from the other nodes while its data is corrupted.
+    shorter than before. If the system claims to tolerate this fault, splitbrain also partitions the
+    node from the other nodes until the data is restored. This stops a node that has lost
+    acknowledged writes from voting in an election.
 
-    When the fault ends, splitbrain restores the original file and restarts the node. It skips this
-    repair if the node was not partitioned and has written to the file since it was truncated.
+    When the fault ends, splitbrain restores the original file and restarts the node. The repair is
+    skipped if the node stayed connected to the cluster and wrote to the truncated file, because
+    other nodes may depend on those writes.
     """
 
     name = "truncate"

@@ -190,7 +190,8 @@ class SlowDisk(_DiskFault):
 class DiskError(_DiskFault):
     """Makes the disk of each target node fail with I/O errors (EIO).
 
-    On minitikv, every write and fsync fails. On other programs, an fsync of new data fails.
+    When the system under test is minitikv, every write and every fsync fails. With any other
+    system, an fsync fails if it has new data to flush.
 
     To confirm that the fault took effect, splitbrain looks for a failed write in the node's log or
     in the disk's statistics. A node that exits because of the failed writes is not reported as a

@@ -421,10 +421,10 @@ class Delay(_LinkFault):
     """Delays messages between the targets and other nodes by ``delay_ms`` plus up to ``jitter_ms``.
 
     To confirm that the fault took effect, splitbrain compares the round-trip time of a test message
-    before and during the fault. No test messages are sent if the fault must start instantly, for
-    example because a schedule lists the exact links to delay. A simulation then measures the mean
-    latency of the system's own messages instead. When the fault ends, messages are delivered
-    normally again.
+    before and during the fault. Test messages take time, so they are skipped when the fault needs
+    precise timing. For example, a fault whose schedule lists specific links is always started
+    without them. In a simulation, splitbrain then measures the mean latency of the system's own
+    messages instead. When the fault ends, messages are delivered normally again.
     """
 
     name = "delay"
@@ -462,7 +462,7 @@ class Duplication(_LinkFault):
 
 
 class Reordering(_LinkFault):
-    """Holds back some messages between the targets and other nodes, so that later ones pass them.
+    """Delays some messages between the targets and other nodes, so that they arrive out of order.
 
     Each message is held back with probability ``reorder``. To confirm that the fault took effect,
     splitbrain counts the messages that arrived out of order. When the fault ends, messages are

@@ -102,9 +102,10 @@ class PowerLoss(Kill):
     """Kills the target nodes and discards the data that they have not synced to disk.
 
     To confirm that the fault took effect, splitbrain checks that the nodes' processes no longer
-    exist. It also records which data was lost, if the disk tracks that. The fault counts as
-    confirmed even on a node that lost nothing because it had synced all of its data, but not on a
-    node that had never written to its disk. When the fault ends, the nodes are restarted.
+    exist. It also records which data was lost, if the disk tracks that. A node does not have to
+    lose data for the fault to be confirmed, since it may have synced everything. If a node's disk
+    was still empty, the result for that node is inconclusive. When the fault ends, the nodes are
+    restarted.
     """
 
     name = "power"

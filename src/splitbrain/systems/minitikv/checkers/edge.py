@@ -110,7 +110,9 @@ class EdgeChecker:
                 "verified"
             )
             return unknown(
-                "unread", f"{text}, because no later read of the cluster succeeded", stats=stats
+                "unread",
+                f"{text}, because no read of the cluster succeeded after those writes",
+                stats=stats,
             )
         summary = "every acknowledged write is in the cluster, exactly once and in order"
         return result("edge", anomalies, stats, summary)

@@ -53,11 +53,10 @@ class FailPoint(FaultInjector):
     ``after`` sets how many times the node must reach the fail point before it exits. With ``after``
     set to 1, the node exits the next time that it gets there.
 
-    To confirm that the fault took effect, splitbrain checks that the node's process has exited. On
-    a real operating system, the process suspends itself at the fail point, and splitbrain then
-    kills it. If no node reaches the fail point, the fault counts as neither effective nor
-    ineffective. When the fault ends, the nodes that exited are restarted, and the fail point is
-    disabled on the other nodes.
+    To confirm that the fault took effect, splitbrain checks that the node's process has exited.
+    Outside a simulation, the process suspends itself at the fail point, and splitbrain then kills
+    it. If no node reaches the fail point, the result is inconclusive. When the fault ends, the
+    nodes that exited are restarted, and the fail point is disabled on the other nodes.
     """
 
     name = "failpoint"

@@ -21,21 +21,21 @@ _ATTEMPTS = 5
 class GarbageCollection(AdminActionFault):
     """Immediately runs one round of garbage collection, which removes old versions of keys.
 
-    The parameter ``life_s`` is the minimum age, in seconds, of the versions to remove. If a
-    schedule does not set it, the age is longer than any transaction may run, so no transaction is
-    affected. When the fault is injected at random, the age is so short that versions are removed
-    while running transactions still need them. The later reads and lock requests of those
-    transactions are rejected.
+    The parameter ``life_s`` is the minimum age, in seconds, of the versions to remove. Its default
+    exceeds the maximum duration of a transaction, so no transaction is affected. When the fault is
+    injected at random, ``life_s`` is set so low that versions are removed while running
+    transactions still need them. Any further reads or lock requests from those transactions are
+    rejected.
 
     To confirm that the fault took effect, splitbrain checks that each store reports having removed
-    some versions. If a store ran the collection but found nothing to remove, the fault counts as
-    neither effective nor ineffective on that store.
+    some versions. If a store ran the collection but found nothing to remove, the result for that
+    store is inconclusive.
     """
 
     name = "gc"
     description = (
-        "Garbage-collects old versions immediately, including some that running "
-        "transactions still need."
+        "Garbage-collects old versions of keys immediately, even if running transactions "
+        "still need them."
     )
     legend = "garbage collected"
     admin_action = "gc"

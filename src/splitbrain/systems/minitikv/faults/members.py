@@ -83,7 +83,7 @@ class ChangeMembers(RegionFault):
 
     name = "change-members"
     description = (
-        "Adds and removes the voters of a Raft group, one at a time or through joint consensus."
+        "Changes the voting members of a Raft group, one at a time or through joint consensus."
     )
     legend = "members changed"
     admin_action = "peers"

@@ -39,10 +39,10 @@ Change = tuple[
 class UnplannedChange(RegionFault):
     """Splits or merges a region, or demotes one of its replicas, bypassing the placement driver.
 
-    The request splits the region, merges it with a neighbor, or makes one of its replicas
-    non-voting. If possible, the fault picks a region into which another region is currently being
-    merged. To confirm that the fault took effect, splitbrain checks that the region leaders report
-    the change. The change is not undone afterward.
+    The fault sends a request directly to a region's leader to split the region, merge it with a
+    neighbor, or make one of its replicas non-voting. If possible, the fault picks a region into
+    which another region is currently being merged. To confirm that the fault took effect,
+    splitbrain checks that the region leaders report the change. The change is not undone afterward.
     """
 
     name = "unplanned-change"

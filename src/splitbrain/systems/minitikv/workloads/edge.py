@@ -287,7 +287,7 @@ def _elements(text: str, name: str) -> list[int]:
 
 
 def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
-    """Writes sent through often disconnected proxies must not be lost (requires transactions).
+    """Proxies that often go offline must not lose any writes (requires transactions).
 
     Each simulated device writes through its own edge proxy, which queues the writes while its link
     to the cluster is down. Every acknowledged write must be applied to the cluster exactly once,
