@@ -186,7 +186,7 @@ EXPLANATIONS = {
     ("mutex", "7 acquire, 8 acquire"): (
         "the mutex was acquired by process 8 at 0.300 s, although it had already been "
         "acquired by process 7 at 0.100 s; it cannot have been released in between, because "
-        "every release that had begun by then is needed to end an earlier acquire"
+        "every release that had begun by then is already paired with an earlier acquire"
     ),
 }
 

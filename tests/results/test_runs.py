@@ -166,7 +166,7 @@ def test_spec_of_a_newer_version_is_rejected_before_validation(tmp_path: Path) -
 def test_directory_without_a_spec_is_not_a_run(tmp_path: Path) -> None:
     assert not is_run(tmp_path)
     assert not is_run(tmp_path / "nowhere")
-    with pytest.raises(MalformedFile, match="not a run directory"):
+    with pytest.raises(MalformedFile, match="every run directory must contain"):
         read_run(tmp_path)
 
 

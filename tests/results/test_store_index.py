@@ -292,7 +292,7 @@ def test_runs_of_a_drill_are_found_and_belong_to_it(tmp_path: Path) -> None:
     ("query", "problem"),
     [
         ("...", "the query ... contains no words"),
-        ('"stale read', "the quotation mark before stale read is not closed"),
+        ('"stale read', 'missing closing quotation mark in the search term "stale read'),
         (
             "sytem:etcd",
             "unknown field sytem (did you mean system?). To search for this text, quote it",

@@ -135,8 +135,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "G-monotonic": _Entry(
             "non-monotonic view (G-monotonic)",
-            "A transaction observed one write of a transaction T, but a later read in the "
-            "same transaction missed another write of T.",
+            "Transaction T1 observed one of transaction T2's writes, but a later read in T1 "
+            "missed another of T2's writes.",
         ),
         "dirty-update": _Entry(
             "dirty update",
@@ -192,13 +192,13 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "phantom": _Entry(
             "phantom in a range scan",
-            "A serializable transaction committed although another transaction had inserted a "
-            "key into a range that it had scanned.",
+            "A serializable transaction scanned a key range and then committed, although "
+            "another transaction had inserted a key into that range in the meantime.",
         ),
         "not-serializable": _Entry(
             "serializability violation",
-            "A serializable transaction committed although another transaction had changed "
-            "data that it had read.",
+            "A serializable transaction read some data and then committed, although another "
+            "transaction had changed that data in the meantime.",
         ),
         "causality-violation": _Entry(
             "causality violation",
@@ -242,8 +242,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "snapshot-changed": _Entry(
             "changed snapshot",
-            "The stored data contains a version that a snapshot read should have returned, but "
-            "the read returned an older one.",
+            "A snapshot read returned an outdated version of a key. The stored data shows that "
+            "a newer version was committed at or before the snapshot's timestamp.",
         ),
         "commit-below-read": _Entry(
             "commit behind an earlier read",
@@ -301,7 +301,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "value-missing": _Entry(
             "missing stored value",
-            "A commit record or lock does not have the value that its transaction wrote.",
+            "A commit record or lock exists for a write, but the written value is missing.",
         ),
         "two-locks": _Entry(
             "conflicting locks",
@@ -371,8 +371,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "value-order": _Entry(
             "increments out of commit order",
-            "Of two increments of a counter, the one with the later commit timestamp produced "
-            "the smaller value.",
+            "One increment of a counter had a later commit timestamp than another, but it "
+            "produced a smaller value.",
         ),
         "value-went-back": _Entry(
             "decreasing value",
@@ -400,8 +400,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "replica-divergence": _Entry(
             "diverged replicas",
-            "Replicas of one region contain different data, although they have applied the "
-            "same log entries.",
+            "Replicas of the same key range (region) contain different data, although they "
+            "have applied the same log entries.",
         ),
         "replicas-differ": _Entry(
             "diverged transaction records",

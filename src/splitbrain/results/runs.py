@@ -403,7 +403,7 @@ def read_spec(path: Path) -> TestSpec:
         raise MalformedFile(
             path,
             None,
-            f"not a run directory, because this file cannot be read: {error.strerror}",
+            f"cannot read this file, which every run directory must contain: {error.strerror}",
         ) from error
     try:
         raw = decode_record(data, dict[str, Any])

@@ -100,7 +100,8 @@ class Bank(FileModel):
             )
         if self._accounts is not None and not self._accounts.issuperset(_accounts_of(invoke)):
             raise bad_value(
-                invoke, f"a transfer between two of the bank's {len(self._accounts)} accounts"
+                invoke,
+                f"'from' and 'to' to name existing accounts (the bank has {len(self._accounts)})",
             )
         require_no_result(invoke, ok)
 

@@ -47,7 +47,7 @@ class _ReadInvariant(FileModel):
 
 
 class WriteSkew(_ReadInvariant):
-    """No read finds both members of a pair switched off.
+    """Each key holds two boolean flags, and no read finds both of them false.
 
     Args:
         level: the isolation level. Levels below serializable allow write skew.
@@ -63,7 +63,8 @@ class WriteSkew(_ReadInvariant):
         if invoke.f != "read":
             if not is_integer(invoke.value) or invoke.value not in (0, 1):
                 raise bad_value(
-                    invoke, "0 or 1, the index of the flag that the transaction switches off"
+                    invoke,
+                    "0 or 1, which selects the first or second of the key's two boolean flags",
                 )
             require_no_result(invoke, ok)
             return
@@ -130,7 +131,7 @@ class Versioned(FileModel):
 
 
 class Monotonic(FileModel):
-    """The results of increments increase in real-time order and in commit timestamp order.
+    """A later increment returns a larger value, whether ordered by real time or commit timestamp.
 
     Args:
         level: the isolation level. A level that allows lost updates also allows other orders.

@@ -71,8 +71,8 @@ class Kafka(FileModel):
             if (invoke.key is None) != (invocations[0].key is None):
                 raise bad_value(
                     invoke,
-                    "either every operation or no operation to have a key, but this history "
-                    "mixes both forms",
+                    "a key on all operations or on none, but only some operations in this "
+                    "history have one",
                     "key",
                 )
         has_keys = bool(invocations) and invocations[0].key is not None

@@ -163,7 +163,7 @@ def _validate_transaction(invoke: Op, ok: Op | None) -> None:
     writes = _micros(invoke.value, "w")
     if writes is not None and invoke.f != "read":
         if len(writes) > 1 or writes[0][1] is None:
-            raise bad_value(invoke, "one write of a value other than nil")
+            raise bad_value(invoke, "exactly one write, whose value must not be nil")
         require_no_result(invoke, ok)
         return
     requests = _micros(invoke.value, "r")

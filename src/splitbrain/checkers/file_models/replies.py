@@ -35,7 +35,7 @@ class Echo(FileModel):
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.value is None:
-            raise bad_value(invoke, "the message to echo")
+            raise bad_value(invoke, "the message that the server should send back")
 
     def _translate(self, history: History) -> Mapping[int, Op]:
         return {

@@ -166,7 +166,7 @@ class SetFull(_Set):
 
 
 class GrowOnlySet(_Set):
-    """Every node's final read includes the elements added at all nodes.
+    """Every node's final read includes every element that was added at any node.
 
     Args:
         converge_seconds: how long replicas may take to converge; see ``final_reads``.
@@ -187,7 +187,7 @@ class GrowOnlySet(_Set):
 
 
 class Broadcast(GrowOnlySet):
-    """Every node's final read includes the messages sent to all nodes."""
+    """Every node's final read includes every message that was broadcast from any node."""
 
     noun = "a broadcast"
     functions = ("broadcast", "add", "read")
@@ -198,7 +198,7 @@ class Broadcast(GrowOnlySet):
 
 
 class PnCounter(FileModel):
-    """Every node's final read equals the sum of all adds, which may be negative.
+    """Every node's final read equals the sum of all adds (negative adds are allowed).
 
     Args:
         converge_seconds: how long replicas may take to converge; see ``final_reads``.
@@ -236,7 +236,7 @@ class PnCounter(FileModel):
 
 
 class GCounter(PnCounter):
-    """Every node's final read equals the sum of all adds, which must not be negative."""
+    """Every node's final read equals the sum of all adds (negative adds are not allowed)."""
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         super()._validate(invoke, ok)

@@ -52,7 +52,7 @@ class _Copy(msgspec.Struct, frozen=True):
 
 
 class TotalQueue(FileModel):
-    """Every acknowledged element is dequeued, and nothing else is (Jepsen's total-queue).
+    """No enqueued element is lost, and no dequeued element is fabricated (Jepsen's total-queue).
 
     Args:
         promise: the delivery guarantee, which is ``at-least-once`` (the default, as in Jepsen),

@@ -96,8 +96,9 @@ class LinearizableChecker:
     The ``options`` passed to ``check`` override the constructor arguments of the same name.
 
     Set the option ``file`` to true for a history that another program recorded.  The checker is
-    then stricter in two ways.  It raises an error for values that a bundled model would otherwise
-    ignore, and it returns unknown if no operation observed the object's state.
+    then stricter in two ways.  With a built-in model, it raises an error if an operation has a
+    value that the model cannot interpret, instead of ignoring that value.  It also returns the
+    verdict ``unknown`` if no operation, such as a read, observed the object's state.
 
     An operation whose outcome is unknown, for example after a timeout, may or may not have taken
     effect.  In a valid result, ``stats["crashed_needed"]`` counts those that must have taken effect
@@ -287,8 +288,8 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
             f"--order {requested_order} has no effect: no successful write has that field. "
-            "Other responses are not used for ordering, because the field could be part of "
-            "the data that they return. Remove --order, or set ordered_by in a custom model"
+            "The field is ignored in other responses, such as reads, where it could be user data "
+            "rather than a version. Remove --order, or set ordered_by in a custom model"
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
@@ -511,7 +512,7 @@ def decide(
     if engine == "zones":
         raise RequestError(
             "the zones engine cannot check this history: it supports only reads and writes, "
-            "and every value that is read must be written only once. Use --engine auto"
+            "and each read must return a value that was written only once. Use --engine auto"
         )
     if engine in ("auto", "distinct"):
         distinct = _distinct(calls, model, budget, steps_max)

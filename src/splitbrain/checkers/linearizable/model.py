@@ -296,8 +296,8 @@ def require_acknowledgement(invoke: Op, completion: Op, model: str) -> None:
         raise unusable(
             completion,
             model,
-            "the response to an update must be nil, true, false (if the update was rejected) "
-            "or the value of the request, "
+            "expected nil, true, false (if the operation was rejected) or a copy of the "
+            "request's value, "
             f"{excerpt(invoke.value)}. To record a revision, put it in a separate field and "
             "name that field with --order",
         )

@@ -139,8 +139,8 @@ def _version(completion: Op, field: str) -> Version:
     if not parts or any(type(part) not in (int, float) for part in parts):
         raise BadOperation(
             completion,
-            f"{field} must be a number or a list of numbers to define an order, but it is "
-            f"{value!r}",
+            f"{field} must be a number or a list of numbers because it is used to order "
+            f"operations, but it is {value!r}",
         )
     return tuple(parts)
 

@@ -101,7 +101,7 @@ def read_drill_record(directory: Path) -> DrillRecord:
         raise MalformedFile(
             path,
             None,
-            f"not a drill directory, because this file cannot be read: {error.strerror}",
+            f"cannot read this file, which every drill directory must contain: {error.strerror}",
         ) from error
     except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"invalid drill record: {error}") from error

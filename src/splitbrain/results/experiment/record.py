@@ -337,7 +337,7 @@ def _case_text(case: str, seeds_met: Sequence[int], seeds: int) -> str:
     >>> _case_text("there are 512 clients", [1, 3], 5)
     'there are 512 clients (but only with 2 of 5 seeds)'
     >>> _case_text("", [1, 2, 4], 5)
-    'the seed is 1, 2 or 4 (3 of 5 seeds)'
+    'the run uses random seed 1, 2 or 4 (only 3 of 5 seeds)'
     """
     if len(seeds_met) == seeds:
         return case
@@ -346,7 +346,7 @@ def _case_text(case: str, seeds_met: Sequence[int], seeds: int) -> str:
         return f"{case} (but only with {count_text})"
     *others, last = map(str, seeds_met)
     choices = f"{', '.join(others)} or {last}" if others else last
-    return f"the seed is {choices} ({count_text})"
+    return f"the run uses random seed {choices} (only {count_text})"
 
 
 def _outcome(

@@ -86,7 +86,7 @@ def _term(match: re.Match[str]) -> Term | None:
     minus, field, quoted, closing_quote, unquoted = match.groups()
     if quoted is not None and not closing_quote:
         raise BadQuery(
-            f"the quotation mark before {shorten(quoted, 40) or 'the end'} is not closed"
+            f'missing closing quotation mark in the search term "{shorten(quoted, 40)}'
         )
     if not field:
         words = _normalized(quoted if unquoted is None else unquoted)

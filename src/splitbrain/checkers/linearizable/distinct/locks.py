@@ -129,7 +129,7 @@ def _mutex_order(calls: Calls) -> list[Call]:
     raise Contradictory(
         f"the mutex was acquired {origin(call)}, although it had already been acquired "
         f"{origin(last_change)}; it cannot have been released in between, because every "
-        "release that had begun by then is needed to end an earlier acquire",
+        "release that had begun by then is already paired with an earlier acquire",
         *(last_change, call),
     )
 

@@ -180,8 +180,8 @@ def _points_of_many_adds(element: Element) -> list[Point]:
             if n >= len(begun_calls) or c in (last_change, call)
         ]
     raise Contradictory(
-        f"{text} {origin(last_change)}; every {missing_function} that had begun by then must "
-        "have taken effect earlier",
+        f"{text} {origin(last_change)}; no {missing_function} can explain this, because each "
+        f"one that had begun by then must have taken effect before that {last_change.action[0]}",
         *few_calls,
     )
 

@@ -99,7 +99,7 @@ class Counter(BundledObject):
                 raise unusable(
                     end,
                     self.name,
-                    "an add must return the new sum, the value of its request, or nil",
+                    "an add must return the new sum, the amount that was added, or nil",
                 )
         amounts = [invoke.value for invoke, _ in history.invocations() if invoke.f == "add"]
         adds = _numeric_adds(history)

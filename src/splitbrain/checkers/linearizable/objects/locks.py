@@ -101,9 +101,9 @@ class Mutex(BundledObject):
         raise unusable(
             end,
             self.name,
-            "the response must be nil, true, false (if the operation was rejected), the value "
-            "of the request, or a map "
-            'such as {"client": "c1"}. If the value is a fencing token, use --model fenced-lock',
+            "expected nil, true, false (if the operation was rejected), a copy of the request's "
+            'value, or a map such as {"client": "c1"}. If the lock returns fencing tokens, use '
+            "--model fenced-lock",
         )
 
     def _check_entries(self, op: Op) -> None:
@@ -212,7 +212,7 @@ class FencedLock(Lock):
                 fence = completion.value
             if fence is not None and type(fence) is not int:
                 raise unusable(
-                    completion, self.name, "the fence of an acquire must be an integer"
+                    completion, self.name, "an acquire must return an integer fencing token"
                 )
         return action if fence is None else (*action[:2], fence)
 
@@ -228,7 +228,7 @@ class FencedLock(Lock):
             raise unusable(
                 end,
                 self.name,
-                "a release cannot return a bare value. To record its fencing token, use a map "
+                "a release does not return a result. To record its fencing token, use a map "
                 'such as {"fence": 1}',
             )
 
@@ -302,7 +302,7 @@ class Semaphore(Mutex):
             raise unusable(
                 invoke,
                 self.name,
-                'the value must be a positive number of permits, or a client name such as "c1"',
+                'expected a positive number of permits, or a client name such as "c1"',
             )
         if action is None:
             return None
@@ -451,7 +451,9 @@ def fence_of(op: Op) -> int | None:
     fence = entry(op, "fence")
     if fence is not None and (type(fence) is not int or fence < 0):
         field = None if type(op.value) is int else "fence"
-        raise unusable(op, "fenced-lock", "a fence must be a non-negative integer", field)
+        raise unusable(
+            op, "fenced-lock", "a fencing token must be a non-negative integer", field
+        )
     return None if fence == 0 and isinstance(op.value, dict) else fence
 
 

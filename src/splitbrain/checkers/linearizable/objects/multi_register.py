@@ -108,8 +108,8 @@ class MultiRegister(BundledObject):
                     raise unusable(
                         invoke,
                         self.name,
-                        "the value of a read in the request must be nil, or equal to the "
-                        "value that the response reports for that read",
+                        "the request and the response give different values for the same read. "
+                        'Use nil as the value in the request, as in ["r", "x", nil]',
                     )
         return self
 

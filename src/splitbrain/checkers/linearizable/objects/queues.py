@@ -68,8 +68,8 @@ class FifoQueue(BundledObject):
         if invoke.value is None:
             raise BadOperation(
                 invoke,
-                f"this {insert} has no value. An element cannot be nil, because nil is "
-                f"reserved for a {remove} that finds no element",
+                f"this {insert} has no value. An element cannot be nil, because a {remove} "
+                "returns nil to indicate that there are no elements",
             )
         if action is None or is_rejection(invoke, completion):
             return None
@@ -143,7 +143,7 @@ class UnorderedQueue(FifoQueue):
 
 
 class PriorityQueue(FifoQueue):
-    """A queue that dequeues the smallest element first, given as a number or [priority, element]."""
+    """A queue of numbers or [priority, element] pairs that dequeues the smallest one first."""
 
     name, family = "priority-queue", None
 
