@@ -105,7 +105,8 @@ class FailPoints:
                 raise ValueError(str(UnknownName("fail point", point, self._points)))
             if after < 0:
                 raise ValueError(
-                    f"invalid value after={after} for failpoint-arm: must not be negative"
+                    f"invalid value {after} for the argument 'after' of the failpoint-arm "
+                    "command: must not be negative"
                 )
             if after:
                 self.armed[point] = after

@@ -27,7 +27,7 @@ def test_restored_entries_are_durable() -> None:
 
 
 def test_gap_in_the_stored_log_is_rejected() -> None:
-    with pytest.raises(ValueError, match="entry 3 where 2 was expected"):
+    with pytest.raises(ValueError, match="index 2, but found index 3"):
         RaftLog(SnapshotMeta(), [entry(1, 1), entry(3, 1)], frozenset())
 
 

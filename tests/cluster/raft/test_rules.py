@@ -263,7 +263,7 @@ def test_rejected_membership_change_has_no_effect() -> None:
 def test_compaction_of_unapplied_entries_is_rejected() -> None:
     raft = raft_of(1, 1)
     meta = raft.applied_meta()
-    with pytest.raises(ValueError, match="must not go beyond the applied index"):
+    with pytest.raises(ValueError, match="must not exceed the applied index"):
         raft.compact(1, Snapshot(meta, b""))
 
 
@@ -285,7 +285,7 @@ def test_loss_of_committed_entries_is_detected_at_startup() -> None:
             {"assertions_off": frozenset({"nonsense"})},
             "unknown assertion 'nonsense': expected one of applied",
         ),
-        ({"lease_reads": True, "lease_ns": 27, "tick_ns": 1}, "shorten the lease"),
+        ({"lease_reads": True, "lease_ns": 27, "tick_ns": 1}, "27 for lease_ns"),
         ({"lease_reads": True, "lease_ns": 0, "tick_ns": 1}, "must be positive"),
         ({"lease_reads": True, "check_quorum": False}, "requires check_quorum"),
     ],

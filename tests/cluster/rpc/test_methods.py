@@ -396,11 +396,11 @@ def test_transactions_on_a_raw_cluster_get_tikvs_error() -> None:
         ),
         (
             kvrpcpb_pb2.GetRequest(context=kvrpcpb_pb2.Context(isolation_level=2)),
-            "does not support Isolation number 2",
+            "does not support the value 2 for the enum Isolation",
         ),
         (
             kvrpcpb_pb2.PrewriteRequest(mutations=[kvrpcpb_pb2.Mutation(op=3)]),
-            "does not support MutationKind number 3",
+            "does not support the value 3 for the enum MutationKind",
         ),
         (kvrpcpb_pb2.PessimisticLockRequest(wake_up_mode=1), "despite a conflict"),
         (

@@ -145,7 +145,7 @@ def test_invalid_changes_are_rejected_before_anything_is_appended(five_stores):
         store.control("split", {"region": 9})
     with pytest.raises(ValueError, match="requires the arguments key"):
         store.control("split", {})
-    with pytest.raises(ValueError, match="expected add"):
+    with pytest.raises(ValueError, match="expected 'add'"):
         store.control("peers", {"changes": [("ad", "n4", 14)]})
 
 

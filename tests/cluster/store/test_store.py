@@ -140,7 +140,7 @@ def test_control_verbs_work_and_invalid_ones_are_rejected(cluster):
     cluster.run_ms(100)
     with pytest.raises(ValueError, match="expected one of status, transfer-leader"):
         cluster.stores[to].control("explode", {})
-    with pytest.raises(ValueError, match="not a store"):
+    with pytest.raises(ValueError, match="no store with that name"):
         cluster.stores[to].control("transfer-leader", {"to": "n9"})
 
 

@@ -1,9 +1,9 @@
 """Bug: the write conflict check uses the other transaction's start timestamp, not its commit timestamp.
 
-A correct store rejects a transaction's write if another transaction has committed a write to the
-same key since the first one started. With this bug, the store misses the conflict whenever the
-other transaction started earlier. This is common, and causes a lost update. The bug does not affect
-the check for a transaction's own commit and rollback records.
+A correct store rejects a write by transaction A if transaction B committed a write to the same key
+after A started. With this bug, the store misses the conflict whenever B started before A. This is
+common, and causes a lost update. The store still detects a write that arrives after its own
+transaction has been committed or rolled back.
 
 The bug appears when transactions write the same key concurrently. No fault is needed.
 

@@ -1,4 +1,4 @@
-"""Bug: a store grants a pessimistic lock even if the key was committed after the request's timestamp.
+"""Bug: a store grants a pessimistic lock without checking for a newer write to the key.
 
 With this bug, a transaction that locks a key can receive an outdated value instead of a write
 conflict. The transaction then overwrites a newer value that it never read, so an update is lost

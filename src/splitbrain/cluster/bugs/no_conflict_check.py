@@ -1,9 +1,9 @@
-"""Bug: a store accepts a transaction's write even if the key was committed after the transaction began.
+"""Bug: a store accepts a transaction's write without checking for a newer write to the same key.
 
 With this bug, two transactions can read the same version of a key and then both write it, so the
-second overwrites an update that it never read. The store still checks a transaction's own commit
-and rollback records, because otherwise a delayed duplicate request could lock a key that is already
-committed.
+second overwrites an update that it never read. The store still detects a write that arrives after
+its own transaction has been committed or rolled back, so a delayed duplicate request cannot lock
+the key again.
 
 The bug appears when transactions write the same key concurrently. No fault is needed.
 

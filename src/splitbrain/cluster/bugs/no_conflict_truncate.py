@@ -8,9 +8,9 @@ The bug appears when a leader is isolated with unreplicated entries and later re
 with partitions during writes. Kills alone rarely reveal the bug, and it never appears without
 faults.
 
-A replica with this bug normally stops as soon as the leader sends the conflicting entry, because
-its ``conflict-below-commit`` assertion fails. If that assertion is disabled, the bug causes a lost
-write or a stale read after the replica is elected leader.
+A replica with this bug normally stops when a later message from the leader contradicts the entry
+that the replica kept (the ``conflict-below-commit`` assertion). If that assertion is disabled, the
+bug causes a lost write or a stale read after the replica is elected leader.
 
 Probe: counts conflicting entries that were kept.
 """

@@ -1,4 +1,4 @@
-"""Bug: a transaction with no lock on its primary key is rolled back without a rollback record.
+"""Bug: a rollback leaves no record if the transaction's primary key is not locked yet.
 
 A correct rollback leaves a record on the transaction's primary key, so that a delayed request to
 lock that key is rejected. With this bug, no record is written. The delayed request succeeds after

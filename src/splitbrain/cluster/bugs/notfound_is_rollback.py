@@ -1,4 +1,4 @@
-"""Bug: the client treats another transaction as rolled back if its primary key is not locked yet.
+"""Bug: a transaction that has not locked its primary key yet is treated as rolled back.
 
 A transaction can lock a secondary key while the request that locks its primary key is still in
 flight. With this bug, another client that encounters the secondary lock assumes that the

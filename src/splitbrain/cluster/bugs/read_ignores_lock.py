@@ -1,10 +1,10 @@
 """Bug: reads ignore the locks of transactions that are in the middle of committing.
 
-A correct reader checks a lock before it reads the key, because the lock's owner may commit at a
-timestamp that belongs in the reader's snapshot. With this bug, the reader sees the keys that the
-owner has already committed, but misses those that are still locked. If the reader then writes one
-of the missed keys, it overwrites the owner's update. No conflict is detected, because that update's
-commit timestamp is below the reader's start timestamp.
+A locked key has a pending write that may belong in the reader's snapshot, so a correct reader first
+checks the status of the writing transaction. With this bug, the reader sees new values for the keys
+that the writer has already committed, but old values for the keys that are still locked. If the
+reader then writes a key whose old value it read, it overwrites the writer's update. No conflict is
+detected, because that update's commit timestamp is below the reader's start timestamp.
 
 The bug appears when reads and writes run concurrently. No fault is needed.
 

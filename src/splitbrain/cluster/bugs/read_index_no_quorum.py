@@ -3,7 +3,7 @@
 With this bug, a leader that has been replaced without noticing can return stale values. To reveal
 the bug, partition the leader from the other nodes but not from its clients. Kills do not reveal it,
 because the other safeguards remain: a new leader still commits an entry of its own before it serves
-reads, and each read still waits until the commit index has been applied.
+reads, and each read still waits until all committed entries have been applied.
 
 Probe: counts reads that were served without a confirming heartbeat round.
 """

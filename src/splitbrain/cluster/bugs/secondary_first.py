@@ -3,8 +3,8 @@
 A correct client commits the primary key first, because that key decides the outcome of the
 transaction. With this bug, the primary key is still locked after the secondary keys have been
 committed. Another transaction that encounters the lock can force a later commit timestamp, or roll
-the lock back if it has expired. The first transaction then ends up committed at two different
-timestamps, or only partially.
+the lock back if it has expired. As a result, either the primary and secondary keys are committed at
+different timestamps, or the write to the primary key is lost.
 
 The bug appears when reads run concurrently with two-phase commits. No fault is needed.
 

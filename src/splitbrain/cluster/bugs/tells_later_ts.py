@@ -5,8 +5,8 @@ application is too high. An application that reads at this timestamp, or orders 
 wrongly concludes that some later writes preceded its own transaction.
 
 The bug is active only when the client sends its commit requests one after another, as with
-``commit-path=2pc``. In the other commit modes, requests that are still in flight would pick up the
-wrong timestamp and store it. No fault is needed.
+``commit-path=2pc``. It is disabled in modes that commit keys in the background, where the wrong
+timestamp would also end up in the stored data. No fault is needed.
 
 Probe: counts reported timestamps that differ from the real commit timestamp.
 """

@@ -3,8 +3,8 @@
 A correct timestamp oracle saves an upper bound for its timestamps, so that the next leader can
 start above that bound. With this bug, the next leader starts from its own clock. If that clock lags
 by more than the duration of the failover, the leader allocates timestamps from a range that was
-already used. A transaction then reads an outdated snapshot or, if two transactions get the same
-timestamp, mistakes the other's records for its own.
+already used. A transaction that gets such a timestamp reads an outdated snapshot. If two
+transactions get the same timestamp, each can mistake the other's locks and writes for its own.
 
 The bug appears when the placement driver changes its leader while the members' clocks differ by
 several seconds.

@@ -147,8 +147,8 @@ class TxnClient:
         """
         if not keys:
             raise RequestError(
-                "safe_timestamp was called without keys. Pass at least one key, because the "
-                "result depends on which regions hold the keys"
+                "safe_timestamp requires at least one key, because it queries the regions "
+                "that hold the given keys"
             )
         regions = self.regions
         budget = regions.new_budget()

@@ -69,8 +69,9 @@ class StepFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise UnknownName("transaction step", step, STEPS)
         if not self.steps or self.count < 1 or self.pause_s < 0:
             raise ValueError(
-                "invalid settings for a fault at a transaction step: at least one step must "
-                "be listed, count must be at least 1, and pause_s must not be negative"
+                f"invalid transaction fault (steps={self.steps}, count={self.count}, "
+                f"pause_s={self.pause_s}): expected at least one step, a count of at least 1, "
+                "and a pause_s of at least 0"
             )
 
 

@@ -145,9 +145,9 @@ class EdgeProxy:
                 return number
             raise Definite(
                 "stale-number",
-                f"write number {number} was rejected because it is not greater than the last "
-                f"number used ({last_number}), and the write is not a retry of a recent one. "
-                f"Use a number greater than {last_number} for a new write",
+                f"write number {number} was rejected because it is not greater than "
+                f"{last_number}, the last sequence number used. Give a new write a higher "
+                "number. Only a retry of a recent write can reuse its number",
             )
         if self._damage:
             raise Definite("queue-damaged", self._damage)

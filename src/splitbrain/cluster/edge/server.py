@@ -230,14 +230,15 @@ def _number(request: Request) -> int:
         return 0
     if names != ["number"]:
         raise RequestError(
-            f"invalid query parameters ({', '.join(names)}): a write accepts only a single "
-            "number parameter. Encode a question mark in a key as %3F"
+            f"invalid query parameters ({', '.join(names)}): a write accepts only the "
+            "parameter 'number', at most once. If the key contains a question mark, encode "
+            "it as %3F"
         )
     text = request.query_params["number"]
     if not (text.isascii() and text.isdecimal() and len(text) <= 18 and int(text)):
         raise RequestError(
-            f"invalid value {text!r} for number: expected a positive integer of at most 18 "
-            "digits"
+            f"invalid value {text!r} for the query parameter 'number': expected a positive "
+            "integer of at most 18 digits"
         )
     return int(text)
 

@@ -192,8 +192,8 @@ async def _create_collection(name: Name, tables: Tables) -> Table:
     for database in () if name[0] in databases else databases:
         if database.encode().lower() == name[0].encode().lower():
             raise Unsupported(
-                f"creating the database {name[0]!r} while the database {database!r} exists",
-                "two database names cannot differ only in uppercase and lowercase letters",
+                f"the database name {name[0]!r}",
+                f"it differs only in case from the name of the existing database {database!r}",
                 _DATABASE_DIFFERS_IN_CASE,
             )
     return await tables.create(name, ("_id",))

@@ -122,8 +122,9 @@ class MongoServer:
             )
         if not request.is_exact:
             raise Unsupported(
-                "a command that contains duplicate field names, a date outside the years 1 "
-                "to 9999, invalid UTF-8, a deprecated BSON type or noncanonical BSON"
+                "the BSON in this command",
+                "it contains a duplicate field name, a date outside the years 1 to 9999, "
+                "invalid UTF-8, a deprecated type or a noncanonical encoding",
             )
         return await self._dispatch(validated(request.command), name)
 

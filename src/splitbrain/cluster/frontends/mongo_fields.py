@@ -286,7 +286,7 @@ def validated(command: Command) -> Command:
     _check(name, command, fields, ("$db", *_REQUIRED.get(name, ())))
     for field, needed in _DEPENDENCIES.items():
         if field in command and needed not in command:
-            raise Unsupported(f"the field {field} without the field {needed}")
+            raise Unsupported(f"setting {field!r} without also setting {needed!r}")
     _check_namespace(command, name)
     _check_concerns(command)
     if "autocommit" in command:

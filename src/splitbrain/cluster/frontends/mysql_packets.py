@@ -320,8 +320,8 @@ class Prepared(msgspec.Struct, kw_only=True):
         ):
             raise SqlError(
                 ER.WRONG_ARGUMENTS,
-                "The client sent parameter data in chunks (long data), but the parameter "
-                "does not exist or the data exceeds 16 MiB",
+                "Invalid COM_STMT_SEND_LONG_DATA command: either it refers to a parameter "
+                "that does not exist, or the parameter value exceeds 16 MiB",
             )
         if not count:
             return []

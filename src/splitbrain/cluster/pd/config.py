@@ -73,8 +73,9 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: Annotated[
         int,
         knob(
-            "Number of replicas per region. The default is 5, or 3 with --topology. If there "
-            "are fewer stores than that, the default is lowered to an odd number that fits.",
+            "Number of replicas per region. The default is 5, or 3 with --topology. In a "
+            "smaller cluster, the default is the largest odd number that does not exceed the "
+            "number of stores.",
             minimum=1,
         ),
     ] = 3
@@ -108,8 +109,8 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     leader_tolerance: Annotated[
         int,
         knob(
-            "How far the number of regions that a store leads may differ from the mean of "
-            "all stores before leaders are rebalanced."
+            "Tolerance for leader balancing. A leader is moved from one store to another "
+            "only if their leader counts differ by more than twice this value."
         ),
     ] = 1
     region_tolerance: Annotated[
@@ -158,9 +159,8 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     merge_pause_s: Annotated[
         float,
         knob(
-            "How long the placement driver waits before it merges regions after a split or "
-            "after a change of its own leader, in seconds. The value is multiplied by the "
-            "`scale` option."
+            "How long merges are postponed after a region splits or the placement driver "
+            "elects a new leader, in seconds. The value is multiplied by the `scale` option."
         ),
     ] = 20.0  # TiKV: 1 h
     region_heartbeat_s: Annotated[
@@ -193,8 +193,8 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             )
         if self.scale <= 0 or self.tso_window_ms < 2:
             raise RequestError(
-                f"the timestamp window is too short at scale {self.scale}: the scale must be "
-                "positive, and tso-window-s times the scale must be at least 2 ms"
+                "the timestamp window is too short: tso-window-s multiplied by scale "
+                f"({self.scale}) must be at least 0.002 s, and scale must be positive"
             )
         if self.store_disconnected_s > self.store_down_s:
             raise RequestError(

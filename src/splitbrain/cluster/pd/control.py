@@ -79,8 +79,8 @@ class MovePeer(msgspec.Struct, tag_field="verb", tag="move-peer", rename={"sourc
         if peer is None or not view.accepts_peer(self.to, info):
             raise ValueError(
                 f"cannot move a peer of region {self.region} from store {self.source} to "
-                f"store {self.to}: the source must have a peer of the region, and the target "
-                "must be up and have none"
+                f"store {self.to}: the source store must have a peer of the region, and the "
+                "target store must be up and must not already have one"
             )
         return replace_peer(view, "move-peer", Kind.ADMIN, info, peer, self.to)
 

@@ -1331,15 +1331,15 @@ class Raft:
         persisted_index = max(log.stable, log.offset)
         if not index <= meta.index <= min(log.applied, persisted_index):
             raise ValueError(
-                f"raft {self.node}: cannot compact the log to index {index} with a snapshot "
-                f"at index {meta.index}: the snapshot must include that entry, and must not "
-                f"go beyond the applied index ({log.applied}) or the persisted index "
-                f"({persisted_index})"
+                f"raft {self.node}: cannot compact the log to index {index}: the snapshot's "
+                f"index ({meta.index}) must be at least {index}, and must not exceed the "
+                f"applied index ({log.applied}) or the persisted index ({persisted_index})"
             )
         if log.term(meta.index) != meta.term:
             raise ValueError(
-                f"raft {self.node}: the snapshot at {meta.index} has term {meta.term}, but "
-                f"the log has term {log.term(meta.index)}; use applied_meta()"
+                f"raft {self.node}: the snapshot at index {meta.index} has term {meta.term}, "
+                f"but the log entry at that index has term {log.term(meta.index)}. Get the "
+                "snapshot's metadata from applied_meta()"
             )
         self.snapshot = snapshot
         self.snapshot_wanted = False

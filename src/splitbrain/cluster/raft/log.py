@@ -62,8 +62,8 @@ class RaftLog:
         for expected_index, entry in enumerate(self.entries, meta.index + 1):
             if entry.index != expected_index:
                 raise ValueError(
-                    f"the stored log has entry {entry.index} where {expected_index} was "
-                    "expected"
+                    "the stored log is not contiguous: expected an entry with index "
+                    f"{expected_index}, but found index {entry.index}"
                 )
 
     def term(self, index: int) -> int:

@@ -317,9 +317,9 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
             )
         if not 0 < self.lease_ns * 11 < promise_ns * 10:
             raise ValueError(
-                f"raft {self.node}: invalid value {self.lease_ns} for lease_ns: it must be "
-                "positive and, with a 10% margin for clock drift, less than the election "
-                f"timeout minus one tick ({promise_ns} ns); shorten the lease"
+                f"raft {self.node}: invalid value {self.lease_ns} for lease_ns: the lease "
+                "must be positive, and the lease plus a 10% margin for clock drift must be "
+                f"less than {promise_ns} ns (the election timeout minus one tick)"
             )
 
 

@@ -301,7 +301,7 @@ def enum_member(kind: type[enum.IntEnum], number: int) -> enum.IntEnum:
         return kind(number)
     except ValueError:
         raise UnsupportedMessage(
-            f"minitikv does not support {kind.__name__} number {number}"
+            f"minitikv does not support the value {number} for the enum {kind.__name__}"
         ) from None
 
 

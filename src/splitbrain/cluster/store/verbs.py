@@ -116,7 +116,9 @@ def _started_reply(error: RegionError | None) -> Reply:
 def _transfer_leader(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     to = arguments.get("to")
     if to not in peer.config.nodes:
-        raise ValueError(f"transfer-leader: to={to!r} is not a store of this cluster")
+        raise ValueError(
+            f"cannot transfer leadership to {to!r}: the cluster has no store with that name"
+        )
     return {"started": peer.raft.transfer_leader(to)}
 
 
@@ -159,8 +161,8 @@ def _change_peers(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     for kind, node, peer_id in arguments.get("changes", ()):
         if kind not in _KINDS or node not in peer.config.nodes:
             raise ValueError(
-                f"peers: invalid change {kind!r} {node!r}: expected add, learn or remove, "
-                "and the name of a store"
+                f"invalid change ({kind!r}, {node!r}) in the peers command: expected 'add', "
+                "'learn' or 'remove', followed by the name of a store"
             )
         peer_meta = PeerMeta(int(peer_id), peer.config.nodes.index(node) + 1)
         changes.append(PeerChange(_KINDS[kind], peer_meta))

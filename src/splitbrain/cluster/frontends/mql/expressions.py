@@ -119,7 +119,7 @@ def _function(name: str, operand: Any, scope: Scope) -> _Node:
     if name in _COMMUTATIVE and 0 < len(constants) < len(nodes):
         if len(constants) > 1:
             raise Unsupported(
-                f"applying {name} to a field and more than one constant",
+                f"passing several constants to {name} together with a non-constant argument",
                 "combine the constants into a single value",
             )
         nodes = [*(node for node in nodes if not node.is_constant), *constants]
@@ -213,7 +213,7 @@ def _switch(operand: Any, scope: Scope) -> _Node:
             if is_true(case.evaluate(env)):
                 return then.evaluate(env)
         raise Unsupported(
-            "a $switch that has no default and in which no branch matches",
+            "evaluating a $switch with no matching branch and no default",
             "add a default value to the $switch",
         )
 

@@ -446,8 +446,8 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
         if "x" in letters and (blank := re.match(r"\s+|#.*", pattern[position:])):
             if not blank[0].isascii() or re.search("[\x1c-\x1f]", blank[0]):
                 raise re.error(
-                    "with the x option, a pattern's whitespace and comments must not contain "
-                    "non-ASCII or separator control characters"
+                    "when the 'x' option is set, whitespace and comments in the pattern must "
+                    "be ASCII and must not contain the control characters 0x1C to 0x1F"
                 )
             position += blank.end()
             continue

@@ -314,8 +314,8 @@ def _extreme(name: str, values: Sequence[Any]) -> Any:
     for value in values:
         if not is_null(value) and sort_key(value) == key and encoded(value) != data:
             raise Unsupported(
-                f"computing {name} over values that are equal but have different types "
-                f"({[result, value]!r:.80})"
+                f"a tie in {name} between values of different types",
+                f"the tied values are {[result, value]!r:.80}",
             )
     return result
 

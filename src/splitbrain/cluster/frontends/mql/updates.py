@@ -314,8 +314,8 @@ class Update:
         for name in self._update:
             if name.startswith("$"):
                 raise Unsupported(
-                    f"the field name {name!r:.40}, which begins with $, in a replacement "
-                    "document"
+                    f"the field name {name!r:.40}",
+                    "a field name in a replacement document cannot begin with $",
                 )
         if "_id" not in document:
             return self._update
@@ -452,8 +452,8 @@ def _store(container: Any, path: Path, value: Any) -> None:
     elif isinstance(container, list) and (index := array_index(name)) is not None:
         if index - len(container) > _PADDING_MAX:
             raise Unsupported(
-                f"writing so far beyond the end of an array that more than {_PADDING_MAX:,} "
-                "nulls must be added"
+                f"setting an element more than {_PADDING_MAX:,} positions past the end of an "
+                "array"
             )
         container += [None] * (index + 1 - len(container))
         container[index] = None if value is MISSING else value

@@ -220,7 +220,11 @@ def parse_path(text: str, *, special: Iterable[str] = DBREF_FIELDS) -> Path:
         raise Unsupported(f"a field path with more than {_PARTS_MAX} parts")
     for position, name in enumerate(path):
         if not name or "\0" in name or (name[0] == "$" and not (position and name in special)):
-            raise Unsupported(f"the component {name!r:.40} of the field path {text!r:.80}")
+            raise Unsupported(
+                f"the field path {text!r:.80}",
+                f"its component {name!r:.40} is empty, contains a NUL character or begins "
+                "with $",
+            )
     return path
 
 

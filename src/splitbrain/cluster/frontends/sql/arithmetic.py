@@ -128,7 +128,7 @@ def _checked(type_: Type, value: Number) -> Number:
         name, fits = "BIGINT", -(2**63) <= value < 2**63
     if not fits:
         raise unsupported(
-            f"arithmetic with the result {value!s:.50}",
+            f"a calculation that produces {value!s:.50}",
             f"the result is out of range for {name}",
         )
     return value

@@ -148,8 +148,8 @@ def _string(column: Column, value: Any, type_: Type) -> str | bytes:
         if not text[limit:].strip():
             raise unsupported(
                 f"truncating a value in the column '{column.name}'",
-                "the value is too long for the column unless its trailing whitespace is "
-                "removed",
+                "trailing whitespace makes the value too long for the column, so remove the "
+                "whitespace first",
             )
         raise _too_long(column)
     text = text[:limit].decode() if is_blob else text[:limit]

@@ -100,9 +100,9 @@ def _readings(operand: Expression, settings: Settings) -> Expression:
             number = Decimal(numeric_prefix(value, settings))
             if number and not -30 < number.adjusted() < 60:
                 raise unsupported(
-                    f"comparing {value!r:.60} with a number",
-                    "the number in the string is too large or too small, so write it as "
-                    "a DOUBLE literal instead",
+                    f"comparing the string {value!r:.60} with a number",
+                    "the string's numeric value is too large or too small, so write it as a "
+                    "DOUBLE literal instead",
                 )
         elif operand.type.kind == "decimal" and isinstance(number, Decimal):
             return _Readings(number, rounded(number, operand.type.scale))
@@ -173,7 +173,7 @@ def _check_range(value: Expression, low: Expression, high: Expression) -> None:
         isinstance(bound, float) and bound in (2**63, 2**64) for bound in (first, last)
     ):
         raise unsupported(
-            "using 2^63 or 2^64, written as a DOUBLE, as a BETWEEN bound for an integer",
+            "comparing an integer with a DOUBLE bound of 2^63 or 2^64 in BETWEEN",
             "write the bound as an integer",
         )
     if value.type.coercibility != COLUMN or first is None or last is None:
@@ -189,8 +189,8 @@ def _check_range(value: Expression, low: Expression, high: Expression) -> None:
         and first.upper().rstrip() == last.upper().rstrip()
     ):
         raise unsupported(
-            "BETWEEN with string bounds that are equal in the connection's collation",
-            "use >= and <=",
+            "BETWEEN with string bounds that differ only in case or trailing whitespace",
+            "use >= and <= instead",
         )
 
 

@@ -133,8 +133,8 @@ def _coalesce(node: exp.Expr, scope: Scope) -> Expression:
     for part, operand in zip((node.this, *node.expressions), operands, strict=True):
         if operand.type.kind == "double" and _has_null_operand(part, scope):
             raise unsupported(
-                "arithmetic on a literal NULL inside COALESCE",
-                "remove the argument that does arithmetic on NULL",
+                "a COALESCE argument that does arithmetic on NULL, such as NULL + 1,",
+                "remove that argument",
             )
     if any(type_.is_string for type_ in types):
         type_ = strings.common_type(types, scope.settings.collation)

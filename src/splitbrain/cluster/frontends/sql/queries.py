@@ -72,8 +72,8 @@ class Query:
         ]
         if order and self._aggregates and "ONLY_FULL_GROUP_BY" in context.variables["sql_mode"]:
             raise unsupported(
-                "combining ORDER BY with aggregate functions in the sql_mode "
-                "ONLY_FULL_GROUP_BY",
+                "combining ORDER BY with aggregate functions while ONLY_FULL_GROUP_BY is "
+                "enabled",
                 "remove the ORDER BY clause",
             )
 
@@ -195,8 +195,8 @@ class Query:
         if table and where and is_key and has_inexact_bound(table, where.this, self._scope):
             raise unsupported(
                 "applying MIN or MAX to a primary key column with this WHERE clause",
-                "the clause compares the key with a constant that the column cannot store "
-                "exactly, so use a constant of the column's type",
+                "a constant in the clause cannot be represented exactly in the key column's "
+                "type. Use a constant of that type",
             )
 
     # -- order and limit --------------------------------------------------------------------
@@ -278,7 +278,8 @@ def _sortable(item: _Item, table: Table) -> Expression:
             # MariaDB counts characters as bytes here, and truncates the sort key.
             if not item.source and not value.isascii():
                 raise unsupported(
-                    f"sorting by an expression with the non-ASCII binary value {value!r:.60}",
+                    "sorting by an expression that returns non-ASCII binary data "
+                    f"({value!r:.60})",
                     "sort by a column instead of an expression",
                 )
         elif value.endswith("\0") or (is_char and min(value, default=" ") < " "):

@@ -166,7 +166,7 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
     if isinstance(result, str) and displayed(value.type, value.evaluate({})) != result.encode():
         raise unsupported(
             f"the default value of the column '{column.name}'",
-            "remove the trailing spaces from the default value",
+            "the column would truncate the value's trailing spaces, so remove them",
         )
     if result is None and part.get("primary"):
         raise unsupported(

@@ -175,6 +175,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         if self.writes:
             raise unsupported(
                 f"{subject} in INSERT or UPDATE",
-                "change the statement so that it does not produce a warning",
+                "MySQL reports a warning or an error in this case, so change the statement "
+                "to avoid it",
             )
         self.context.has_warnings = True

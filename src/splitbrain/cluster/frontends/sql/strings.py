@@ -178,9 +178,9 @@ def _folded(collation: Collation, data: Any) -> Any:
         return data
     if not data.isascii() or (collation == "other" and data and not data.isalnum()):
         raise unsupported(
-            f"comparing {data!r:.60} under a case-insensitive collation",
-            "run SET NAMES utf8mb4 first, or compare the string with a column instead of "
-            "another constant",
+            f"a case-insensitive comparison of the string {data!r:.60}",
+            "run SET NAMES utf8mb4 to switch to a case-sensitive collation, or compare the "
+            "string with a column instead of another constant",
         )
     return data.upper()
 

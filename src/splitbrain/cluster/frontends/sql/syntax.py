@@ -108,7 +108,8 @@ def tree_of(part: Part) -> exp.Expr:
         tree = sqlglot.parse_one(part.canonical, dialect="mysql")
     except sqlglot.errors.SqlglotError:
         raise unsupported(
-            "a statement with this combination of clauses, or with this much nesting,"
+            "a statement that is nested too deeply or has an unrecognized combination of "
+            "clauses"
         ) from None
     for node in tree.walk():
         allowed = _ARGUMENTS.get(type(node))
