@@ -103,7 +103,7 @@ _watched = _ThreadState()
 
 
 class CoveragePoint:
-    """Marks a rare state in a system's code, so that simulations count how often it is reached.
+    """A marker for a rare state in a system's code. Simulations count how often it is reached.
 
     Create each ``CoveragePoint`` at module level, and call its :meth:`reached` method at the line
     of code where the rare state occurs.
@@ -218,8 +218,9 @@ class Agreement(_Invariant):
         ONE_LEADER.state((group, term), leader)
 
     The first argument of ``Agreement`` is the name of the anomaly that is reported if two nodes
-    disagree. The second is the message for that anomaly. Keys are tuples, and each ``{}`` in the
-    message is replaced with one item of the key. The invariant is checked only in simulations.
+    disagree. The second is the message for that anomaly. The key that you pass to ``state`` is a
+    tuple, and its items replace the ``{}`` placeholders in the message. The invariant is checked
+    only in simulations.
     """
 
     def state(self, key: tuple[Hashable, ...], value: Any) -> bool:

@@ -44,8 +44,8 @@ class Stream(random.Random):
     def zipf(self, count: int, skew: float = 1.0) -> int:
         """Return a Zipf-distributed rank from 0 to ``count - 1``.
 
-        Rank ``r`` has weight ``1 / (r + 1) ** skew``. This models real key access, in which a few
-        keys are hot and most are rarely used.
+        The probability of returning ``r`` is proportional to ``1 / (r + 1) ** skew``. This models
+        realistic access patterns, in which a few keys are hot and most are rarely used.
 
         >>> stream = Random(1).stream("doc")
         >>> draws = [stream.zipf(4) for _ in range(2500)]
@@ -121,7 +121,7 @@ class Stream(random.Random):
         return list(weights)[bisect_right(sums, self.random() * sums[-1])]
 
     def nonempty_subset(self, items: Sequence[T]) -> list[T]:
-        """Return a nonempty subset of the items in random order. All sizes are equally likely.
+        """Return a random nonempty subset of the items, shuffled. Each size is equally likely.
 
         >>> len(Random(1).stream("doc").nonempty_subset(["n1", "n2", "n3"])) in (1, 2, 3)
         True

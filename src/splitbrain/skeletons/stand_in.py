@@ -1,4 +1,4 @@
-"""A small database that stands in for your system in a plugin from ``splitbrain new system``.
+"""A small example database, used by the plugins that ``splitbrain new system`` generates.
 
     python3 -m splitbrain.skeletons.stand_in 127.0.0.1:8000 /tmp/data
 

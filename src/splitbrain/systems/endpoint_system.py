@@ -155,7 +155,10 @@ class TrackedSystem(ExistingSystem):
                 await session.delete(key)
         except AttributeError:
             if self._vocabulary == "kv":
-                raise HostError("the plugin's client class has no delete method") from None
+                raise HostError(
+                    "the plugin's client class does not define the method delete(key), which "
+                    "splitbrain needs to remove the test's keys"
+                ) from None
         finally:
             await session.close()
 

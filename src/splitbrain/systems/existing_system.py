@@ -87,8 +87,8 @@ def reject_value(name: str, value: str | None, system: str, supported: Sequence[
     if value is not None and value not in supported:
         *others, last = supported
         raise RequestError(
-            f"invalid value {value} for option {name}: {system} supports {', '.join(others)} "
-            f"and {last}"
+            f"invalid value {value} for option {name}: {system} supports only the values "
+            f"{', '.join(others)} and {last}"
         )
 
 

@@ -33,8 +33,8 @@ class NatsOptions(Options, owner="nats"):
     storage: Literal["file", "memory"] = option("file", "Where NATS stores its streams.")
     sync_interval: str | None = option(
         None,
-        "When NATS syncs acknowledged messages to disk: always, or at an interval such as "
-        "10s. The server's default is 2m. Requires NATS 2.10 or later.",
+        "How often NATS syncs messages to disk: 'always' (after every write), or an interval "
+        "such as 10s. The server's default is 2 minutes. Requires NATS 2.10 or later.",
     )
 
 
@@ -68,8 +68,8 @@ class Session:
             self._saw_marker = True
             raise Definite(
                 "empty",
-                "no element was dequeued: the message was only the marker that splitbrain "
-                "publishes to detect the end of the queue",
+                "the queue is empty: the client received splitbrain's end-of-queue marker "
+                "instead of an element",
             )
         return element
 

@@ -83,11 +83,12 @@ class ProgramSystem(System):
     rules:
 
     - It stores its data under ``node.data_dir``, which survives a kill.
-    - It connects to other nodes at the addresses in ``links``. Each node gets different addresses
-      for its peers, so that splitbrain can cut each connection separately. If the program connects
-      to another node's ``node.address`` instead, partitions have no effect and the verdict is
-      unknown. If your system requires all nodes to use the same address for a given peer, set
-      ``same_addresses``.
+    - It connects to other nodes at the addresses in ``links``, an argument of the ``program``
+      method. Each node gets different addresses for its peers, so that splitbrain can cut each
+      connection separately. If the program connects directly to another node's ``node.address``,
+      partitions have no effect, and the test reports its verdict as unknown. If your system
+      requires all nodes to use the same address for a given peer, set ``same_addresses = True`` in
+      your class.
 
     The ``client`` class connects one worker to one node. It must have a method for each operation
     that the workload performs. These operations come in sets called vocabularies. Keys are strings,
@@ -110,17 +111,17 @@ class ProgramSystem(System):
 
     - The client is created before its worker's first operation. If ``__init__`` raises an
       exception, that operation fails.
-    - The client is reused after an operation succeeds or raises ``Definite``. If it has lost its
-      connection by then, it must reconnect by itself.
+    - The client is reused after an operation succeeds or raises ``Definite``. A reused client must
+      reconnect by itself if its connection has been lost.
     - The client is closed after an operation raises any other exception, or exceeds splitbrain's
       time limit for an operation. The next operation gets a new client.
     - The client is also closed at the end of the test. Its ``close`` method is optional. splitbrain
       waits up to 5 s for ``close``, and ignores any errors from it.
 
     A client's methods can be either ordinary or ``async def``. Ordinary methods may block, because
-    each such client is created, called and closed in its own thread. ``async def`` methods run on
-    the event loop, but ``__init__`` still runs in a separate thread. An async client should
-    therefore connect in its first operation rather than in ``__init__``.
+    splitbrain creates, calls and closes the client in a dedicated thread. ``async def`` methods run
+    on the event loop. ``__init__`` always runs outside the event loop, so an async client should
+    connect in its first operation rather than in ``__init__``.
 
     Attributes:
         name: the name to pass to ``--system``.
@@ -266,8 +267,8 @@ class ProgramSystem(System):
         for name in fault_names(spec):
             if name.partition("-")[0] == "clock":
                 raise Unsupported(
-                    f"the fault {name!r} is not supported for {self.name}, whose program has "
-                    "no control socket for changing its clock. Remove the fault from "
+                    f"the fault {name!r} is not supported for {self.name}, because splitbrain "
+                    "cannot change the clocks of this system's nodes. Remove the fault from "
                     "--nemesis."
                 )
 
@@ -313,8 +314,8 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
     client = client_factory(type(system), vocabulary)
     if client is None and isinstance(getattr(type(system), "client", None), Mapping):
         raise RequestError(
-            f"system {system.name!r} declares the vocabulary (set of operations) "
-            f"{vocabulary!r}, but has no client for it. "
+            f"system {system.name!r} declares support for the {vocabulary!r} set of "
+            "operations, but has no client for it. "
             f'Add one: client = {{"{vocabulary}": ...}}'
         )
     if not inspect.isclass(client) or hasattr(client, "__getattr__"):
@@ -336,10 +337,10 @@ def outcome(
     """Convert a driver's exceptions to ``Definite`` or ``Undetermined`` inside a ``with`` block.
 
     Use this context manager in your client's methods, around each call to the database driver. It
-    catches the driver's exceptions and raises the class that you pass instead. Pass ``Definite``
-    (the operation had no effect) for calls that change nothing, such as connecting and reading.
-    Pass ``Undetermined`` (the outcome is unknown) for writes. An exception that is already a
-    ``Definite`` or an ``Undetermined`` is not converted.
+    converts the driver's exceptions to the exception class that you pass as its first argument.
+    Pass ``Definite`` (the operation had no effect) for calls that change nothing, such as
+    connecting and reading. Pass ``Undetermined`` (the outcome is unknown) for writes. An exception
+    that is already a ``Definite`` or an ``Undetermined`` is not converted.
 
     Args:
         unanswered: the exception class to raise for errors that are not in ``refusals``. It is
@@ -385,8 +386,8 @@ def reject_existing_containers(spec: TestSpec, name: str) -> None:
     if DockerOptions.of(spec).attached:
         raise Unsupported(
             f"cannot test {name} in existing containers, because splitbrain does not have the "
-            "password of the servers that run in them. Specify the servers with --endpoints, "
-            "or use --on docker to start new containers."
+            "database password. Specify the servers with --endpoints instead, or use --on "
+            "docker without --compose or --container to start new containers."
         )
 
 

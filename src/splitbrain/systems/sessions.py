@@ -52,7 +52,7 @@ def decoded(data: Any, key: str) -> Any:
 
 
 class Versioned:
-    """Base class for a blocking ``kv`` client of a store that supports conditional writes by version.
+    """Base class for a blocking key-value client that is built on conditional writes.
 
     Use this class if your store can make a write conditional on the key's version, such as an ETag,
     CouchDB's ``_rev`` or Consul's ``ModifyIndex``. Your subclass implements ``__init__(self,
@@ -108,8 +108,8 @@ class Versioned:
                     raise
         raise Definite(
             "contended",
-            "the compare-and-swap failed, because the key's version changed during each of "
-            f"{_TRIES} attempts",
+            f"the compare-and-swap failed after {_TRIES} attempts. In each attempt, the key "
+            "was modified between the read and the write",
         )
 
 

@@ -214,7 +214,7 @@ def test_an_external_restart_of_a_killed_container_is_reported(
         await testbed.node("n2").kill()
         project.containers["n2"].start()
         with pytest.raises(
-            HostError, match=r"restarted from outside the test .* policy is always"
+            HostError, match=r"other than splitbrain restarted it.* policy is always"
         ):
             await testbed.node("n2").restart()
 

@@ -153,8 +153,9 @@ class Traffic:
                 )
         if loss_problem := self._firewall.missing.get("statistic"):
             raise Rejected(
-                "cannot inject packet loss: both the packet queue (NFQUEUE) and the "
-                f"iptables statistic match are unavailable ({queue_problem}; {loss_problem})"
+                "cannot inject packet loss: it requires either the packet queue (NFQUEUE) or "
+                f"the iptables 'statistic' module, and neither is available ({queue_problem}; "
+                f"{loss_problem})"
             )
         lose_from = tuple((ip, form.loss) for ip, form in by_source.items())
         lose_to = tuple((ip, form.loss) for ip, form in by_target.items())

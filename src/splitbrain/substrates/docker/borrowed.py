@@ -298,8 +298,8 @@ def _port_of(node: str, details: Details) -> int:
     port_list = ", ".join(map(str, exposed or published)) or "none"
     raise RequestError(
         f"cannot determine the port of {node}: its container does not expose exactly one TCP "
-        f"port (exposed: {port_list}). Set the port for all nodes, for example with --option "
-        "port=8000"
+        f"port (exposed: {port_list}). Specify the port that the nodes listen on, for example "
+        "with --option port=8000"
     )
 
 
@@ -449,16 +449,17 @@ class BorrowedContainer(ContainerHost):
         """Use the running container, or restart it. It always runs its own program."""
         if program.control:
             raise Unsupported(
-                f"node {self.name}: {program.name} requires a control socket through which "
-                "splitbrain manages the node, and an existing container does not have one. "
-                "To test these containers, write a plugin with a custom System class"
+                f"node {self.name}: cannot test {program.name} in an existing container. "
+                "splitbrain manages this program through a control socket, which existing "
+                "containers do not have. To test these containers, write a plugin with a "
+                "custom System class"
             )
         running = bool((await self._state())["Running"])
         if running and self._kill_act is not None:
             raise HostError(
-                f"node {self.name}: the test killed the container, but it was then restarted "
-                "from outside the test. Make sure that nothing else restarts the container "
-                f"during a test (its restart policy is {self.target.restart_policy or 'none'})"
+                f"node {self.name}: the test killed the container, but something other than "
+                "splitbrain restarted it. Disable automatic restarts during the test (the "
+                f"container's restart policy is {self.target.restart_policy or 'none'})"
             )
         if not running:
             await self._start()
@@ -601,8 +602,9 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
             if pool.get("Gateway"):
                 return str(pool["Gateway"]).partition("/")[0]
         raise HostError(
-            f"network {network} has no gateway, so clients cannot reach the nodes. Create the "
-            "network without a custom IP address management (IPAM) driver"
+            f"network {network} has no gateway, so clients cannot reach the nodes. Recreate "
+            "the network with Docker's default IP address management (IPAM) driver, which "
+            "assigns a gateway"
         )
 
     async def _end_nodes(self) -> None:

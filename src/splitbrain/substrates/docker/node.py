@@ -177,7 +177,10 @@ class ContainerHost(PacketHost):
         """Start the container with all active link faults applied."""
         async with self._lock:  # the testbed can be closed while its nodes are starting
             if self._closed:
-                raise HostError(f"cannot start node {self.name}: the testbed is closed")
+                raise HostError(
+                    f"cannot start node {self.name}, because the test's cluster is being shut "
+                    "down"
+                )
             return await self._launch(program, environment)
 
     async def remove(self) -> None:

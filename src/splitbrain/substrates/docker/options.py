@@ -66,16 +66,16 @@ class DockerOptions(PortOptions, owner="docker"):
         if not self.attached:
             if self.port:
                 raise RequestError(
-                    f"option port={self.port} applies only to existing containers. Remove "
-                    "it, or add --compose or --container"
+                    f"--option port={self.port} applies only to existing containers. Remove "
+                    "the option, or select existing containers with --compose or --container"
                 )
             return
         for name in ("image", "memory", "cpus", "publish", "keep_data"):
             if getattr(self, name):
                 raise RequestError(
-                    f"option {name.replace('_', '-')} applies only to containers that "
-                    "splitbrain creates, so it cannot be used with --compose or "
-                    "--container. Remove the option"
+                    f"--option {name.replace('_', '-')} applies only to containers that "
+                    "splitbrain creates, so it cannot be used with --compose or --container. "
+                    "Remove the option"
                 )
 
 

@@ -207,9 +207,9 @@ class LocalNet(RealNet):
                     raise UnknownName("node", name, names)
             if client and self._proxies is not None:
                 raise Unsupported(
-                    f"cannot inject a fault on link {link_name(link)}, because clients "
-                    "connect to the nodes directly in this run. Add --option clients=cut to "
-                    "route them through the proxies that inject network faults"
+                    f"cannot inject a fault on link {link_name(link)}, because client "
+                    "connections bypass the fault injection proxies in this run. To route "
+                    "clients through the proxies, add --option clients=cut"
                 )
             raise Unsupported(
                 f"cannot inject a fault on link {link_name(link)}, because the proxies that "

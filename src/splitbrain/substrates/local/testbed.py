@@ -46,14 +46,14 @@ class LocalOptions(RealOptions, owner="local"):
     )
     clients: Literal["cut"] | None = option(
         None,
-        "With clients=cut, network faults can also affect the connections between clients "
-        "and nodes, which are then routed through proxies. By default, clients connect "
-        "directly.",
+        "Set clients=cut to route client connections through proxies, so that network faults "
+        "can also affect them. By default, clients connect to the nodes directly.",
     )
     cut_mode: str = option(
         "mixed",
-        "How a partition affects TCP connections: hold stalls their data, reset closes "
-        "them, and mixed chooses at random for each partition.",
+        "How a partition affects TCP connections: 'hold' keeps them open but holds back "
+        "their data, 'reset' closes them, and 'mixed' chooses one of the two at random for "
+        "each partition.",
         one_of=CUT_MODES,
     )
     port_base: int | None = option(

@@ -290,8 +290,8 @@ class PacketNet(RealNet):
                     raise UnknownName("node", name, [*self._nodes, CLIENT])
             if link[0] == link[1]:
                 raise Unsupported(
-                    f"cannot inject a fault on link {link_name(link)}, which leads from a "
-                    "node to itself"
+                    f"cannot inject a fault on link {link_name(link)}, because its source and "
+                    "destination are the same node"
                 )
 
     async def _apply(self) -> None:

@@ -468,9 +468,9 @@ class RealNode(Generic[H]):
             return await self.host.disk.sync_counts()
         if not self.controllable:
             raise Unsupported(
-                f"cannot send the control request {verb!r} to node {self.name}, because its "
-                "program has no control socket. Use a system whose nodes provide one, such "
-                "as minitikv"
+                f"cannot send the control request {verb!r} to node {self.name}, because the "
+                "node has no control socket. Only some systems, such as minitikv, support "
+                "control requests"
             )
         if self._instance is None or self._instance.returncode is not None:
             raise ConnectionRefusedError(f"node {self.name} is down")

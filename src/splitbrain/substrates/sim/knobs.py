@@ -42,10 +42,10 @@ class KnobOptions(Options, owner="sim"):
     )
     sim_order: Literal["time", "shuffled"] | None = option(
         None,
-        "Order of simulated events. With sim-order=time, events run in time order. With "
-        "sim-order=shuffled, times are rounded to 1 ms and simultaneous events run in random "
-        "order, although each link's messages stay in order. By default, the seed determines "
-        "which order is used.",
+        "Order of simulated events. With 'time', events run in time order. With 'shuffled', "
+        "event times are rounded to 1 ms, and events with the same time run in random order. "
+        "Shuffling does not reorder the messages on a link. By default, the mode is derived "
+        "from the seed.",
     )
 
 
@@ -66,9 +66,9 @@ class SimOptions(Options, owner="sim"):
     )
     sim_client_loss: float = option(
         0.0,
-        "Maximum fraction of the messages between clients and a node that are lost. Each "
-        "link gets its own random fraction, up to this value. A similar fraction of the "
-        "messages is delayed by up to 2 seconds.",
+        "Maximum loss rate for messages between clients and nodes, as a fraction. Each link "
+        "gets a random loss rate up to this value. Each link also delays some messages by up "
+        "to 2 seconds, and the same limit applies to the fraction that is delayed.",
         between=(0.0, 0.5),
     )
     clocks_ahead: str = option(

@@ -150,8 +150,8 @@ def split_hosts(text: str) -> tuple[Entry, ...]:
         if duplicates:
             raise RequestError(
                 f"the {kind} {duplicates[0].removesuffix(':0')} is listed twice. Each node "
-                "needs its own name and its own host, because network faults are applied by "
-                "IP address"
+                "needs a unique name. It also needs its own host, because network faults are "
+                "applied by IP address"
             )
     return named
 
@@ -234,9 +234,9 @@ def _read(file: str) -> tuple[Entry, ...]:
 class SshOptions(PortOptions, owner="ssh"):
     hosts: str = option(
         "",
-        "SSH hosts to run the nodes on, such as 'n1=user@host own=yes; n2=...', where "
-        "own=yes confirms that faults may be injected on the host. You normally set this "
-        "option indirectly, with --node or --hosts.",
+        "SSH hosts to run the nodes on. You normally use --node or --hosts instead of this "
+        "option. The format is 'n1=user@host own=yes; n2=...'. The setting own=yes confirms "
+        "that splitbrain may inject faults on that host.",
     )
     remote_dir: str = option(
         "",
@@ -250,7 +250,8 @@ class SshOptions(PortOptions, owner="ssh"):
         if remote_dir and not (remote_dir.startswith("/") and 1 < len(remote_dir) <= 60):
             raise RequestError(
                 f"invalid value {remote_dir!r} for option remote-dir: expected an absolute "
-                "path of at most 60 bytes, because Unix socket paths are limited in length"
+                "path of at most 60 bytes. The path must be short because Unix sockets are "
+                "created under it"
             )
         if self.port == 0:
             raise RequestError(
@@ -274,7 +275,7 @@ class SshOptions(PortOptions, owner="ssh"):
         by_name = {entry.name: entry for entry in hosts}
         if missing := [name for name in nodes if name not in by_name]:
             raise RequestError(
-                f"the 'hosts' option has no host for node {missing[0]}: it lists "
-                f"{', '.join(by_name)}, but the test uses {', '.join(nodes)}"
+                f"no SSH host is assigned to node {missing[0]}. The test uses the nodes "
+                f"{', '.join(nodes)}, but the 'hosts' option lists only {', '.join(by_name)}"
             )
         return tuple(by_name[name] for name in nodes)

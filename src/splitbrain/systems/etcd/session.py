@@ -239,7 +239,7 @@ class LockSession:
             self._forget(name)  # if the revocation failed, the lease will expire
         if not existed:
             raise Definite(
-                "not-held", "the lock was no longer held, because its lease has expired"
+                "not-held", "cannot release the lock, because its lease has already expired"
             )
 
     async def _revoke(self, lease: int) -> bool:

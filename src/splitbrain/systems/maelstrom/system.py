@@ -57,8 +57,8 @@ class MaelstromOptions(Options, owner="maelstrom"):
     )
     neighbours: Literal["grid", "line", "tree", "tree2", "tree3", "tree4", "total"] = option(
         "grid",
-        "How the nodes are connected in the broadcast workload, which sends each node "
-        "its list of neighbors in a topology message.",
+        "Network topology for the broadcast workload. Each node receives the list of its "
+        "neighbors in a 'topology' message.",
     )
 
 
@@ -246,11 +246,13 @@ def program_of(spec: TestSpec) -> list[str]:
     try:
         argv = shlex.split(MaelstromOptions.of(spec).program)
     except ValueError as error:
-        raise RequestError(f"invalid value for option program: {error}") from None
+        raise RequestError(
+            f"cannot parse the command given with --option program: {error}"
+        ) from None
     if not argv:
         raise RequestError(
-            "system maelstrom requires a program. Specify it with --option "
-            "program='./my-node --flag'."
+            "--system maelstrom requires the command that starts a node. Specify it with "
+            "--option program='./my-node --flag'."
         )
     return [os.path.abspath(argv[0]) if "/" in argv[0] else argv[0], *argv[1:]]
 

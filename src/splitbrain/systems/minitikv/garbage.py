@@ -66,8 +66,8 @@ def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
     life_s, limit_s = options.gc_life_s or 0.0, options.txn_limit_s
     if life_s < 0 or (limit_s is not None and limit_s <= 0):
         raise RequestError(
-            "invalid value for option gc-life-s or txn-limit-s: gc-life-s must be at least "
-            "0, and txn-limit-s must be greater than 0"
+            "the option gc-life-s must be at least 0, and the option txn-limit-s must be "
+            "greater than 0. At least one of them is out of range"
         )
     has_fault = "gc" in spec.nemesis or any(
         scheduled.f == "start-gc" for scheduled in spec.schedule
@@ -154,8 +154,8 @@ class GarbageCollector:
         if end is not None:
             raise Definite(
                 "no-archive",
-                "cannot save the old versions before garbage collection, because a region "
-                "has no leader",
+                "garbage collection was skipped: splitbrain must first archive the old "
+                "versions of all keys, but it cannot read a region that has no leader",
             )
         for part in parts:
             for record in part.writes:

@@ -36,9 +36,10 @@ MEMBERS = ("pd1", "pd2", "pd3")
 class RoleOptions(Options, owner="minitikv"):
     pd: Literal["beside", "apart"] | None = option(
         None,
-        "Where the placement driver runs: inside the processes of the first stores (beside), "
-        "or on three extra nodes named pd1, pd2 and pd3 (apart). Workloads without "
-        "transactions use a placement driver only if this option is set.",
+        "Where the placement driver runs. With 'beside', each of its members shares a "
+        "process with a store. With 'apart', the members run on three extra nodes named pd1, "
+        "pd2 and pd3. Workloads without transactions use a placement driver only if this "
+        "option is set.",
     )
     spares: int = option(
         0,
@@ -66,15 +67,16 @@ def check_roles(spec: TestSpec) -> None:
     """
     if has_pd_nodes(spec) and len(spec.nodes) <= len(MEMBERS):
         raise RequestError(
-            f"option pd=apart uses the last {len(MEMBERS)} nodes for the placement driver, "
-            f"but there are only {len(spec.nodes)} nodes in total, which leaves none for a "
-            "store. Add at least one more node."
+            f"--option pd=apart reserves {len(MEMBERS)} nodes for the placement driver, but "
+            f"the cluster has only {len(spec.nodes)} nodes, so none is left to store data. "
+            f"Use at least {len(MEMBERS) + 1} nodes."
         )
     spares = spares_of(spec)
     if spares and not has_pd(spec):
         raise Unsupported(
-            f"option spares={len(spares)} requires a placement driver, which the workload "
-            f"{spec.workload!r} does not use by default. Add --option pd=beside."
+            f"--option spares={len(spares)} requires a placement driver, but the workload "
+            f"{spec.workload!r} runs without one by default. To start one, add --option "
+            "pd=beside."
         )
 
 

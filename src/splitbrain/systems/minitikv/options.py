@@ -56,8 +56,8 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
     txn_limit_s: float | None = option(
         None,
         "Maximum duration of a transaction, in seconds. It must be less than gc-life-s, the "
-        "age at which old versions are garbage-collected. The default is the smaller of 30 "
-        "and two thirds of gc-life-s.",
+        "age at which old versions are garbage-collected. The default is 30 seconds or two "
+        "thirds of gc-life-s, whichever is smaller.",
         between=(0, math.inf),
     )
 
@@ -65,9 +65,10 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
 class SessionOptions(TxnClientOptions, owner="minitikv clients"):
     route: Literal["bound", "always", "leader-cache"] = option(
         "bound",
-        "How often a non-transactional client sends its request to the store that it is "
-        "assigned to, instead of to the last known leader: once per election timeout "
-        "(bound), for every operation (always), or only after an error (leader-cache).",
+        "Each non-transactional client is assigned to one store, but normally sends requests "
+        "to the last known leader. This option sets how often the client tries its assigned "
+        "store instead: once per election timeout ('bound'), for every operation ('always'), "
+        "or only after an error ('leader-cache').",
     )
     requests: Literal["single", "varied"] = option(
         "single",
@@ -84,10 +85,9 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
     )
     safe_window_ms: int = option(
         SAFE_WINDOW_MS,
-        "In async and one-phase commits, the stores choose the commit timestamp. This option "
-        "limits how far that timestamp may be ahead of the placement driver's clock, in "
-        "milliseconds. If the limit would be exceeded, the client falls back to two-phase "
-        "commit.",
+        "Maximum number of milliseconds by which the commit timestamp of an async or "
+        "one-phase commit may be ahead of the placement driver's clock. If a store would "
+        "have to choose a later timestamp, the client falls back to two-phase commit.",
         between=(0, 3_600_000),
     )
     gc_life_s: float | None = option(
@@ -97,15 +97,16 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
     )
     gc_hold_s: int = option(
         0,
-        "When a client reads at an old timestamp, protect the versions that it reads "
-        "from garbage collection for this many seconds.",
+        "Seconds for which old versions are protected from garbage collection when a client "
+        "reads at an old timestamp.",
     )
 
 
 class ResilienceOptions(Options, owner="minitikv clients"):
     retry: str | None = option(
         None,
-        "Retry policy of clients. By default, the delays depend on the kind of error.",
+        "Backoff policy that clients use to retry failed requests. By default, the delay "
+        "before a retry depends on the kind of error.",
         one_of=tuple(RETRIES),
     )
     retry_tries: int | None = option(
@@ -126,14 +127,15 @@ class ResilienceOptions(Options, owner="minitikv clients"):
     )
     breaker: Literal["in-a-row", "share", "none"] = option(
         "in-a-row",
-        "When a transactional client stops sending requests to a failing store (opens its "
-        "circuit breaker): after 5 consecutive failures (in-a-row), when the fraction of "
-        "failures among the last 10 responses reaches breaker-share (share), or never (none).",
+        "Condition that opens a transactional client's circuit breaker, which stops requests "
+        "to a failing store. With 'in-a-row', it opens after 5 consecutive failures. With "
+        "'share', it opens when the store's failure rate reaches the value of the "
+        "breaker-share option. With 'none', it never opens.",
     )
     breaker_share: float = option(
         0.5,
-        "With breaker=share, a client opens its circuit breaker for a store when this "
-        "fraction of the store's last 10 responses were failures.",
+        "Failure rate at which a client opens its circuit breaker for a store, as a fraction "
+        "of the store's last 10 responses. Applies only with breaker=share.",
         between=(0.1, 1.0),
     )
     breaker_open_s: float = option(
@@ -148,8 +150,8 @@ class ResilienceOptions(Options, owner="minitikv clients"):
     )
     balancer: BalancingStrategy = option(
         "turns",
-        "How a transaction chooses a replica to read from when the read-from option "
-        "allows more than one.",
+        "How a transaction chooses which replica to read from. Applies only if the "
+        "'read-from' option allows reads from replicas other than the leader.",
     )
     balancer_weights: str = option(
         "", "Weights of the stores for balancer=weighted, such as n1=5,n2=1."
@@ -200,8 +202,9 @@ def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
     for name, value in spec.options.items():
         if name in _GC_OPTIONS and spec.vocabulary != "txn":
             raise RequestError(
-                f"option {name} does not apply to the workload {spec.workload}, which does "
-                "not use transactions and therefore leaves no old versions to garbage-collect"
+                f"--option {name} does not apply to the workload {spec.workload}. This "
+                "workload does not use transactions, so it leaves no old versions to "
+                "garbage-collect"
             )
         if conflict := _conflict(name, spec, op_timeout_s):
             raise RequestError(f"cannot use option {name}={value}: {conflict}")

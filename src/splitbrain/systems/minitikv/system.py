@@ -186,9 +186,9 @@ class Minitikv(System):
         mode, modes = ConsistencyOptions.of(spec).read_from, READ_FROM[spec.vocabulary]
         if mode not in modes:
             raise RequestError(
-                f"invalid value {mode} for option read-from: the workload {spec.workload} "
-                f"uses {_KINDS[spec.vocabulary]}, for which the valid values are "
-                f"{', '.join(modes)}"
+                f"invalid value {mode} for option read-from: expected one of "
+                f"{', '.join(modes)}, because the workload {spec.workload} uses "
+                f"{_KINDS[spec.vocabulary]}"
             )
         check_client_options(spec, self.op_timeout_s(spec))
         for node in spec.nodes:

@@ -91,22 +91,23 @@ _REPLICATION: Final = ("asynchronous", "semi-synchronous", _GALERA)
 class MySqlOptions(ReplicationOptions, owner="mysql"):
     innodb_snapshot_isolation: Literal["on", "off"] | None = option(
         None,
-        "The innodb_snapshot_isolation setting of the servers that splitbrain starts. With "
-        "on, a transaction cannot change rows that are newer than its snapshot. The "
-        "server's default is on since MariaDB 11.6.",
+        "The innodb_snapshot_isolation setting of the servers that splitbrain starts. If it "
+        "is 'on', a transaction cannot change rows that are newer than its snapshot. MariaDB "
+        "11.6 and later enable it by default.",
     )
     wsrep_sync_wait: int = option(
         0,
-        "With replication=galera, which kinds of statements wait until their node has "
-        "applied all earlier commits. The value is a bit mask: the sum of 1 for reads, 2 for "
-        "UPDATE and DELETE, 4 for INSERT and 8 for SHOW.",
+        "Bit mask that selects which statements wait until their node has applied all "
+        "earlier commits. Add up the values that you need: 1 (reads), 2 (UPDATE and DELETE), "
+        "4 (INSERT) and 8 (SHOW). Applies only with replication=galera.",
         between=(0, 15),
     )
     innodb_flush_log_at_trx_commit: int | None = option(
         None,
-        "When the servers that splitbrain starts flush their log. 1 (the server's default) "
-        "syncs every commit. 2 writes every commit but syncs once a second, so a power loss "
-        "may lose commits. 0 writes and syncs once a second, so a kill may also lose "
+        "The innodb_flush_log_at_trx_commit setting of the servers that splitbrain starts. "
+        "With 1 (the server's default), the log is synced at every commit. With 2, it is "
+        "written at every commit but synced once a second, so a power loss may lose commits. "
+        "With 0, it is written and synced once a second, so killing the server may also lose "
         "commits.",
         between=(0, 2),
     )
@@ -234,9 +235,10 @@ class MySql(DatabaseSystem):
             reject_value("replication", replication, "mysql", _REPLICATION)
         if read_from not in READ_FROM or (read_from == "eventual" and replication == _GALERA):
             raise RequestError(
-                f"invalid value {read_from} for option read-from: mysql supports leader and "
-                "eventual, and eventual requires replicas. With replication=galera, eventual "
-                "is not available, because every node already serves reads from its own data."
+                f"invalid value {read_from} for option read-from: mysql supports 'leader' "
+                "(read from the primary) and 'eventual' (read from replicas). With "
+                "replication=galera, only 'leader' is allowed, because Galera has no "
+                "separate replicas."
             )
         self.refuse_control(spec)
         self.refuse_missing(spec)

@@ -243,8 +243,8 @@ class Servers(ExistingSystem):
                 await first_connection.close()
             if value != endpoint.address.encode():
                 raise HostError(
-                    f"a write to {endpoint.address} is not visible at {first.address}. All "
-                    "addresses in --endpoints must belong to one database."
+                    f"a value written to {endpoint.address} is not visible at "
+                    f"{first.address}. All addresses in --endpoints must serve the same data."
                 )
 
     async def server_versions(self) -> Sequence[str]:

@@ -37,8 +37,9 @@ _NOT_CAUSED_BY_LOSS: Final = frozenset({
 class RedisOptions(FailoverOptions, owner="redis"):
     appendfsync: Literal["always", "everysec", "no"] = option(
         "everysec",
-        "When Redis syncs its append-only file. With always, a write is on disk before it is "
-        "acknowledged. With everysec or no, killing the server may lose acknowledged writes.",
+        "How often Redis syncs its append-only file. With 'always', a write is on disk "
+        "before it is acknowledged. With 'everysec' or 'no', killing the server may lose "
+        "acknowledged writes.",
     )
     min_replicas_to_write: int = option(
         0, "Minimum number of connected replicas for the primary to accept writes."

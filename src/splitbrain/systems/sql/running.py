@@ -144,7 +144,7 @@ class _Running(program.Running):
                 raise HostError(
                     f"a table created at {next(iter(self._addresses.values()))} is not "
                     f"visible at {address} after {_REPLICATION_TIMEOUT_S:g} s. Check that "
-                    "both servers belong to one database."
+                    "both servers are in the same cluster and that replication is working."
                 )
 
     async def _has_table(self, node: str) -> bool:

@@ -16,10 +16,11 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     """The SQL statements that differ between databases, for use in a ``SqlSystem``.
 
     The test uses one table with two text columns: the primary key ``k`` and the JSON value ``v``.
-    The ``make``, ``drop``, ``put`` and ``append`` statements can contain two placeholders.
-    splitbrain replaces ``KV`` with the table name, and ``PLACE`` with an identifier that is unique
-    to the run. Always write query parameters as ``%s``, even if your driver uses another style.
-    This example is for SQLite::
+    The SQL in the attributes ``make``, ``drop``, ``put`` and ``append`` can contain two
+    placeholders, ``KV`` and ``PLACE``. splitbrain replaces ``KV`` with the table name. It replaces
+    ``PLACE`` with an identifier that is unique to the run, which you can use in table or schema
+    names. Always write query parameters as ``%s``, even if your driver uses another style. This
+    example is for SQLite::
 
         Dialect(
             system="SQLite",

@@ -87,8 +87,8 @@ def make_run_directory(directory: str, label: str) -> None:
     status = os.lstat(parent)
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
         raise Rejected(
-            f"{parent} is not a directory owned by the login user. Choose another directory "
-            "with the option remote-dir"
+            f"{parent} is not a directory owned by the SSH user. Choose another directory "
+            "with --option remote-dir=DIR"
         )
     os.mkdir(directory, 0o700)
     with open(os.path.join(directory, LABEL_FILE), "w", encoding="utf-8") as file:
@@ -283,7 +283,7 @@ class Supervisor:
         """Write the program's files and run it under a keeper."""
         if self.program is not None:
             raise Rejected(
-                "cannot start the node's program, because the previous program is still running"
+                "cannot start the node, because its previous process is still running"
             )
         check_port(request["port"])
         for name, content in request["files"].items():

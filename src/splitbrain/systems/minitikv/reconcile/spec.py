@@ -247,8 +247,8 @@ def check_change(old: ClusterSpec, new: ClusterSpec) -> None:
             raise InvalidSpec(
                 (name,),
                 f"this setting cannot change from {_value_text(old_value)} to "
-                f"{_value_text(new_value)} after the cluster was created. Restore the old "
-                "value, or create a new cluster.",
+                f"{_value_text(new_value)}, because it is fixed when the cluster is created. "
+                "Restore the old value, or create a new cluster.",
             )
 
 

@@ -81,9 +81,9 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
     def check(self) -> None:
         if self.pd == "beside" and self.pds > self.stores:
             raise RequestError(
-                f"--pds {self.pds} requires at least {self.pds} --stores, got {self.stores}, "
-                "because each placement driver member runs in a store's process. Add "
-                "stores, or use --pd apart."
+                f"--pds {self.pds} requires at least {self.pds} stores, but --stores is "
+                f"{self.stores}. Each placement driver member runs inside a store's process. "
+                "Add stores, or use --pd apart to run the members separately."
             )
 
     def plan(self, node: str) -> NodePlan:

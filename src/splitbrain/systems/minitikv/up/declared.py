@@ -99,8 +99,8 @@ class Declared:
             )
         if spec.keep_versions and self.mode == "raw":
             raise RequestError(
-                f"{self._path}: keep_versions does not apply with --mode raw, because raw "
-                "keys have no older versions"
+                f"{self._path}: the setting keep_versions does not apply with --mode raw, "
+                "because that mode stores only the latest value of each key"
             )
 
     def plan(self, node: str) -> NodePlan:
