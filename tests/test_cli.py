@@ -130,7 +130,7 @@ def test_unknown_names_are_rejected_with_suggestions(arguments: str, message: st
         ("--time-limit 0", "0 for --time-limit"),
         ("--time-limit nan", "nan for --time-limit"),
         ("--nemesis-interval 0", "0 for --nemesis-interval"),
-        ("--nemesis kill,none", "none cannot be combined"),
+        ("--nemesis kill,none", "'none' cannot be combined"),
         ("--test-count 0", "--test-count"),
         ("--seed x", "'x' is not a valid integer"),
     ],

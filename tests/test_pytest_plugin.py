@@ -222,7 +222,7 @@ def test_own(splitbrain_run):
         assert len(one.history) > 100
         with pytest.raises(pytest.fail.Exception, match="a name, an object or a factory function"):
             splitbrain_run(workload, system=3)
-        with pytest.raises(pytest.fail.Exception, match="for nemesis: expected a name"):
+        with pytest.raises(pytest.fail.Exception, match="for 'nemesis': expected a name"):
             splitbrain_run(workload, nemesis=[test_own])
 
 async def two(splitbrain_run):

@@ -208,8 +208,8 @@ This differs from None, which means that the system reported the value as absent
 class Definite(Exception):
     """Raised by a client when the operation did not and will not take effect (``fail``).
 
-    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``. In its
-    ``answers`` attribute, each workload lists the codes that are normal results rather than errors.
+    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``. Codes that are
+    listed in the workload's ``answers`` attribute count as normal results rather than errors.
 
     If a compare-and-set fails and the system reports the key's current value, pass that value as
     ``observed`` (None if the key has no value). Without ``observed``, the checker can conclude from
@@ -229,10 +229,10 @@ class Definite(Exception):
 class Undecodable(Definite):
     r"""Raised by a client when the system returns stored data that is not a valid value.
 
-    Examples of invalid data are bytes that are not JSON, and a number in a key to which clients
-    write only lists. No client wrote such data, so each ``Undecodable`` is reported as an anomaly
-    that quotes the data (``seen``). The operation is recorded as having had no effect. Raise this
-    exception only for a read, or for a compare-and-set that changed nothing.
+    For example, a read may return bytes that are not JSON, or a number where a list is expected. No
+    client wrote such data, so each ``Undecodable`` is reported as an anomaly that quotes the data
+    (``seen``). The operation is recorded as having had no effect. Raise this exception only for a
+    read, or for a compare-and-set that changed nothing.
 
     >>> Undecodable(b'[1, 2', key="x")
     Undecodable('undecodable: key x holds [1, 2')

@@ -78,7 +78,7 @@ def test_invalid_marks_are_rejected(
         mark.begin(run_directory(tmp_path / "simulated", "sim"), "failover")
     monkeypatch.setattr(mark, "_RECORDED_WITHIN_S", 0.1)
     killed_run = run_directory(tmp_path / "killed")
-    with pytest.raises(HostError, match="to its history in time"):
+    with pytest.raises(HostError, match="to its history within"):
         mark.begin(killed_run, "failover")
     assert not mark.marks_of(killed_run)
     (killed_run / "result.json").write_text("{}")

@@ -35,7 +35,9 @@ def stored_options(invoke, *args):
 def test_option_is_stored_under_its_old_key(key, name, invoke, one_line):
     old, new = (f"--option={each}={VALUES[key]}" for each in (key, name))
     assert stored_options(invoke, old) == stored_options(invoke, new) == {key: VALUES[key]}
-    assert f"both the option {name} and" in one_line(invoke("run", "append", old, new))
+    assert f"'{key}' is an older name for '{name}'" in one_line(
+        invoke("run", "append", old, new)
+    )
     assert f"x for option {name}: " in one_line(invoke("run", "append", "-o", f"{key}=x"))
 
 
@@ -83,7 +85,7 @@ def test_both_arguments_select_the_results_directory(tmp_path):
     for name in ("results_dir", "store"):
         result = splitbrain.run("register", **{name: tmp_path / name}, **SHORT)
         assert result.directory.is_relative_to(tmp_path / name)
-    with pytest.raises(RequestError, match="both results_dir and its older name"):
+    with pytest.raises(RequestError, match="'store' is an older name for 'results_dir'"):
         splitbrain.run("register", results_dir=None, store=None)
 
 

@@ -56,7 +56,7 @@ def test_bundled_system_outside_its_fault_model_gets_no_plugin_advice(invoke: In
     result = invoke(*RUN, "--nemesis", "clock", "--option", "drift=0.5")
     assert (
         "note    minitikv does not declare that it survives the fault clock-drift of this "
-        "magnitude, so an invalid verdict may not be a bug\n"
+        "magnitude, so an invalid verdict does not necessarily indicate a bug\n"
     ) in result.stdout
 
 

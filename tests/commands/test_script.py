@@ -72,6 +72,7 @@ def test_unsupported_operation_is_rejected_with_its_line(tmp_path, name, line, p
 
 def test_invalid_row_is_rejected_with_its_number():
     with pytest.raises(
-        RequestError, match=r"operation 2: invalid row .*: expected \(time, worker"
+        RequestError,
+        match=r"row 2 of the operations list, .* is invalid: .* form \(time, worker",
     ):
         find_operations([(1, 0, "read", 1), ("soon", 0, "read", 1)], workload("register"))

@@ -153,7 +153,7 @@ def test_memory_budget_excludes_the_callers_memory() -> None:
 )
 def test_function_and_command_reject_the_same_values(name: str, value: Any) -> None:
     with pytest.raises(
-        RequestError, match=re.escape(f"invalid value {value!r} for {name}: expected")
+        RequestError, match=re.escape(f"invalid value {value!r} for '{name}': expected")
     ):
         check(STALE, **{name: value})
     flag = f"--{name.replace('_', '-')}"
@@ -173,7 +173,7 @@ def test_function_and_command_reject_the_same_values(name: str, value: Any) -> N
         (STALE, {"model": None}, "specify --model"),
         (STALE, {"model": 3}, "int cannot be used as a model"),
         (STALE, {"total": 3}, "--total does not apply to --model register"),
-        (STALE, {"initial": object()}, "invalid value for initial: expected a JSON value"),
+        (STALE, {"initial": object()}, "invalid value for 'initial': expected a JSON value"),
         (STALE, {"format": "edn"}, "applies only to history files"),
         (STALE[1:], {}, "completes write .* without an open invocation"),
         (calls(("jump", 1, 1)), {}, "event 0: .*jump"),

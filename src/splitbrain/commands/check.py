@@ -100,8 +100,11 @@ TALLY_ABOVE = 10
     "--versions",
     metavar="process,realtime",
     shell_complete=completers.choices("process", "realtime", "process,realtime"),
-    help="For rw-register, assume that a client never observes an older version of a key than it "
-    "observed before (process), or than any client observed before (realtime). Default: neither.",
+    help="For rw-register, assumptions about the order of each key's versions. With "
+    "'process', a client never accesses a version older than one that it has already "
+    "read or written. With 'realtime', a transaction never accesses a version older "
+    "than one that was acknowledged before the transaction began. Default: no "
+    "assumptions.",
 )
 @click.option(
     "--linearizable",
@@ -140,10 +143,10 @@ TALLY_ABOVE = 10
     "--converge-seconds",
     type=NumberRange(min=0, max=1_000_000_000),
     metavar="SECONDS",
-    help="For the broadcast, g-set, g-counter and pn-counter models, the time that replicas "
-    "have to converge. A read that begins at least this long after the last add and the "
-    "last fault must reflect every acknowledged add. Default: 10, unless the history "
-    "marks its final reads with :final?.",
+    help="For the broadcast, g-set, g-counter and pn-counter models, the time allowed for "
+    "replicas to converge. A read that begins at least this long after the last add and "
+    "the last fault must reflect every acknowledged add. Default: use the reads that "
+    "the history marks with ':final?', or allow 10 seconds if none are marked.",
 )
 @click.option(
     "--guarantee",
@@ -185,8 +188,8 @@ TALLY_ABOVE = 10
     "--budget-seconds",
     type=POSITIVE,
     metavar="SECONDS",
-    help="Wall-clock time limit for reading and checking each history. Default: 60, or the "
-    "run's check-seconds option.",
+    help="Wall-clock time limit for reading and checking each history. Default: 60 for a "
+    "history file, or the run's 'check-seconds' option for a run directory.",
 )
 @click.option(
     "--budget-mb",
@@ -199,10 +202,9 @@ TALLY_ABOVE = 10
 @click.option(
     "--order",
     metavar="FIELD",
-    help="Name of a field, such as revision, in which the server reported the order in which "
-    "operations took effect. The field is looked up in each event's ext (extra data), or "
-    "in the event's value if the value is a map. Default: the checker searches for a "
-    "valid order.",
+    help="Order the operations by this server-reported field, such as revision. The field is "
+    "looked up in each event's 'ext' (extra data), or in the event's value if the "
+    "value is a map. Default: the checker searches for a valid order.",
 )
 @click.option(
     "--witness",

@@ -43,10 +43,11 @@ if TYPE_CHECKING:
 @setting_option(SETTINGS["on"])
 @STORE
 def command(seconds: float, seed: int, on: str, store: Path) -> None:
-    """Run two short tests of minitikv, the bundled store, under faults.
+    """Run two short tests of minitikv, the bundled key-value store, under faults.
 
-    The first tests a correct cluster and should be valid. The second enables a seeded bug and
-    should be invalid. Each prints a verdict and writes a report.
+    The first test uses a correct cluster, so its verdict should be valid. The second test enables a
+    deliberate bug, so its verdict should be invalid. Each test prints its verdict and writes a
+    report.
     """
     from splitbrain.campaigns.demo import demo_parts, run_demo
     from splitbrain.runner import catalog as catalogs

@@ -110,7 +110,7 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
     "--seeds",
     type=FILE,
     help="File in which the seeds of failed runs are saved. Later drills run these seeds "
-    "first. Default: seeds.toml next to the drill file.",
+    "first. Default: seeds.toml in the same directory as FILE.toml.",
 )
 @JOBS
 @retention_options
@@ -189,8 +189,9 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
         repeated_text = f", previously failing seeds {repeated}" if repeated else ""
         click.echo(
             f"{prefix}  {row['workload']} on {row['on']}, faults: "
-            f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
-            f"{seeds_text(row['seeds'])}{repeated_text}, about {duration_text(row['seconds'])}"
+            f"{', '.join(row['nemesis']) or 'none'}, expected result: {row['expect']}, seeds "
+            f"{seeds_text(row['seeds'])}{repeated_text}, takes about "
+            f"{duration_text(row['seconds'])}"
         )
 
 

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 @click.option(
     "--claims",
     type=FILE,
-    help="Write each experiment's result to this Markdown file, leaving the entries of other "
-    "experiments unchanged. If no FILE.toml is given, all bundled experiments are run. "
+    help="Write the results to this Markdown file. Existing entries for experiments that "
+    "were not run are kept. If no FILE.toml is given, all bundled experiments are run. "
     "Default: no file is updated.",
 )
 @JOBS

@@ -107,7 +107,7 @@ STORE = click.option(
     metavar="DIR",
     default=Path("store"),
     show_default=True,
-    help="Directory in which runs and drills are stored.",
+    help="Directory in which test results are stored.",
 )
 LOAD = setting_option(SETTINGS["load"])
 JSON = click.option(

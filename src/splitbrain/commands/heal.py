@@ -1,4 +1,4 @@
-"""``splitbrain heal``: undoes the faults that killed runs left on this machine."""
+"""``splitbrain heal``: undoes the faults left behind by runs that were killed."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from splitbrain.commands.output import exit_with
 @click.command(
     "heal",
     cls=Command,
-    short_help="Undo the faults that killed runs left on this machine.",
+    short_help="Undo the faults left behind by runs that were killed.",
     exit_codes={0: "Nothing is left to undo.", 4: "Some changes could not be undone."},
     examples=("splitbrain heal",),
 )
 def command() -> None:
-    """Undo the faults and other changes that killed runs left on this machine.
+    """Undo the faults and other changes left on this machine by runs that were killed.
 
     This command undoes only changes that splitbrain made, and does not affect tests that are still
     running.

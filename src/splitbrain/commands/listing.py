@@ -59,8 +59,9 @@ _HUNT_DIRECTORY = Path("store", "hunt")
     "--directory",
     type=DIRECTORY,
     metavar="DIR",
-    help="With 'list coverage-points', also show how many runs of the hunts in this directory "
-    "reached each coverage point. Default: store/hunt.",
+    help="With 'list coverage-points', read the results that 'splitbrain hunt' saved in this "
+    "directory, and show how many runs reached each coverage point. Default: "
+    "store/hunt.",
 )
 @click.option(
     "--system",
@@ -76,8 +77,8 @@ def command(
 ) -> None:
     """List the available names of one KIND, with a description of each.
 
-    KIND is one of workloads, systems, substrates, faults, options, models, checkers, anomalies,
-    bugs, failpoints, coverage-points, trigger-points, drills or experiments.
+    KIND is one of workloads, systems, substrates (where nodes run), faults, options, models,
+    checkers, anomalies, bugs, failpoints, coverage-points, trigger-points, drills or experiments.
     """
     from splitbrain.runner import catalog as catalogs
 
@@ -100,7 +101,7 @@ def command(
     if kind == "bugs":
         for name, short, seeds, anomalies, run in rows:
             click.echo(
-                f"{name} ({short}): causes {anomalies}; this command finds the bug with "
+                f"{name} ({short}): causes {anomalies}; the command below finds the bug with "
                 f"{seeds}:\n    {run}"
             )
         return
@@ -158,7 +159,7 @@ def _print_coverage(
     if points:
         missed = ", ".join(name for name, point in points.items() if point.is_missed)
         hunts = f"{plural(knowledge.runs, 'run')} recorded in {records.directory}"
-        click.echo(f"\nnever reached in the {hunts}: {missed or 'none'}")
+        click.echo(f"\ncoverage points never reached in the {hunts}: {missed or 'none'}")
 
 
 def _visits_text(point: PlaceCoverage | None) -> str:

@@ -35,7 +35,7 @@ def command() -> None:
     help="Generate a plugin for a SQL database. Default: a key-value store.",
 )
 def system(name: str, endpoints: bool, sql: bool) -> None:
-    """Generate NAME.py, a plugin that starts your system and connects to it, and a test for it.
+    """Generate NAME.py, a plugin that starts and connects to your system, and a test for the plugin.
 
     Both files work as generated, against a small bundled server. Edit the parts marked REPLACE to
     use your system instead.

@@ -81,8 +81,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Do not run the test. Print the commands that it would execute, or its settings as "
-    "JSON if there are no commands to show.",
+    help="Print the commands that the test would execute, without running it. If there are "
+    "no such commands, as with --on sim, print the test's settings as JSON instead.",
 )
 @STORE
 @LOAD
@@ -156,7 +156,7 @@ def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = 
         advice = ". The system's fault_model attribute lists the faults that it must survive"
         click.echo(
             f"note    {spec.system} does not declare that it survives the {noun} "
-            f"{', '.join(names)}, so an invalid verdict may not be a bug"
+            f"{', '.join(names)}, so an invalid verdict does not necessarily indicate a bug"
             f"{advice if is_plugin else ''}"
         )
     for line in left_out_lines(spec):

@@ -75,11 +75,11 @@ def command(
     directory: Path | None,
     store: Path,
 ) -> None:
-    """Verify that hunts find the bugs that are seeded in minitikv.
+    """Verify that 'splitbrain hunt' finds the bugs that are deliberately seeded in minitikv.
 
-    Each BUG is enabled in turn, and a hunt searches for it with random workloads and faults, rather
-    than with those that are known to trigger it. By default all bugs are tested; see 'splitbrain
-    list bugs'.
+    Each BUG is enabled in turn, and a hunt searches for it with random workloads and faults. The
+    hunt does not use any knowledge of how to trigger the bug. By default all bugs are tested; see
+    'splitbrain list bugs'.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit

@@ -118,7 +118,8 @@ _LOG_INTERVAL_S = 10.0
     "--port-base",
     type=click.IntRange(1024, 65535),
     metavar="PORT",
-    help="Port of the first store. The other nodes use the following ports. Default: any free ports.",
+    help="Assign consecutive ports to the nodes, starting with this port for the first "
+    "store. Default: any free ports.",
 )
 @click.option(
     "--dir",

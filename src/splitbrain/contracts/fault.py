@@ -130,7 +130,7 @@ def combined(shapes: Iterable[Shape]) -> Shape:
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True):
-    """An entry in a system's fault model: the extent to which the system tolerates one fault.
+    """The limits within which a system tolerates a fault, as declared in its ``fault_model``.
 
     Attributes:
         nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``.
@@ -143,10 +143,10 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Injection(msgspec.Struct):
-    """One occurrence of a fault, from the time it is drawn until it is stopped.
+    """One occurrence of a fault, such as a single partition, with its targets and parameters.
 
-    ``FaultInjector.start`` stores the affected nodes and any parameters that it chose in the
-    ``Injection``. The updated injection is passed to ``stop``, and is recorded in the history so
+    ``FaultInjector.start`` updates the ``Injection`` with the affected nodes and any parameters
+    that it chose. The updated injection is passed to ``stop``, and is recorded in the history so
     that a replay can repeat the fault.
 
     Attributes:

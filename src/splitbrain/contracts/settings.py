@@ -188,7 +188,8 @@ _ROWS = (
     Setting(
         "time_limit",
         Seconds,
-        "How long each run performs operations and injects faults (more than 0 seconds).",
+        "How long each run performs operations and injects faults, in seconds. Must be "
+        "greater than 0.",
         _SPEC.time_limit_s,
         metavar="SECONDS",
         field="time_limit_s",
@@ -196,8 +197,8 @@ _ROWS = (
     Setting(
         "nemesis",
         NonEmptyStr,
-        "Faults to inject at random, such as partition,kill (see 'splitbrain list faults'), or "
-        "all, or none.",
+        "Faults to inject at random, such as partition,kill (see 'splitbrain list faults'). "
+        "The values 'all' and 'none' are also accepted.",
         "none",
         metavar="FAULT,...",
     ),
@@ -304,7 +305,8 @@ def check_numbers(spec: TestSpec) -> None:
     if workers > spec.concurrency:
         raise RequestError(
             f"--concurrency {spec.concurrency} is too low, because the --operations script "
-            f"uses worker {workers - 1}, counting from 0; raise --concurrency to {workers}"
+            f"needs {workers} workers (numbered 0 to {workers - 1}); raise --concurrency to "
+            f"{workers}"
         )
     if not spec.nodes:
         raise RequestError("invalid value 0 for --nodes: expected at least 1")

@@ -35,8 +35,8 @@ class RunOptions(Options, owner="run"):
     served_clients: Literal["work", "rest"] = option(
         "work",
         "After the last fault is healed, the test waits until every client has completed an "
-        "operation successfully. This option sets whether clients that have already "
-        "succeeded keep issuing operations during that wait (work) or stay idle (rest).",
+        "operation successfully. With 'work', a client that has succeeded keeps issuing "
+        "operations during that wait. With 'rest', it stays idle.",
     )
     answered_share: float = option(
         0.9,
@@ -46,9 +46,9 @@ class RunOptions(Options, owner="run"):
     )
     unproven_share: float = option(
         0.2,
-        "Maximum fraction of a fault's injections for which splitbrain may fail to confirm "
-        "that the fault took effect. Above this fraction, the verdict is unknown instead of "
-        "valid.",
+        "splitbrain tries to confirm that each injected fault took effect. If, for any type "
+        "of fault, more than this fraction of the injections are unconfirmed, the verdict is "
+        "unknown instead of valid.",
         between=(0.0, 1.0),
     )
     check: tuple[Literal["replicas", "none"], ...] = option(
@@ -65,9 +65,9 @@ class RunOptions(Options, owner="run"):
     )
     require_recovery: bool = option(
         False,
-        "With check=replicas, require that by the end of the run all data is fully "
-        "replicated, no membership change is in progress, and no client operation is left "
-        "hanging without a response or a timeout.",
+        "With check=replicas, require the cluster to recover by the end of the run. All data "
+        "must be fully replicated, all membership changes must be complete, and every "
+        "client operation must have received a response or timed out.",
     )
     check_seconds: float = option(60, "Time limit for the checkers, in seconds.")
     trigger_seconds: float = option(
@@ -94,7 +94,7 @@ class ConsistencyOptions(Options, owner="consistency"):
     ] = option(
         "snapshot",
         "The isolation level that transactions request, as the system under test names it. "
-        "Each SQL database has its own default, which replaces the one listed here.",
+        "For SQL databases, the default depends on the database.",
     )
     level: str | None = option(
         None,
@@ -102,7 +102,9 @@ class ConsistencyOptions(Options, owner="consistency"):
         "default is the level that the system guarantees.",
     )
     txn_mode: Literal["optimistic", "pessimistic", "both"] = option(
-        "optimistic", "Whether transactions are optimistic, pessimistic, or half of each."
+        "optimistic",
+        "Whether transactions are optimistic or pessimistic. With 'both', "
+        "about half of the transactions use each mode.",
     )
     locking_reads: bool = option(
         True, "Whether pessimistic transactions lock the keys that they read."

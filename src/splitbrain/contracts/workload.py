@@ -215,9 +215,9 @@ class Queues(Protocol):
 class Taken(Undetermined):
     """Raised by a queue client that received ``elements`` but could not finish the operation.
 
-    Use the code ``unacknowledged`` if the client's acknowledgment of the elements may not have
-    reached the system, which may then deliver them again. Use ``unfinished`` if a ``drain`` call
-    stopped early, and the queue may still contain elements.
+    Set ``code`` to ``unacknowledged`` if the client received queue elements but its acknowledgment
+    may have been lost, so the system may deliver them again. Set it to ``unfinished`` if a
+    ``drain`` call stopped early, and the queue may still contain elements.
     """
 
     def __init__(self, code: str, elements: Sequence[Any], detail: str = "") -> None:

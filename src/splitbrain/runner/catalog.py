@@ -130,8 +130,8 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         for name in options:
             if (key := self.option_key(name)) != name and key in options:
                 raise RequestError(
-                    f"both the option {name} and its older name, {key}, were given; remove "
-                    f"{key}"
+                    f"option '{key}' is an older name for '{name}', and both were given; "
+                    f"remove '{key}'"
                 )
         return {self.option_key(name): value for name, value in options.items()}
 
@@ -313,7 +313,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     if reserved_names:
         raise RequestError(
             f"workload {spec.workload!r} has a checker named {reserved_names[0]!r}, but that "
-            "name is reserved for a built-in checker; rename it"
+            "name is reserved for a built-in checker; rename your checker"
         )
     checks = Table[Factory]("CHECKS", "workloads")
     for check in dict.fromkeys(RunOptions.of(spec).check):

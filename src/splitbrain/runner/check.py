@@ -355,9 +355,9 @@ def _run_checkers(
                 )
         elif name != "witness" and _RUN_CHECKERS.get(name, set()).isdisjoint(checkers):
             raise RequestError(
-                f"{path}: {flag_of(name)} does not apply to a {spec.workload} run, which is "
-                "checked with the settings that it ran with; remove the option, or add "
-                "--model or --txn to ignore those settings and check only the run's history"
+                f"{path}: {flag_of(name)} does not apply to a {spec.workload} run, because a "
+                "run is checked with its original settings. Remove the option, or add "
+                "--model or --txn to check the history without those settings"
             )
     return parts, {name.replace("_", "-"): value for name, value in given.items()}
 
@@ -412,8 +412,8 @@ def _with_one_level(path: Path, stated: Mapping[str, Any]) -> dict[str, Any]:
         levels = ()
     if len(levels) != 1:
         raise RequestError(
-            f"{path}: cannot derive one isolation level from the test's consistency models "
-            f"({', '.join(map(str, names))}); choose one with --level"
+            f"{path}: the consistency models in jepsen.log ({', '.join(map(str, names))}) do "
+            "not correspond to a single isolation level; choose a level with --level"
         )
     return {**stated, "level": levels[0]}
 

@@ -104,7 +104,7 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
             values[name] = _parse_value(name, value, types[name])
     if math.isinf(values.get("budget_mb", 0) * (1 << 20)):
         raise RequestError(
-            f"--budget-mb {values['budget_mb']:g} is too large; give a limit such as 2048"
+            f"--budget-mb {values['budget_mb']:g} is too large; use a smaller value, such as 2048"
         )
     if "txn" in values:
         if "model" in values:
@@ -113,8 +113,8 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
     if "guarantee" in values:
         if "promise" in values:
             raise RequestError(
-                "both the argument guarantee and its older name, promise, were given; remove "
-                "promise"
+                "the argument 'promise' is an older name for 'guarantee', and both were "
+                "given; remove 'promise'"
             )
         values["promise"] = values.pop("guarantee")
     initial_is_nil = "initial" in arguments and arguments["initial"] is None
@@ -127,12 +127,12 @@ def _parse_value(name: str, value: Any, type_: Any) -> Any:
             return json.loads(json.dumps(value))  # histories contain lists, not tuples
         except (TypeError, ValueError, RecursionError) as error:
             raise RequestError(
-                f"invalid value for initial: expected a JSON value ({error})"
+                f"invalid value for 'initial': expected a JSON value ({error})"
             ) from error
     if name == "report":
         if not isinstance(value, str | os.PathLike) or Path(value).is_dir():
             raise RequestError(
-                f"invalid value {value!r} for report: expected the path of a file"
+                f"invalid value {value!r} for 'report': expected the path of a file"
             )
         return Path(value)
     if name in ("accounts", "versions") and isinstance(value, int | list | tuple):
@@ -142,4 +142,4 @@ def _parse_value(name: str, value: Any, type_: Any) -> Any:
     try:
         return convert(value, type_)
     except ValueError as error:
-        raise RequestError(f"invalid value {value!r} for {name}: {error}") from error
+        raise RequestError(f"invalid value {value!r} for '{name}': {error}") from error

@@ -221,8 +221,8 @@ def reject_unsupported_targets(
             if word in ONE_WAY_SHAPES and Fault.ONE_WAY not in available:
                 why = missing[Fault.ONE_WAY]
                 raise Unsupported(
-                    f"option {name}={word}: one-way partitions are not supported on "
-                    f"{spec.substrate}: {why}"
+                    f"option {name}={word} needs one-way partitions, which are not supported "
+                    f"on {spec.substrate}: {why}"
                 )
             if len(spec.nodes) < MIN_NODES.get(word, 1):
                 raise Unsupported(

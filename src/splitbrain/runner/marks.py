@@ -64,8 +64,8 @@ def begin(run: Path, fault: str) -> None:
         if time.monotonic() > until_s:
             file.unlink(missing_ok=True)
             raise HostError(
-                f"the test in {run} did not add the fault {fault} to its history in time; "
-                "check that the test is still running"
+                f"the test in {run} did not add the fault {fault} to its history within "
+                f"{_RECORDED_WITHIN_S:g} s; check that the test is still running"
             )
         time.sleep(_POLL_S)
 

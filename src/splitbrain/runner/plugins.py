@@ -105,7 +105,8 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise error(
                 f"invalid name {name!r} in {table}: use letters, digits, '.', '_' and '-', "
-                "as in my-register ('latest' is reserved)"
+                "as in my-register. The name 'latest' is reserved for use in the "
+                "results directory"
             )
         if table != "OPTIONS" and not callable(entry):
             raise error(

@@ -81,12 +81,14 @@ def run(
     if store is not _DEFAULT_DIRECTORY:
         if results_dir is not _DEFAULT_DIRECTORY:
             raise RequestError(
-                "both results_dir and its older name, store, were given; remove store"
+                "the argument 'store' is an older name for 'results_dir', and both were "
+                "given; remove 'store'"
             )
         results_dir = store
     if not isinstance(results_dir, str | os.PathLike | None):
         raise RequestError(
-            f"invalid value {results_dir!r} for results_dir: expected the path of a directory, or None"
+            f"invalid value {results_dir!r} for 'results_dir': expected the path of a "
+            "directory, or None"
         )
     request = Request.from_python({**settings, "workload": workload}, DEFAULTS)
     directory = None if results_dir is None else Path(results_dir)
@@ -164,7 +166,7 @@ class Request:
                 settings[name] = _resolve_path(settings[name], beside)
             elif not isinstance(settings[name], Iterable | None):
                 raise RequestError(
-                    f"invalid value {settings[name]!r} for {name}: expected a file or a list "
+                    f"invalid value {settings[name]!r} for '{name}': expected a file or a list "
                     "of rows"
                 )
         catalog = catalogs.load(settings["load"], catalogs.builtin())
@@ -280,7 +282,7 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
             name = _object_name(fault, "fault")
             if not isinstance(getattr(fault, "faults", None), frozenset):
                 raise RequestError(
-                    f"invalid value {fault!r} for nemesis: expected a name, a FaultInjector "
+                    f"invalid value {fault!r} for 'nemesis': expected a name, a FaultInjector "
                     "subclass or splitbrain.fault(...)"
                 )
             tables["families"][name] = fault
@@ -315,7 +317,7 @@ def _factory(value: Any, kind: str) -> Callable[..., Any]:
         return lambda *_spec: value
     if not callable(value):
         raise RequestError(
-            f"invalid value {value!r} for {kind}: expected a name, an object or a factory "
+            f"invalid value {value!r} for '{kind}': expected a name, an object or a factory "
             "function"
         )
     factory: Callable[..., Any] = value

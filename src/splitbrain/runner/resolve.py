@@ -129,8 +129,8 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
     sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
     if sim_only and spec.substrate != "sim":
         raise Unsupported(
-            f"option {sim_only[0]} is not supported on {spec.substrate}, because it "
-            "configures simulated links or clocks; remove it or use --on sim"
+            f"option {sim_only[0]} configures simulated links or clocks, so it is not "
+            f"supported on {spec.substrate}; remove the option or use --on sim"
         )
 
 
@@ -144,14 +144,16 @@ def _check_topology(spec: TestSpec) -> None:
     """
     if not spec.topology:
         if TestbedOptions.given(spec).site_delay_ms is not None:
-            raise RequestError("option site-delay-ms requires --topology 3dc")
+            raise RequestError(
+                "option site-delay-ms requires --topology 3dc, which creates the sites"
+            )
         return
     if spec.topology not in TOPOLOGIES:
         raise UnknownName("topology", spec.topology, TOPOLOGIES)
     if spec.substrate not in ("sim", "local"):
         raise Unsupported(
             f"--topology {spec.topology} is not supported on {spec.substrate}, which cannot "
-            "add permanent link delays; use --on sim or --on local"
+            "emulate the latency between sites; use --on sim or --on local"
         )
     if len(spec.nodes) < len(TOPOLOGIES[spec.topology]):
         raise RequestError(
@@ -171,7 +173,7 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
     isolation = given.isolation
     if isolation is not None and isolation not in system.isolation:
         raise RequestError(
-            f"invalid value {isolation} for option isolation: {spec.system} supports "
+            f"option isolation={isolation} is invalid, because {spec.system} supports "
             f"{', '.join(system.isolation) or 'no isolation levels'}"
         )
     if given.level is not None:

@@ -147,8 +147,8 @@ def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
             faults += _faults_of_row(row, row_number)
         except (TypeError, ValueError, msgspec.ValidationError) as error:
             raise RequestError(
-                f"fault {row_number}: invalid row {row!r}: expected (start, end, fault, "
-                f"nodes, parameters): {error}"
+                f"row {row_number} of the fault schedule, {row!r}, is invalid: {error}. A row "
+                "has the form (start, end, fault, nodes, parameters)"
             ) from error
     return _numbered_schedule("faults", faults)
 

@@ -122,7 +122,7 @@ def _operation_of_fields(value: Any) -> ScriptedOperation:
             raise ValueError(f"unknown field {unknown_fields[0]!r}")
     operation = msgspec.convert(value, ScriptedOperation)
     if operation.time_ns < 0 or operation.worker < 0:
-        raise ValueError("the fields time_ns and worker must not be negative")
+        raise ValueError("the fields 'time_ns' and 'worker' must not be negative")
     return operation
 
 
@@ -142,7 +142,8 @@ def _operation_of_row(row: Any, number: int) -> ScriptedOperation:
     except (TypeError, ValueError) as error:
         columns = ", ".join(_COLUMNS)
         raise RequestError(
-            f"operation {number}: invalid row {row!r}: expected ({columns}): {error}"
+            f"row {number} of the operations list, {row!r}, is invalid: {error}. A row has "
+            f"the form ({columns})"
         ) from error
 
 

@@ -90,8 +90,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     for name in RotationOptions.of(spec).required or ():
         if name not in spec.nemesis:
             raise RequestError(
-                f"option required-faults includes {name}, but --nemesis does not; add {name} "
-                "to --nemesis"
+                f"option required-faults lists the fault {name}, which is not enabled; add "
+                f"{name} to --nemesis"
             )
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -227,7 +227,7 @@ def faults_of(text: str) -> tuple[str, ...]:
         return names
     if len(names) > 1:
         raise RequestError(
-            f"invalid value {text!r} for --nemesis: none cannot be combined with other faults"
+            f"invalid value {text!r} for --nemesis: 'none' cannot be combined with other faults"
         )
     return ()
 

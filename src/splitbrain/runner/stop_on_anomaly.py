@@ -165,9 +165,9 @@ def register_of(workload: Workload) -> Model:
         if isinstance(checker, LinearizableChecker) and checker.model.family == "register":
             return checker.model
     raise RequestError(
-        "--stop-on-anomaly supports only register workloads (register, cas-register, kv), "
-        f"but the {workload.name} workload can be checked only after the run has ended; "
-        "remove the option"
+        "--stop-on-anomaly requires a register workload (register, cas-register or kv). The "
+        f"{workload.name} workload can be checked only after the run has ended, so remove the "
+        "option"
     )
 
 

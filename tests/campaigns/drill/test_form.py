@@ -54,7 +54,7 @@ HEAD = '[[scenario]]\nname = "a"\nworkload = "register"\non = "sim"\n'
         ("seeds = { from = 1 }", "{ from = 1, to = 20 }"),
         ("seeds = [-1]", "seeds: invalid value [-1]: expected an integer >= 0"),
         ("nemesis = []", "nemesis: invalid value []: expected a list of length >= 1"),
-        ('nemesis = "kill,none"', "none cannot be combined with other faults"),
+        ('nemesis = "kill,none"', "'none' cannot be combined with other faults"),
         ('nemesis = ["kill", "kill"]', "('kill',) is listed twice"),
         ('nemesis = "partitio"', "5: scenario 'a': unknown fault 'partitio'; did you mean"),
         ('nemesis = ["kill",\n "partitio"]', "5: scenario 'a': unknown fault 'partitio'"),
@@ -162,7 +162,7 @@ def test_missing_or_undecodable_file_is_rejected(
 ) -> None:
     result = invoke("drill", "nowhere.toml")
     assert result.exit_code == 2
-    assert one_line(result).startswith("nowhere.toml: no such file, ")
+    assert one_line(result).startswith("nowhere.toml: no such file. ")
     path = write("")
     path.write_bytes(b"\xff")
     result = invoke("drill", path)

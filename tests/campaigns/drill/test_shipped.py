@@ -37,10 +37,7 @@ def test_local_file_takes_precedence_over_a_bundled_drill(
     assert scenarios(invoke("drill", "smoke.toml", "--dry-run", "--json")) == ["mine"]
     result = invoke("drill", "drills/smoke.toml", "--dry-run")
     assert result.exit_code == 2
-    assert (
-        "no such file, and it is not one of the bundled drills, which are: databases.toml"
-        in result.stderr
-    )
+    assert "no such file. The bundled drills are: databases.toml" in result.stderr
 
 
 def test_seeds_of_a_bundled_drill_are_stored_in_the_working_directory(

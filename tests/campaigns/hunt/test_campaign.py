@@ -58,9 +58,10 @@ def test_list_and_page_show_unreached_coverage_points(tmp_path, invoke):
     runs = {point["name"]: point["runs"] for point in listed["coverage-points"]}
     assert (runs["raft-voted"], runs["raft-candidate"], runs[MISSED[0]]) == (1, 9, 0)
     lines = invoke("list", "coverage-points", "--directory", "store/hunt").output.splitlines()
-    assert [line.split()[0] for line in lines if " never reached " in line] == MISSED
+    assert [line.split()[0] for line in lines[:-1] if " never reached " in line] == MISSED
     assert (
-        lines[-1] == f"never reached in the 9 runs recorded in store/hunt: {', '.join(MISSED)}"
+        lines[-1] == f"coverage points never reached in the 9 runs recorded in store/hunt: "
+        f"{', '.join(MISSED)}"
     )
 
 

@@ -134,10 +134,7 @@ def find_file(requested: Path, kind: str = "drills") -> Path:
     names = shipped(kind)
     if str(requested) in names:
         return _bundled_directory(kind) / requested
-    raise RequestError(
-        f"{requested}: no such file, and it is not one of the bundled {kind}, which are: "
-        f"{', '.join(names)}"
-    )
+    raise RequestError(f"{requested}: no such file. The bundled {kind} are: {', '.join(names)}")
 
 
 def name_of(requested: Path, kind: str) -> str:

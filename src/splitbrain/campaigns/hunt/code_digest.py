@@ -103,7 +103,7 @@ def imported_files(load: Sequence[str]) -> dict[str, str]:
         ((_, files),) = pool.results()
     if isinstance(files, WorkerExit):
         raise HostError(
-            f"the process that was loading {', '.join(load)} exited unexpectedly "
+            f"cannot load {', '.join(load)}: the worker process exited unexpectedly "
             f"({files.reason})"
         )
     return dict(files)
