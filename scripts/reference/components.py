@@ -19,8 +19,9 @@ drill, or with `options={"NAME": VALUE}` in Python. Separate the items of a list
 unknown name or an invalid value is rejected before the run starts.
 
 `splitbrain list options --system postgres` prints the options that apply to one system, and `--load`
-includes [those of a plugin](../guides/plugins.md#options). With `--json`, each option has the keys
-`name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`, `default` and `systems`.
+adds [the options that a plugin defines](../guides/plugins.md#options). With `--json`, each
+option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`,
+`default` and `systems`.
 """
 FAULTS_INTRODUCTION = """
 Pass these names to `--nemesis`, or use them in a [schedule](../guides/schedules.md). See
@@ -31,7 +32,7 @@ does not support a fault, the run is rejected with the reason before it starts.
 WORKLOADS_INTRODUCTION = """
 A workload defines the operations that clients perform, and how the results are checked. It is the
 first argument of `splitbrain run`. See [Choosing a workload](../guides/running.md#choosing-a-workload)
-for a short list, and [Options](options.md) for their settings.
+for a short list, and [Options](options.md) for the settings of each workload.
 """
 ANOMALIES_INTRODUCTION = """
 Each anomaly in an [invalid verdict](../concepts/verdicts.md#invalid) has one of these kinds. The kind

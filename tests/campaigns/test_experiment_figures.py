@@ -172,7 +172,7 @@ def limit(**fields):
     ("jitter", "limits", "outcome", "words"),
     [
         ([40, 50], [limit()], "holds", "confirmed with all 2 seeds"),
-        ([40, 60], [limit()], "holds if", "the seed is 1 (1 of 2 seeds)"),
+        ([40, 60], [limit()], "holds if", "the run uses random seed 1 (only 1 of 2 seeds)"),
         ([60, 60], [limit()], "refuted",
          '"jitter" had 0.6 times the peak load of "fixed", but the claim requires at most 0.5'),
         ([60, 60], [limit(when="many"), limit(at_most=0.7, when="few")], "holds if", "few"),

@@ -49,6 +49,25 @@ def test_first_differing_event_is_reported(copy, tmp_path):
     assert "a different version" in difference.why
 
 
+def test_reworded_messages_are_not_a_difference_but_error_codes_are(tmp_path):
+    spec = TestSpec(
+        workload="cas-register", substrate="sim", nemesis=("kill",), time_limit_s=8, seed=3
+    )
+    directory = run_stored(spec, CATALOG, tmp_path).directory
+    path = directory / "history.jsonl"
+    text = path.read_text()
+    for old, new, expected in (
+        ('"cas-mismatch: ', '"cas-mismatch: older wording ', ("same", True)),
+        ('"observed":"', '"observed":"older wording ', ("same", True)),
+        ('"cas-mismatch: ', '"timeout: ', ("different", False)),
+        ('"effective":true', '"effective":false', ("different", False)),
+    ):
+        assert old in text
+        path.write_text(text.replace(old, new))
+        replayed = replay(directory, CATALOG, tmp_path)
+        assert (replayed.outcome, replayed.reworded) == expected, new
+
+
 def test_truncated_history_is_compared_up_to_its_end(copy, tmp_path):
     path = copy / "history.jsonl"
     path.write_bytes(path.read_bytes()[:4000])

@@ -184,7 +184,7 @@ def test_values_affect_the_verdict(options, script, code, invoke, tmp_path):
             "fenced-lock",
             "acquire -> 1; release -> 2",
             4,
-            "a release cannot return a bare value",
+            "a release does not return a result",
         ),
         ("semaphore --initial 3", "acquire 2 -> 1", 2, "acquire response is 1"),
         ("semaphore --initial 3", "acquire 0", 1, "a positive number of permits"),

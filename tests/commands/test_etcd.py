@@ -102,7 +102,11 @@ def test_existing_cluster_is_left_unchanged(tool, tmp_path):
         ),
         (("--endpoints", "http://h", "--nemesis", "kill"), 4, "does not control servers"),
         (("--endpoints", "http://127.0.0.1:1"), 4, "cannot use the server at 127.0.0.1:1"),
-        (("--option", "read-from=follower"), 2, "etcd supports leader and eventual"),
+        (
+            ("--option", "read-from=follower"),
+            2,
+            "etcd supports only the values leader and eventual",
+        ),
         (("--option", "lease-s=1"), 2, "an integer from 2"),
     ],
 )

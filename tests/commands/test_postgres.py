@@ -375,9 +375,13 @@ def test_missing_driver_error_names_its_extra(
             4,
             "does not control servers",
         ),
-        (("--option", "read-from=follower"), 2, "PostgreSQL supports leader and eventual"),
+        (
+            ("--option", "read-from=follower"),
+            2,
+            "PostgreSQL supports only the values leader and eventual",
+        ),
         (("--nodes", "1", "--on", "sim"), 4, "Use --on local"),
-        (("--nodes", "1", "--nemesis", "clock"), 4, "control socket"),
+        (("--nodes", "1", "--nemesis", "clock"), 4, "cannot change the clocks"),
         (
             ("--nodes", "1", "--option", "isolation=snapshot"),
             2,

@@ -77,7 +77,7 @@ def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
     [
         ("--nemesis partition", 4, "Use --on netns"),
         ("--option min-replicas-to-write=3", 2, "only 2 of the 3 nodes are replicas"),
-        ("--option read-from=closest", 2, "Redis supports leader and eventual"),
+        ("--option read-from=closest", 2, "Redis supports only the values leader and eventual"),
         ("--endpoints redis://:secret@{}", 2, "contains a password"),
         ("--endpoints redis://{}/tests", 2, "expected a database number"),
         ("--endpoints rediss://{}?cafile=none.pem", 2, "none.pem: No such file"),

@@ -57,6 +57,12 @@ def test_both_option_names_work_in_python_and_in_drills(name, tmp_path):
     drill = tmp_path / "drill.toml"
     drill.write_text(f'[[scenario]]\nname = "a"\nworkload = "register"\noptions.{name} = 2\n')
     assert read_drill(drill, Catalogs()).scenarios[0].spec.options["tries"] == 2
+    for inherited in ("attempts", "tries"):
+        drill.write_text(
+            f"[defaults]\noptions.{inherited} = 5\n"
+            f'[[scenario]]\nname = "a"\nworkload = "register"\noptions.{name} = 2\n'
+        )
+        assert read_drill(drill, Catalogs()).scenarios[0].spec.options["tries"] == 2
 
 
 def test_hunt_accepts_a_standard_option_name(invoke, one_line):

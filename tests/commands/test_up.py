@@ -167,7 +167,11 @@ def test_status_lines_show_leaders_and_node_exits(tool: Any, up: Any) -> None:
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        (("--stores", "2", "--pd", "beside"), 2, "--pds 3 requires at least 3 --stores"),
+        (
+            ("--stores", "2", "--pd", "beside"),
+            2,
+            "--pds 3 requires at least 3 stores, but --stores is 2",
+        ),
         (("--on", "docker"), 4, "does not support --on docker"),
         (("--pds", "2"), 2, "'2' is not one of '1', '3'"),
     ],

@@ -211,9 +211,7 @@ def test_one_way_shapes_need_a_substrate_that_supports_them() -> None:
 
     catalog = msgspec.structs.replace(CATALOG, substrates={**CATALOG.substrates, "sim": TwoWay})
     spec = msgspec.structs.replace(SPEC, options={"shapes": "halves,one-way-in"})
-    message = (
-        "option shapes=one-way-in: one-way partitions are not supported on sim: .*choose a"
-    )
+    message = "one-way-in needs one-way partitions, which are not supported on sim: .*choose a"
     with pytest.raises(Unsupported, match=message) as caught:
         resolve(spec, catalog)
     assert caught.value.exit_code == 4

@@ -322,7 +322,7 @@ def _settings(spec: TestSpec) -> Mapping[str, str]:
         "rate": f"{spec.rate_hz:g}",
         "bugs": ", ".join(spec.bugs),
         "load": ", ".join(spec.load),
-        **standard_options(spec),
+        **spec.options,
     }
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)

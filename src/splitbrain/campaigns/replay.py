@@ -1,16 +1,19 @@
 """``splitbrain replay``: repeats a stored run and compares the result with the original.
 
-A simulated run must reproduce its history byte for byte. Runs on real nodes are never identical, so
-the replay issues the recorded faults and operations at their original times and compares only the
-verdicts.
+A simulated run must reproduce its history byte for byte, except for messages that another release
+worded differently. Runs on real nodes are never identical, so the replay issues the recorded faults
+and operations at their original times and compares only the verdicts.
 """
 
 from __future__ import annotations
 
 import platform
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from pathlib import Path
+from typing import Any
+
+import msgspec
 
 import splitbrain
 from splitbrain.campaigns.shrink.spec import repeated_spec
@@ -18,6 +21,7 @@ from splitbrain.checkers.bands import phase_marks
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
@@ -95,6 +99,11 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             "plugin may be reading the wall clock or iterating over a set"
         )
     else:
+        index = _first_difference(stored, repeated, whole=not partial, encode=_without_messages)
+        if index is None:
+            return ReplayResult(
+                outcome="same", events=len(stored), partial=partial, reworded=True
+            )
         why = (
             "two replays match each other, so the stored run was probably recorded with a "
             "different version of splitbrain, Python or a plugin (this is splitbrain "
@@ -120,17 +129,37 @@ def _comparable_part(history: History) -> tuple[History, str]:
     return history[:end_index], "the stored run was interrupted"
 
 
-def _first_difference(stored: History, repeated: History, *, whole: bool) -> int | None:
+def _first_difference(
+    stored: History,
+    repeated: History,
+    *,
+    whole: bool,
+    encode: Callable[[Op], bytes] = encode_op,
+) -> int | None:
     for index, (stored_op, repeated_op) in enumerate(zip_longest(stored, repeated)):
         if stored_op is None and not whole:
             return None
-        if (
-            stored_op is None
-            or repeated_op is None
-            or encode_op(stored_op) != encode_op(repeated_op)
-        ):
+        if stored_op is None or repeated_op is None or encode(stored_op) != encode(repeated_op):
             return index
     return None
+
+
+def _without_messages(op: Op) -> bytes:
+    """Encode an event without the details of its error, and without a fault's descriptions."""
+    value = (
+        _without_sentences(msgspec.to_builtins(op.value)) if op.process == NEMESIS else op.value
+    )
+    error = op.error and _without_sentences(op.error.partition(":")[0])
+    return encode_op(msgspec.structs.replace(op, value=value, error=error))
+
+
+def _without_sentences(value: Any) -> Any:
+    """Replace each string of several words, at any depth, with a placeholder."""
+    if isinstance(value, dict):
+        return {key: _without_sentences(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_without_sentences(item) for item in value]
+    return "..." if isinstance(value, str) and " " in value else value
 
 
 def _line(history: History, index: int) -> str | None:

@@ -42,9 +42,10 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
         click.echo(f"before  {replayed.before}\nnow     {replayed.now}")
     elif difference is None:
         more = f" ({replayed.partial})" if replayed.partial else ""
+        extent = "except for the wording of messages" if replayed.reworded else "byte for byte"
         click.echo(
             "the replayed history is identical to the stored one: "
-            f"{plural(replayed.events, 'event')}, byte for byte{more}"
+            f"{plural(replayed.events, 'event')}, {extent}{more}"
         )
     else:
         click.echo(

@@ -218,6 +218,7 @@ class ReplayOutput(msgspec.Struct, frozen=True, kw_only=True):
         now: on real nodes, the verdict and anomaly kinds of the replay.
         partial: the reason why only part of the history was compared; usually empty.
         run: on real nodes, the directory of the new run.
+        reworded: whether the histories are the same except for the wording of messages.
     """
 
     outcome: Literal["same", "different"]
@@ -227,3 +228,4 @@ class ReplayOutput(msgspec.Struct, frozen=True, kw_only=True):
     now: str = ""
     partial: str = ""
     run: str | msgspec.UnsetType = msgspec.UNSET
+    reworded: bool = False

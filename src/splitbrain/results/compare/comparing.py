@@ -10,7 +10,6 @@ import numpy as np
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.verdict import Anomaly
-from splitbrain.contracts.option import standard_options
 from splitbrain.results.anomalies import findings
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.compare.fault_effects import effects_of, stretches_of
@@ -158,8 +157,7 @@ def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDif
 def _settings(run: StoredRun) -> dict[str, Any]:
     """Return the settings, keyed by their labels in the report."""
     settings = msgspec.structs.asdict(run.spec)
-    del settings["options"]
-    options = standard_options(run.spec)
+    options = settings.pop("options")
     return {
         **{
             label(name): value

@@ -70,7 +70,7 @@ def ranking_text(record: ExperimentRecord) -> str:
             f"The arms cannot be ranked, because {record.measure} was not measured in every arm"
         )
     if len(ranking.order) == 1:
-        return f"All arms have about the same {title}"
+        return f"There is no clear difference in {title} between the arms"
     ranks = ", ".join(" ≈ ".join(arms) for arms in ranking.order)
     seeds = plural(len(ranking.seeds), "seed")
     return (

@@ -117,7 +117,7 @@ def test_invalid_store_configurations_are_rejected() -> None:
     resolve_test(
         "register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer")
     )
-    with pytest.raises(RequestError, match=r"last 3 nodes .* but there are only 3"):
+    with pytest.raises(RequestError, match=r"reserves 3 nodes .* has only 3 nodes"):
         resolve_test(nodes=MEMBERS, pd="apart")
     with pytest.raises(RequestError, match="between for option pd: expected beside or apart"):
         resolve_test(pd="between")
