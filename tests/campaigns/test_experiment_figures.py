@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.experiment.record import Condition, judge, rank
+from splitbrain.results.experiment.record import Condition, evaluate_claim, rank
 from splitbrain.results.measurements import curves_of, figures_of, measure
 
 SECOND = 1_000_000_000
@@ -182,15 +182,17 @@ def limit(**fields):
     ],
 )  # fmt: skip
 def test_a_claim_is_evaluated_for_each_seed(jitter, limits, outcome, words):
-    evaluation = judge("Half.", limits, arms("peak-load", jitter=jitter, fixed=[100, 100]))
+    evaluation = evaluate_claim(
+        "Half.", limits, arms("peak-load", jitter=jitter, fixed=[100, 100])
+    )
     assert (evaluation.outcome, evaluation.words) == (outcome, words)
 
 
 def test_the_measured_value_is_reported_when_the_baseline_is_zero():
     failed = arms("failed", hasty=[114, 120, 107], patient=[0, 0, 0])
     more_failures = limit(arm="hasty", figure="failed", of="patient")
-    assert judge("x", [more_failures], failed).found == (
+    assert evaluate_claim("x", [more_failures], failed).found == (
         '"hasty" had 114 failures, and "patient" had 0',
     )
     few_failures = limit(arm="patient", figure="failed", of="", at_most=1)
-    assert judge("x", [few_failures], failed).found == ('"patient" had 0 failures',)
+    assert evaluate_claim("x", [few_failures], failed).found == ('"patient" had 0 failures',)

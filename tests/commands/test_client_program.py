@@ -155,7 +155,7 @@ def test_broken_client_program_is_reported(invoke, client, code, message):
             "register --endpoints h:1 --system postgres",
             "--system postgres cannot be used with both",
         ),
-        ("register --system client-program", "requires --endpoints ADDRESS and"),
+        ("register --system client-program", "--client-program COMMAND is missing"),
         ("register --on sim", "--client-program cannot be used with simulated nodes"),
         (
             "bank --endpoints h:1",

@@ -10,7 +10,7 @@ from splitbrain.results.experiment.record import (
     ArmRecord,
     Condition,
     ExperimentRecord,
-    judge,
+    evaluate_claim,
     rank,
     spread,
 )
@@ -63,7 +63,7 @@ def example_page():
         arms=tuple(arms),
         measure="p99-ms",
         ranking=rank(figures, "p99-ms", larger=False),
-        judged=judge(HOSTILE_TEXT, [limit], figures),
+        judged=evaluate_claim(HOSTILE_TEXT, [limit], figures),
     )
     return page(record, runs_by_arm)
 

@@ -75,7 +75,7 @@ from splitbrain.results.experiment.record import (
     Condition,
     ExperimentRecord,
     Figures,
-    judge,
+    evaluate_claim,
     rank,
     spread,
 )
@@ -427,7 +427,9 @@ class Outputs:
             better="larger" if question.larger else "smaller",
             arms=arms,
             ranking=rank(figures, question.measure, larger=question.larger),
-            judged=judge(question.claim, question.holds, figures) if question.holds else None,
+            judged=evaluate_claim(question.claim, question.holds, figures)
+            if question.holds
+            else None,
             ci=drill_record.ci,
         )
 

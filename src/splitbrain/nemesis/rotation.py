@@ -390,10 +390,10 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         ending, *remaining = self.active
         now_ns = max(ctx.time_ns, ending.until_ns)
         value = {"id": ending.id, "fault": ending.fault}
-        in_force = any(not fault.idle for fault in remaining)
+        any_active = any(not fault.idle for fault in remaining)
         due_ns = self.due_ns
         if not ending.idle or due_ns == NEVER_NS:
-            due_ns = self._due_after_stop(now_ns, in_force)
+            due_ns = self._due_after_stop(now_ns, any_active)
         next_rotation = replace(self, active=tuple(remaining), due_ns=due_ns)
         return Emit(_op(now_ns, f"stop-{ending.fault}", value), next_rotation)
 

@@ -31,7 +31,7 @@ def addresses_of(spec: TestSpec) -> tuple[str, ...]:
     addresses = endpoints.addresses_of(spec)
     if not addresses:
         raise RequestError(
-            f"system {spec.system} tests an existing cluster, but no address was given. "
+            f"the system {spec.system!r} tests an existing cluster, but no address was given. "
             "Specify one with --endpoints ADDRESS."
         )
     return addresses

@@ -72,14 +72,14 @@ def test_a_growing_history_is_followed(tmp_path):
             history_file.write('{"index":7,"time_ns":7000000000,')
         status = run.status()
         assert (status.phase, status.totals) == ("main", (1, 0, 0))
-        assert [band.fault for band in status.in_force] == ["kill"]
+        assert [band.fault for band in status.active_faults] == ["kill"]
         assert [notice.text for notice in status.anomalies] == ["one leader: two leaders"]
         with (tmp_path / "history.jsonl").open("a") as history_file:
             history_file.write('"process":1,"type":"fail","f":"add"}\n')
         write(writer, healed, first=8)
         status = run.status()
     run.close()
-    assert (status.totals, status.in_force) == ((1, 1, 0), ())
+    assert (status.totals, status.active_faults) == ((1, 1, 0), ())
     assert [strip.name for strip in status.strips] == ["faults", "rate", "percentiles"]
 
 

@@ -249,7 +249,7 @@ class _Reader:
                             f"{{0}} read key {key} as {json_excerpt(elements)}, but its own earlier "
                             f"operations imply {expected_text}"
                         )
-                        self._add_finding("internal", key, (txn,), text)
+                        self._add_violation("internal", key, (txn,), text)
                 state[key] = (True, elements)
                 last_read[key] = read
                 read += 1
@@ -266,7 +266,7 @@ class _Reader:
                     f"{{0}} read {json_excerpt(future_elements[-1])} from key {key} before it "
                     "appended that element itself"
                 )
-                self._add_finding("future-read", key, (txn,), text)
+                self._add_violation("future-read", key, (txn,), text)
 
     # --- versions -----------------------------------------------------------------------------
 
@@ -340,7 +340,7 @@ class _Reader:
                         f"{json_excerpt(elements[-1])}, but {{1}} went on to append "
                         f"{json_excerpt(self._next_appended[key][elements[-1]])}"
                     )
-                    self._add_finding("G1b", key, (reader, writer), text)
+                    self._add_violation("G1b", key, (reader, writer), text)
         for key, start in first_uncommitted.items():
             if start < len(appends.orders[key]):
                 self._find_dirty_updates(key, start)
@@ -358,9 +358,9 @@ class _Reader:
             text = f"{{0}} read {json_excerpt(element)} from key {key}, but "
             if kind == "G1a":
                 text += "that element was appended by {1}, which failed"
-                self._add_finding(kind, key, (reader, writers[element]), text)
+                self._add_violation(kind, key, (reader, writers[element]), text)
             else:
-                self._add_finding(
+                self._add_violation(
                     kind, key, (reader,), f"{text}no transaction appended that element"
                 )
 
@@ -369,7 +369,7 @@ class _Reader:
         distinct = _without_duplicates(elements)
         if len(distinct) < len(elements):
             text = f"{{0}} read key {key} as {json_excerpt(elements)}, which has a duplicate"
-            self._add_finding("duplicate-elements", key, (reader,), text)
+            self._add_violation("duplicate-elements", key, (reader,), text)
         pairs = enumerate(zip(distinct, order, strict=False))
         position = next(
             (position for position, (element, expected) in pairs if element != expected), None
@@ -381,7 +381,7 @@ class _Reader:
                 f"{key}, but {{1}} read {json_excerpt(order[position])} there, and no order of "
                 "appends explains both"
             )
-            self._add_finding(
+            self._add_violation(
                 "incompatible-order", key, (reader, self._longest_readers[key]), text
             )
 
@@ -403,7 +403,7 @@ class _Reader:
                         f"{json_excerpt(dirty_element)}, but that element was appended by {{1}}, "
                         "which failed"
                     )
-                    self._add_finding("dirty-update", key, (writer, failed_writer), text)
+                    self._add_violation("dirty-update", key, (writer, failed_writer), text)
                 dirty_element = None
 
     def _find_reordered_appends(self) -> None:
@@ -420,7 +420,7 @@ class _Reader:
                         "before it"
                     )
                     txns = writer, self._longest_readers[key]
-                    self._add_finding("incompatible-order", key, txns, text)
+                    self._add_violation("incompatible-order", key, txns, text)
 
     def _find_lost_updates(self) -> None:
         """Find appends after a read of the key that missed an append of another transaction."""
@@ -449,9 +449,9 @@ class _Reader:
                     "it, so one of them missed the other's append"
                 )
             if other != txn:
-                self._add_finding("lost-update", key, (txn, other), text)
+                self._add_violation("lost-update", key, (txn, other), text)
 
-    def _add_finding(self, kind: str, key: Any, txns: tuple[int, ...], text: str) -> None:
+    def _add_violation(self, kind: str, key: Any, txns: tuple[int, ...], text: str) -> None:
         self._appends.findings.append(Violation(kind, key, txns, text))
 
 

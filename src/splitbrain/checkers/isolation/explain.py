@@ -61,7 +61,7 @@ _BOX_CHARACTERS_MAX: Final = 90
 _SHOWN_MAX: Final = 5
 """The maximum number of anomalies shown for each kind."""
 
-_FINDING_EDGES: Final[Mapping[str, tuple[tuple[int, int, int], ...]]] = {
+_VIOLATION_EDGES: Final[Mapping[str, tuple[tuple[int, int, int], ...]]] = {
     "G1a": ((1, 0, WR),),
     "G1b": ((1, 0, WR), (0, 1, RW)),
     "dirty-update": ((1, 0, WW),),
@@ -166,7 +166,7 @@ class Explainer:
             text = text.replace(f"{{{index}}}", f"T{numbers.index(number) + 1}")
         txns = [self._txn(number) for number in numbers]
         steps: dict[tuple[int, int], Step] = {}
-        for source, target, kind in _FINDING_EDGES.get(finding.kind, ()):
+        for source, target, kind in _VIOLATION_EDGES.get(finding.kind, ()):
             if kind == WW and self._has_registers:
                 continue  # the version order is unknown
             with suppress(LookupError):

@@ -145,7 +145,7 @@ class _Reader:
                     f"{{0}} and {{1}} both read key {self._keys[key]} as {json_excerpt(value)} and "
                     "then overwrote it"
                 )
-                self._add_finding(
+                self._add_violation(
                     "lost-update",
                     key,
                     (other, txn),
@@ -207,7 +207,7 @@ class _Reader:
                     f"{{0}} read key {self._keys[key]} as {json_excerpt(value)}, although it had "
                     f"just {verb}"
                 )
-                self._add_finding(
+                self._add_violation(
                     "internal",
                     key,
                     (txn,),
@@ -244,7 +244,7 @@ class _Reader:
                     f"{self._keys[key]} as {json_excerpt(value)},"
                 )
                 text += f" but {{1}} went on to write {newer}"
-                self._add_finding("G1b", key, (reader, writer), text)
+                self._add_violation("G1b", key, (reader, writer), text)
         is_first = np.ones(len(read_by), bool)
         is_first[self._repeated_reads] = False
         committed = np.fromiter((txn.end >= 0 for txn in self._appends.transactions), bool)
@@ -266,18 +266,18 @@ class _Reader:
     def _find_wrong_read(self, reader: int, writer: int, key: int, value: Any) -> None:
         text = f"{{0}} read {json_excerpt(value)} from key {self._keys[key]}"
         if writer == reader:
-            self._add_finding(
+            self._add_violation(
                 "future-read", key, (reader,), f"{text} before it wrote that value itself"
             )
         elif writer == _GARBAGE:
-            self._add_finding(
+            self._add_violation(
                 "garbage-read", key, (reader,), f"{text}, but no transaction wrote that value"
             )
         else:
             text += ", but that value was written by {1}, which failed"
-            self._add_finding("G1a", key, (reader, writer), text)
+            self._add_violation("G1a", key, (reader, writer), text)
 
-    def _add_finding(self, kind: str, key: int, txns: tuple[int, ...], text: str) -> None:
+    def _add_violation(self, kind: str, key: int, txns: tuple[int, ...], text: str) -> None:
         self._findings.append(Violation(kind, self._keys[key], txns, text))
 
 

@@ -290,7 +290,7 @@ def rank(figures: Figures, measure: str, *, larger: bool) -> Ranking | None:
     return Ranking(tuple(map(tuple, order)), tuple(agree), tuple(seeds))
 
 
-def judge(claim: str, conditions: Sequence[Condition], figures: Figures) -> Judged:
+def evaluate_claim(claim: str, conditions: Sequence[Condition], figures: Figures) -> Judged:
     """Evaluate a claim against its limits. A limit without a case applies to every case."""
     all_seeds = sorted(set().union(*figures.values()))
     seeds = [

@@ -217,7 +217,7 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
         behind: whether part of the history has not been read yet.
         totals: the numbers of successful, failed and indeterminate operations.
         recent: figures for the last few seconds.
-        in_force: the active faults.
+        active_faults: the active faults.
         faults: the most recent faults.
         anomalies: the most recent anomalies, newest first.
         crashes: unexpected node crashes, newest first.
@@ -231,7 +231,7 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
     behind: bool
     totals: tuple[int, int, int]
     recent: Recent
-    in_force: tuple[Application, ...]
+    active_faults: tuple[Application, ...]
     faults: tuple[Application, ...]
     anomalies: tuple[Notice, ...]
     crashes: tuple[Notice, ...]
@@ -298,7 +298,7 @@ class LiveRun:
                 behind=behind,
                 totals=self._figures.totals,
                 recent=self._figures.recent(self._now_ns),
-                in_force=tuple(
+                active_faults=tuple(
                     band for band in bands if band.end_ns is None and band.error is None
                 ),
                 faults=bands,

@@ -51,8 +51,8 @@ class ClientProgramSystem(EndpointSystem):
         """
         if not has_endpoints(spec) or ClientProgramOptions.of(spec).client_program is None:
             raise RequestError(
-                "system client-program requires --endpoints ADDRESS and --client-program "
-                "COMMAND"
+                "--endpoints ADDRESS or --client-program COMMAND is missing. To test existing "
+                "servers with your own client program, pass both"
             )
         addresses_of(spec)
         reject_faults(spec)

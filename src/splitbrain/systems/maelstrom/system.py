@@ -96,7 +96,7 @@ class Maelstrom(ProgramSystem):
         self.refuse_control(spec)
         if spec.vocabulary == "txn" and spec.workload not in _WHOLE_TRANSACTIONS:
             raise Unsupported(
-                f"system maelstrom cannot run the workload {spec.workload!r}. Maelstrom sends "
+                f"Maelstrom nodes cannot run the workload {spec.workload!r}. Maelstrom sends "
                 "each transaction as one request, but this workload's writes depend on reads "
                 "in the same transaction. Supported transactional workloads: "
                 f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
