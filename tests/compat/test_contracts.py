@@ -34,7 +34,9 @@ def test_old_spec_attributes_still_work() -> None:
     spec = splitbrain.TestSpec(workload="kv", options={"slow-disks": "n1=20,n3=5", "x": "n9=1"})
     assert spec.per_node("slow-disks") == {"n1": 20, "n3": 5}
     assert spec.per_node(option="missing") == {}
-    with pytest.raises(RequestError, match="invalid value n9=1 for option x: expected a node"):
+    with pytest.raises(
+        RequestError, match="invalid value n9=1 for option x: expected NODE=MILLISECONDS"
+    ):
         spec.per_node("x")
     assert not spec.driven
     assert splitbrain.TestSpec(workload="kv", options={"pd": "apart"}).driven

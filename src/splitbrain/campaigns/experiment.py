@@ -305,7 +305,7 @@ def differences(specs: Sequence[TestSpec]) -> tuple[Mapping[str, str], ...]:
 
     >>> specs = [TestSpec(workload="kv", options={"tries": n, "keys": 3}) for n in (1, 5)]
     >>> differences([*specs, TestSpec(workload="kv", rate_hz=7, options={"keys": 3})])
-    ({'rate': '100', 'attempts': '1'}, {'rate': '100', 'attempts': '5'}, {'rate': '7'})
+    ({'rate': '100', 'tries': '1'}, {'rate': '100', 'tries': '5'}, {'rate': '7'})
     """
     settings = [_settings(spec) for spec in specs]
     names = dict.fromkeys(name for arm in settings for name in arm)
