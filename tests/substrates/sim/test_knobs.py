@@ -91,7 +91,7 @@ def test_client_links_can_be_permanently_lossy() -> None:
 
 def test_permanent_imperfections_are_rejected_outside_the_simulator() -> None:
     spec = TestSpec(workload="register", options={"sim-duplicates": 0.1})
-    with pytest.raises(Unsupported, match="sim-duplicates .* not supported on local"):
+    with pytest.raises(Unsupported, match=r"sim-duplicates .* not supported on local"):
         resolve(spec, builtin())
     wrong_spec = TestSpec(
         workload="register", substrate="sim", options={"clocks-ahead": "n9=1"}
