@@ -70,6 +70,19 @@ DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
 DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
 """Faults that corrupt a node's data files."""
 
+_RESERVED_NAMES = """
+    partition one-way kill power pause oom cpu delay rate loss duplication reordering corruption
+    stale-messages client-links client-delay client-loss client-duplication clock-jump clock-strobe
+    clock-drift disk-slow disk-error disk-full bit-flip truncate admin restart transfer
+    shuffle-leaders split merge move-peer pd-transfer compact add-store remove-store replace-store gc
+"""
+RESERVED_NAMES = frozenset(_RESERVED_NAMES.split())
+"""The names that a plugin's fault cannot have.
+
+Never add a name. An existing plugin may already use the name of a newer built-in fault, and the
+plugin's fault then takes precedence.
+"""
+
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The delay, loss and other impairments that are applied to one direction of a link.
