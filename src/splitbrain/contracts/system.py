@@ -9,6 +9,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.routine import Routine, declared_routines
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
@@ -101,7 +102,10 @@ class System:
         vocabularies: the sets of operations that the system's sessions support, such as ``kv``,
             ``txn`` and ``queue``.
         fault_model: the faults under which the system claims to be correct. ``--nemesis all``
-            injects only these.
+            injects only these, and those in ``also_withstands``.
+        also_withstands: the names of further faults under which the system claims to be correct,
+            such as ``("transfer", "compact")``. ``--nemesis all`` adds those that the test
+            supports. A plugin that extends a bundled system does not inherit them.
         election_s: the election timeout in seconds: roughly how long the system takes to detect a
             failed node and continue without it. Faults are timed in multiples of this value.
         isolation: the supported values of the ``isolation`` option.
@@ -136,6 +140,7 @@ class System:
     name: str = ""
     vocabularies: frozenset[str] = frozenset({"kv"})
     fault_model: Mapping[Fault, Limit] = {}
+    also_withstands: tuple[str, ...] = ()
     election_s: float = 1.0
     isolation: Sequence[str] = ("snapshot", "read-committed", "serializable")
     timestamps: bool = True
@@ -153,6 +158,13 @@ class System:
     faults_of: str = ""
     places: Mapping[str, CoveragePoint] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        super().__init_subclass__(**keywords)
+        owner = next(each for each in cls.__mro__ if "also_withstands" in vars(each))
+        if owner is not System and _is_bundled(owner) and not _is_bundled(cls):
+            # The plugin's seeds must keep their schedules when a bundled system promises more.
+            cls.also_withstands = ()
 
     def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -195,6 +207,17 @@ class System:
         """Return the fault model for this test's options."""
         return self.fault_model
 
+    def further_faults(self, spec: TestSpec) -> Sequence[str]:
+        """Return the names that ``--nemesis all`` adds for this test's options.
+
+        By default, these are the names in ``also_withstands``.
+        """
+        return self.also_withstands
+
+    def routine_operations(self) -> Mapping[str, Routine]:
+        """Return the methods that are decorated with ``operation`` or ``maintenance``, by name."""
+        return dict(declared_routines(self))
+
     def level(self, spec: TestSpec) -> str:
         """Return the isolation level that the system guarantees with this test's options.
 
@@ -235,6 +258,10 @@ class System:
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
         """Return the known current leaders, newest first."""
         return ()
+
+
+def _is_bundled(system: type) -> bool:
+    return system.__module__.startswith("splitbrain.")
 
 
 def with_defaults(system: Any) -> System:

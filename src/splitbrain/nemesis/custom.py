@@ -32,8 +32,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, ClassVar
 
-from splitbrain.checkers.bands import ONE_SHOT
-from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault import RESERVED_NAMES, Injection, Proof
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import is_permanent, short_repr
@@ -82,7 +81,7 @@ def fault(
             f"invalid fault name {name!r}: use only letters, digits, '.', '_' and '-', "
             "starting with a letter or digit, as in my-fault"
         )
-    if name in {*Fault, *ONE_SHOT}:
+    if name in RESERVED_NAMES:
         raise ValueError(f"{name!r} is the name of a built-in fault. Choose a different name")
     functions: dict[str, Any] = {}
     old_attributes = {}

@@ -175,6 +175,17 @@ class Ledger:
                 return entry.fault
         return None
 
+    def any_disturbance(
+        self, nodes: Sequence[str], *, since_event: int | None = None, except_id: str = ""
+    ) -> str | None:
+        """Return the name of a fault that holds any node down or affects any link between them."""
+        links = [(i, j) for i in nodes for j in nodes if i != j]
+        reasons = (
+            self.disturbance(ends, harm, since_event=since_event, except_id=except_id)
+            for ends, harm in ((nodes, HOLDS), *((link, Harm.LINKS) for link in links))
+        )
+        return next(filter(None, reasons), None)
+
     def heal_later(self, node: str, undo: Undo) -> None:
         """Defer healing a paused node until it resumes."""
         self._deferred_heals.setdefault(node, []).append(undo)

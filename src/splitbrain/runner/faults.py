@@ -12,7 +12,7 @@ from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.discovery import Table
-from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import System
@@ -27,6 +27,7 @@ from splitbrain.nemesis.faults.partition import (
     SHAPES,
     PartitionOptions,
 )
+from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
 from splitbrain.nemesis.trigger_points import (
@@ -49,14 +50,49 @@ _SYSTEM_FAULTS = Table[SystemFaults]("SYSTEM_FAULTS", "nemesis.faults")
 def bundled_faults(system: str | None = None) -> FaultSet:
     """Return the generic faults plus those of one bundled system, or by default of all.
 
-    The faults in ``--nemesis all`` come first, in their defined order.
+    A system's fault replaces a generic fault of the same name. The faults in ``--nemesis all`` come
+    first, in their defined order.
     """
-    table = _NEMESES if system is None else _NEMESES.for_system(system)
+    if system is None:
+        tables = _NEMESES.by_module().values()
+        table = {name: fault for each in tables for name, fault in each.items()}
+    else:
+        table = _NEMESES.for_system(system)
     faults = {name: table[name] for name in (*ALL, *sorted(table))}
     return FaultSet(
         nemeses={name: each for name, each in faults.items() if not each.scheduled_only},
         injectors={fault.name: fault for fault in _members(faults.values())},
         system=_SYSTEM_FAULTS.for_system(system or "").get(system or "", SystemFaults()),
+    )
+
+
+def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
+    """Return the faults of a system. Of several faults with one name, the most specific applies.
+
+    The order of precedence is: the system's routine operations, the faults of the bundled system in
+    ``faults_of``, other systems' faults whose admin action the system offers, and generic faults.
+
+    Args:
+        foreign: whether to include the faults of other systems that the system cannot use, so that
+            a request for one of them is rejected with a reason.
+    """
+    local = bundled_faults(system.faults_of)
+    borrows = bool(system.admin_actions) and not system.faults_of
+    everything = bundled_faults() if foreign or borrows else local
+    routines = routine_faults(system)
+
+    def merge(faults: Faults, local_faults: Faults) -> Faults:
+        borrowed = {
+            name: fault
+            for name, fault in faults.items()
+            if borrows and fault.admin_action in system.admin_actions
+        }
+        return {**faults, **local_faults, **borrowed, **routines}
+
+    return FaultSet(
+        merge(everything.nemeses, local.nemeses),
+        merge(everything.injectors, local.injectors),
+        local.system,
     )
 
 
@@ -81,21 +117,25 @@ def fault_name(scheduled: ScheduledFault) -> str:
 def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> FaultSet:
     """Return the faults available to a test: generic, system-specific and from plugins.
 
+    A plugin's fault replaces a bundled fault of the same name, unless that name is reserved.
+
     Raises:
-        HarnessError: a fault has no name, or two faults have the same name.
+        HarnessError: a fault has no name or a reserved name, or two plugin faults have one name.
     """
     custom = plugin_faults(plugins)
     custom_names = {fault.name for fault in _members(custom.values())}
-    local = bundled_faults(system.faults_of)
+    bundled = system_faults(system)
     scheduled_names = {fault_name(each) for each in spec.schedule if each.f != HEAL_ALL}
     is_enough = (
-        set(spec.nemesis) <= {*local.nemeses, *custom}
-        and scheduled_names <= {*local.injectors, *custom_names}
+        set(spec.nemesis) <= {*bundled.nemeses, *custom}
+        and scheduled_names <= {*bundled.injectors, *custom_names}
         # Checkers recognize one-shot faults by name, on every system.
         and custom_names.isdisjoint(ONE_SHOT)
     )
-    bundled = local if is_enough else bundled_faults()
-    injectors = dict(bundled.injectors)
+    if not is_enough:
+        bundled = system_faults(system, foreign=True)
+    replaced = custom_names - RESERVED_NAMES
+    injectors = {name: each for name, each in bundled.injectors.items() if name not in replaced}
     for fault in _members(custom.values()):
         if not fault.name:
             raise HarnessError(
@@ -106,7 +146,40 @@ def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> Fau
                 f"two faults are named {fault.name!r}: {_origin(other)} and "
                 f"{_origin(fault)}. Rename one of them"
             )
-    return FaultSet({**bundled.nemeses, **custom}, injectors, local.system)
+    nemeses = {
+        name: each
+        for name, each in bundled.nemeses.items()
+        if all(injectors[fault.name] is fault for fault in _members([each]))
+    }
+    return FaultSet({**nemeses, **custom}, injectors, bundled.system)
+
+
+def further_faults(
+    spec: TestSpec, system: System, plugins: Mapping[str, Any], *, is_plugin: bool
+) -> Faults:
+    """Return the faults beyond ``ALL`` that the system promises to withstand and can use.
+
+    Args:
+        is_plugin: whether a plugin defines the system. A bundled system makes no promise about a
+            plugin's fault that replaces the promised one.
+
+    Raises:
+        UnknownName: the system promises to withstand a fault that does not exist.
+    """
+    names = system.further_faults(spec)
+    if not names:
+        return {}
+    nemeses, bundled = faults_of(spec, system, plugins).nemeses, system_faults(system).nemeses
+    for name in names:
+        if name not in nemeses and name not in bundled:
+            raise UnknownName("fault in also_withstands", name, nemeses)
+    return {
+        name: nemeses[name]
+        for name in names
+        if name in nemeses
+        and (is_plugin or name not in plugins)
+        and not nemeses[name].missing(spec, system)
+    }
 
 
 def _origin(fault: type[FaultInjector]) -> str:

@@ -97,7 +97,13 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     requirements.reject_unsupported_faults(spec, system, faults)
     waiting = requirements.trigger_options(catalog.spec_for_builtins(spec), system, substrate)
     possible_kinds = wanted_kinds & available
-    outside_model = frozenset(kind for kind in possible_kinds if kind not in fault_model)
+    promised_kinds = {
+        kind
+        for name in system.further_faults(spec)
+        if name in faults.nemeses
+        for kind in faults.nemeses[name].kinds
+    }
+    outside_model = possible_kinds.difference(fault_model, promised_kinds)
     outside_model |= beyond_size(spec, possible_kinds, fault_model)
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
@@ -335,7 +341,8 @@ def inside_model(
     Link faults are omitted for a single node, which has no links to other nodes.
 
     Args:
-        packages: the candidate nemeses with their fault kinds. Defaults to those in ``all``.
+        packages: the candidate nemeses with their fault kinds. By default, these are the faults in
+            ``ALL``, followed by the system's ``further_faults``.
         system: the spec's system, if it has already been created.
     """
     system = system or make_system(spec, catalog)
@@ -343,6 +350,23 @@ def inside_model(
     inside_kinds = available & frozenset(fault_model_of(system, spec))
     if len(spec.nodes) == 1:
         inside_kinds -= BETWEEN_NODES
-    if packages is None:
-        packages = {name: bundled_faults("").nemeses[name].kinds for name in ALL}
-    return tuple(name for name, kinds in packages.items() if kinds & inside_kinds)
+    if packages is not None:
+        return tuple(name for name, kinds in packages.items() if kinds & inside_kinds)
+    names = [name for name in ALL if bundled_faults("").nemeses[name].kinds & inside_kinds]
+    return tuple(dict.fromkeys((*names, *promised_faults(spec, catalog, system))))
+
+
+def promised_faults(spec: TestSpec, catalog: Catalog, system: System) -> requirements.Faults:
+    """Return the system's ``further_faults`` that this test and its substrate support."""
+    if not system.further_faults(spec):
+        return {}
+    spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
+    available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)
+    faults = requirements.further_faults(
+        spec, system, catalog.families, is_plugin=spec.system in catalog.plugin_systems
+    )
+    return {
+        name: fault
+        for name, fault in faults.items()
+        if not fault.kinds or fault.kinds & available
+    }

@@ -7,10 +7,7 @@ import contextlib
 import functools
 import importlib
 import inspect
-import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
-from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -22,6 +19,7 @@ from splitbrain.contracts.testbed import Inhabited, Links, Node, Program, Testbe
 from splitbrain.contracts.workload import METHODS, Body, Workload
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
+from splitbrain.env.threads import CallThread
 from splitbrain.errors import (
     Definite,
     HarnessError,
@@ -482,7 +480,7 @@ async def server_versions_at(system: ProgramSystem, addresses: Iterable[str]) ->
 
 async def session_of(make: Callable[[], Any]) -> Any:
     """Create a session, and give it its own thread unless its methods are coroutines."""
-    thread = _Thread()
+    thread = CallThread()
     try:
         session = await thread.call(make)
     except BaseException:
@@ -492,34 +490,6 @@ async def session_of(make: Callable[[], Any]) -> Any:
         thread.end()
         return session
     return _InThread(session, thread)
-
-
-class _Thread:
-    """A daemon thread that runs calls in order. A hung call does not keep the process alive."""
-
-    def __init__(self) -> None:
-        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
-        threading.Thread(target=self._work, name="client", daemon=True).start()
-
-    async def call(self, function: Callable[[], Any]) -> Any:
-        """Run ``function`` in the thread. Cancellation does not stop a call that has started."""
-        result: Future[Any] = Future()
-        self._calls.put((result, function))
-        return await asyncio.wrap_future(result)
-
-    def _work(self) -> None:
-        while (call := self._calls.get()) is not None:
-            result, function = call
-            if not result.set_running_or_notify_cancel():
-                continue
-            try:
-                result.set_result(function())
-            except BaseException as error:  # noqa: BLE001  # re-raised in the caller
-                result.set_exception(error)
-
-    def end(self) -> None:
-        """Stop the thread after all queued calls have finished."""
-        self._calls.put(None)
 
 
 class Prefixed:
@@ -549,7 +519,7 @@ class _InThread:
     A cancelled call continues until it reaches its own timeout.
     """
 
-    def __init__(self, session: Any, thread: _Thread) -> None:
+    def __init__(self, session: Any, thread: CallThread) -> None:
         self._session = session
         self._thread = thread
 

@@ -2,3 +2,14 @@
 
 ALL = ("partition", "kill", "power", "pause", "oom", "cpu", "clock", "network")
 """The faults in ``--nemesis all``. Their order affects the schedule that a seed produces."""
+
+_STANDARD = """
+    bit-flip client-net corruption delay disk-error disk-full disk-slow duplication loss
+    one-way-delay rate reordering restart stale-messages truncate
+"""
+STANDARD = frozenset((*ALL, *_STANDARD.split()))
+"""The generic faults that a hunt selects by a system's ``fault_model`` alone.
+
+Never add a name here or to ``ALL``, because the seeds of existing systems would get different
+schedules. A system opts in to any other fault by naming it in ``also_withstands``.
+"""

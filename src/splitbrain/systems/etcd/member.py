@@ -28,6 +28,10 @@ _DEFINITE: Final[Mapping[str, str]] = {
     "etcdserver: mvcc: required revision has been compacted": "collected",
     "etcdserver: mvcc: required revision is a future revision": "refused",
     "etcdserver: requested lease not found": "no-lease",
+    "etcdserver: not leader": "not-leader",
+    "etcdserver: bad leader transferee": "refused",
+    "etcdserver: unhealthy cluster": "refused",
+    "etcdserver: re-configuration failed due to not enough started members": "refused",
     "etcdserver: permission denied": "no-permission",
     "etcdserver: user name is empty": "no-login",
     "etcdserver: invalid auth token": "no-login",
@@ -55,6 +59,12 @@ _METHODS: Final[Mapping[type, tuple[str, Any]]] = {
     pb.LeaseGrantRequest: ("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse),
     pb.LeaseRevokeRequest: ("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse),
     pb.LockRequest: ("/v3lockpb.Lock/Lock", pb.LockResponse),
+    pb.CompactionRequest: ("/etcdserverpb.KV/Compact", pb.CompactionResponse),
+    pb.DefragmentRequest: ("/etcdserverpb.Maintenance/Defragment", pb.DefragmentResponse),
+    pb.MoveLeaderRequest: ("/etcdserverpb.Maintenance/MoveLeader", pb.MoveLeaderResponse),
+    pb.MemberListRequest: ("/etcdserverpb.Cluster/MemberList", pb.MemberListResponse),
+    pb.MemberAddRequest: ("/etcdserverpb.Cluster/MemberAdd", pb.MemberAddResponse),
+    pb.MemberRemoveRequest: ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse),
 }
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _Metadata = tuple[tuple[str, str], ...]

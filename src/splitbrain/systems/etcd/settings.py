@@ -6,8 +6,10 @@ from typing import Final
 
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.testbed import Node
 from splitbrain.systems.existing_system import may_have_failed
 
+PEER: Final = "peer"
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """For each minor version, the release that fixed stale reads after a pause."""
 
@@ -24,6 +26,10 @@ class EtcdOptions(Options, owner="etcd"):
         "Start the etcd members with fsync disabled. A power loss may then lose acknowledged "
         "writes.",
     )
+
+
+def peer_url(node: Node) -> str:
+    return f"http://{node.ports[PEER]}"
 
 
 def numbers_of(version: str) -> tuple[int, ...]:

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+import msgspec
+
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
+from splitbrain.contracts.routine import maintenance, operation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.etcd.settings import EtcdOptions, bug_behind
+from splitbrain.systems.etcd.settings import PEER, EtcdOptions, bug_behind, peer_url
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
@@ -23,7 +28,6 @@ from splitbrain.systems.existing_system import (
 from splitbrain.systems.sessions import encoded
 from splitbrain.workloads.lock import LockOptions
 
-_PEER: Final = "peer"
 _SETTINGS: Final = "etcd.yaml"
 _STALE_READ_KINDS: Final = frozenset({"stale-read", "lost-write", "not-linearizable"})
 _MAX_TXN_OPS: Final = 4096
@@ -36,7 +40,7 @@ class Etcd(DatabaseSystem):
     name = "etcd"
     vocabularies = frozenset({"kv", "txn", "lock"})
     isolation = ("serializable",)
-    ports = (_PEER,)
+    ports = (PEER,)
     same_addresses = True
     needs: Mapping[str, str] = {"etcd": "etcd-server"}
     data_files = ("member/wal/*.wal", "member/snap/db")
@@ -45,6 +49,7 @@ class Etcd(DatabaseSystem):
         **DatabaseSystem.fault_model,
         **dict.fromkeys((Fault.POWER, *DISK_FAULTS), Limit()),
     }
+    also_withstands = ("change-members", "transfer", "compact", "defragment")
 
     def level(self, spec: TestSpec) -> str:
         """Return the guarantee of transactions, which is weaker if reads may be stale."""
@@ -93,17 +98,17 @@ class Etcd(DatabaseSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""
-        client_url, peer_url = f"http://{node.address}", f"http://{node.ports[_PEER]}"
-        peer_addresses = links.at(_PEER) if links else {}
+        client_url = f"http://{node.address}"
+        peer_addresses = links.at(PEER) if links else {}
         peers = {name: f"http://{address}" for name, address in peer_addresses.items()}
-        peers[node.name] = peer_url
+        peers[node.name] = peer_url(node)
         settings = {
             "name": node.name,
             "data-dir": node.data_dir,
             "listen-client-urls": client_url,
             "advertise-client-urls": client_url,
-            "listen-peer-urls": peer_url,
-            "initial-advertise-peer-urls": peer_url,
+            "listen-peer-urls": peer_url(node),
+            "initial-advertise-peer-urls": peer_url(node),
             "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
             "max-txn-ops": _MAX_TXN_OPS,
         }
@@ -125,3 +130,60 @@ class Etcd(DatabaseSystem):
             return Cluster(spec, self.op_timeout_s(spec))
         await self.launch(spec, testbed)
         return Started(self, spec, testbed)
+
+    # -- routine operations. They import gRPC only when they are called. ---------------------------
+
+    @operation
+    async def transfer_leader(self, run: RunContext, leader: str, to: str) -> None:
+        from splitbrain.systems.etcd import operations
+
+        await operations.move_leader(run, leader, to)
+
+    @operation
+    async def members(self, run: RunContext, node: str) -> Sequence[str]:
+        from splitbrain.systems.etcd import operations
+
+        return await operations.members(run, node)
+
+    @operation
+    async def remove_node(self, run: RunContext, node: str, via: str) -> None:
+        from splitbrain.systems.etcd import operations
+
+        await operations.remove(run, node, via)
+
+    @operation
+    async def add_node(self, run: RunContext, node: str, via: str) -> None:
+        from splitbrain.systems.etcd import operations
+
+        await operations.add(run, node, via)
+
+    @operation
+    def joining_program(self, spec: TestSpec, node: Node, links: Links) -> Program:
+        program = self.program(spec, node, links)
+        settings = {**json.loads(program.files[_SETTINGS]), "initial-cluster-state": "existing"}
+        files = {**program.files, _SETTINGS: encoded(settings)}
+        return msgspec.structs.replace(program, files=files)
+
+    async def _oldest_readable_revision(self, run: RunContext, node: str) -> int:
+        from splitbrain.systems.etcd import operations
+
+        return await operations.oldest_revision(run, node)
+
+    @maintenance(probe=_oldest_readable_revision)
+    async def compact(self, run: RunContext, node: str) -> None:
+        """Discards all revisions of all keys but the latest."""
+        from splitbrain.systems.etcd import operations
+
+        await operations.compact(run, node)
+
+    def _defragmentations(self, run: RunContext, node: str) -> int:
+        from splitbrain.systems.etcd import operations
+
+        return operations.defragmentations(run, node)
+
+    @maintenance(probe=_defragmentations, keeps_data=True)
+    async def defragment(self, run: RunContext, node: str) -> None:
+        """Rewrites the database file of one etcd member, which blocks the member meanwhile."""
+        from splitbrain.systems.etcd import operations
+
+        await operations.defragment(run, node)

@@ -14,7 +14,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
-from splitbrain.nemesis.ledger import HOLDS, Harm
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.faults.cluster_view import Region
@@ -118,13 +117,7 @@ class AdminActionFault(MinitikvFault):
         return self._proof(node, bool(observation), observation or failure)
 
     def _other_fault(self, since_event: int | None = None) -> str | None:
-        nodes = self.run.spec.nodes
-        links = [(i, j) for i in nodes for j in nodes if i != j]
-        reasons = (
-            self.ledger.disturbance(ends, harm, since_event=since_event)
-            for ends, harm in ((nodes, HOLDS), *((link, Harm.LINKS) for link in links))
-        )
-        return next(filter(None, reasons), None)
+        return self.ledger.any_disturbance(self.run.spec.nodes, since_event=since_event)
 
     # -- actions ---------------------------------------------------------------------------------
 

@@ -1,0 +1,105 @@
+"""The base class of faults that call a system's routine operations."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.routine import Routine
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.env.threads import call_plugin
+from splitbrain.errors import Definite
+from splitbrain.harness.workers import one_line
+from splitbrain.nemesis.base import FaultInjector
+
+GUIDE: Final = "docs/guides/routine-operations.md"
+_CALL_T: Final = 5.0
+"""The time limit of one call, in election timeouts."""
+_POLL_S: Final = 0.1
+
+
+class Reply(msgspec.Struct, frozen=True):
+    """The outcome of one call of a system's method.
+
+    Attributes:
+        error: a description of the exception or timeout, or "" if the method returned.
+        rejected: whether the call certainly had no effect.
+    """
+
+    value: Any = None
+    error: str = ""
+    rejected: bool = False
+
+
+class RoutineFault(FaultInjector):
+    """A fault that calls decorated methods of the system. Calls that fail are not errors.
+
+    Attributes:
+        methods: the names of the methods that the system must declare.
+        routines: the system's routine operations. Each test gets a subclass that sets them.
+    """
+
+    one_shot = True
+    slowness = 2
+    methods: ClassVar[tuple[str, ...]] = ()
+    min_nodes: ClassVar[int] = 1
+    routines: ClassVar[Mapping[str, Routine]] = {}
+
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        if undeclared := [name for name in cls.methods if name not in cls.routines]:
+            return (
+                f"is not supported for {spec.system}, which does not declare the "
+                f"operation{'s' * (len(undeclared) > 1)} {', '.join(undeclared)}. See {GUIDE}"
+            )
+        for name in cls.methods:
+            if reason := cls.routines[name].unavailable(spec):
+                return reason
+        if (count := len(system.client_nodes(spec))) < cls.min_nodes:
+            return (
+                f"needs at least {cls.min_nodes} nodes, but this test has {count}. "
+                "Increase --nodes"
+            )
+        return None
+
+    async def _call(self, method: Callable[..., Any], *arguments: Any) -> Reply:
+        """Call a method of the system with the run and the arguments."""
+        limit = asyncio.timeout(_CALL_T * self.run.election_s)
+        try:
+            async with limit:
+                return Reply(await call_plugin(method, self.run, *arguments))
+        except Exception as error:  # noqa: BLE001  # drivers raise anything under faults
+            text = "the call timed out" if limit.expired() else one_line(error)
+            return Reply(error=text, rejected=isinstance(error, Definite))
+
+    def _other_fault(
+        self, since_event: int | None = None, *, except_id: str = ""
+    ) -> str | None:
+        return self.ledger.any_disturbance(
+            self.run.spec.nodes, since_event=since_event, except_id=except_id
+        )
+
+    def _failure(self, target: str, observed: str, since_event: int) -> Proof:
+        """Return the proof of a missing effect, masked by any fault since the ledger's event."""
+        if cause := self._other_fault(since_event):
+            return Proof(target=target, masked=cause, observed=observed)
+        return self.proof(target, False, observed)
+
+    def _deadline(self, election_timeouts: float) -> float:
+        return asyncio.get_running_loop().time() + election_timeouts * self.run.election_s
+
+    async def _wait_before(self, deadline: float) -> bool:
+        """Wait for the next poll, and return whether the deadline is still in the future."""
+        await asyncio.sleep(_POLL_S)
+        return asyncio.get_running_loop().time() < deadline
+
+
+def in_existing_containers(spec: TestSpec) -> bool:
+    from splitbrain.substrates.docker.options import DockerOptions  # most tests need no Docker
+
+    return spec.substrate == "docker" and bool(DockerOptions.of(spec).attached)

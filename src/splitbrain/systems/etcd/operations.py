@@ -1,0 +1,106 @@
+"""The requests behind etcd's routine operations, and the observations that prove them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing as closing_now
+from http.client import HTTPConnection
+from typing import Any, Final
+
+import splitbrain.systems.etcd.etcd_pb2 as pb
+from splitbrain.contracts.test import RunContext
+from splitbrain.errors import Definite, Undetermined
+from splitbrain.systems.etcd.member import Access, Member
+from splitbrain.systems.etcd.settings import peer_url
+from splitbrain.systems.sessions import closing
+
+_TIMEOUT_S: Final = 2.0
+_DEFRAGMENT_TIMEOUT_S: Final = 5.0
+_KEY: Final = b"ready"
+"""A key to read. It need not exist."""
+_DEFRAGMENTATIONS: Final = "etcd_disk_backend_defrag_duration_seconds_count"
+
+
+def _connect(run: RunContext, node: str, timeout_s: float = _TIMEOUT_S) -> Any:
+    return closing(Member(run.testbed.client_address(node), Access(timeout_s=timeout_s)))
+
+
+async def _member_ids(run: RunContext, member: Member) -> Mapping[str, int]:
+    """Return the id of each node's member, as of the latest committed change."""
+    await member.ask(pb.RangeRequest(key=_KEY))  # the list alone may be stale
+    response = await member.ask(pb.MemberListRequest())
+    # A member has no name until it has started.
+    ids = {url: each.id for each in response.members for url in each.peer_urls}
+    nodes = run.testbed.nodes
+    return {name: ids[url] for name, node in nodes.items() if (url := peer_url(node)) in ids}
+
+
+async def _id_of(run: RunContext, member: Member, node: str) -> int:
+    """Return the id of a node's member. Raise Definite after any error, since nothing changed."""
+    try:
+        return (await _member_ids(run, member))[node]
+    except KeyError:
+        raise Definite("not-a-member", f"{node} is not a member") from None
+    except Undetermined as error:
+        raise Definite(error.code, error.detail) from None
+
+
+async def members(run: RunContext, node: str) -> list[str]:
+    async with _connect(run, node) as member:
+        return list(await _member_ids(run, member))
+
+
+async def remove(run: RunContext, node: str, via: str) -> None:
+    async with _connect(run, via) as member:
+        await member.ask(pb.MemberRemoveRequest(id=await _id_of(run, member, node)))
+
+
+async def add(run: RunContext, node: str, via: str) -> None:
+    async with _connect(run, via) as member:
+        await member.ask(pb.MemberAddRequest(peer_urls=[peer_url(run.testbed.node(node))]))
+
+
+async def move_leader(run: RunContext, leader: str, to: str) -> None:
+    async with _connect(run, leader) as member:
+        await member.ask(pb.MoveLeaderRequest(target_id=await _id_of(run, member, to)))
+
+
+async def compact(run: RunContext, node: str) -> None:
+    """Discard all revisions but the latest, on every member."""
+    async with _connect(run, node) as member:
+        latest = (await member.ask(pb.RangeRequest(key=_KEY))).header.revision
+        await member.ask(pb.CompactionRequest(revision=latest))
+
+
+async def oldest_revision(run: RunContext, node: str) -> int:
+    """Find the oldest revision that the node's member can read, by bisection."""
+    async with _connect(run, node) as member:
+        low, high = 1, (await member.ask(pb.RangeRequest(key=_KEY))).header.revision
+        while low < high:
+            middle = (low + high) // 2
+            try:
+                await member.ask(pb.RangeRequest(key=_KEY, revision=middle, serializable=True))
+            except Definite as error:
+                if error.code != "collected":
+                    raise
+                low = middle + 1
+            else:
+                high = middle
+        return low
+
+
+async def defragment(run: RunContext, node: str) -> None:
+    async with _connect(run, node, _DEFRAGMENT_TIMEOUT_S) as member:
+        await member.ask(pb.DefragmentRequest(), leaderless=True)
+
+
+def defragmentations(run: RunContext, node: str) -> int:
+    """Return the count in the member's metrics. The file does not shrink unless it has free pages."""
+    address = run.testbed.client_address(node)
+    with closing_now(HTTPConnection(address, timeout=_TIMEOUT_S)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    for name, _, value in (line.partition(" ") for line in lines):
+        if name == _DEFRAGMENTATIONS:
+            return int(float(value))
+    raise Definite("not-supported", f"etcd does not report the metric {_DEFRAGMENTATIONS}")
