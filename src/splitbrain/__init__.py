@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.verdict import Anomaly, Checker, Result, Step
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
+    from splitbrain.contracts.routine import maintenance, operation
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.contracts.system import System
     from splitbrain.contracts.testbed import Program
@@ -103,6 +104,8 @@ __all__ = [
     "check",
     "fault",
     "kv_ops",
+    "maintenance",
+    "operation",
     "option",
     "outcome",
     "run",
@@ -154,6 +157,8 @@ _HOMES = {
     "check": "splitbrain.runner.check",
     "fault": "splitbrain.nemesis.custom",
     "kv_ops": "splitbrain.workloads.kv",
+    "maintenance": "splitbrain.contracts.routine",
+    "operation": "splitbrain.contracts.routine",
     "option": "splitbrain.contracts.option",
     "outcome": "splitbrain.systems.program",
     "run": "splitbrain.runner.request",

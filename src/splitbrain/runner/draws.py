@@ -17,10 +17,12 @@ from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
+from splitbrain.nemesis.faults import STANDARD
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
-from splitbrain.runner.faults import Faults, bundled_faults
-from splitbrain.runner.resolve import inside_model
+from splitbrain.runner.faults import Faults, bundled_faults, system_faults
+from splitbrain.runner.resolve import inside_model, promised_faults
 from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2
@@ -78,16 +80,20 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
 
     Faults that damage data are excluded, because a test must request them by name.
     """
-    # A system without its own faults may still offer admin actions that another system's faults
-    # use.
-    borrows = system.admin_actions and not system.faults_of
-    nemeses = bundled_faults(None if borrows else system.faults_of).nemeses
+    generic = bundled_faults("").nemeses
+    nemeses = {
+        name: fault
+        for name, fault in system_faults(system).nemeses.items()
+        if name in STANDARD
+        or not (fault is generic.get(name) or issubclass(fault, RoutineFault))
+    }
     kinds = {name: fault.kinds for name, fault in nemeses.items()}
     inside = inside_model(spec, catalog, kinds, system=system)
-    return {
+    faults = {
         name: fault
         for name, fault in nemeses.items()
         if (name in inside or not fault.kinds)
         and fault.kind not in DATA_FAULTS
         and not fault.missing(spec, system)
     }
+    return {**faults, **promised_faults(spec, catalog, system)}
