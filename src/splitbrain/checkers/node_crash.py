@@ -9,6 +9,9 @@ data were safe.  Such an exit is expected if the fault was active on that node, 
 node's last log lines name the error or its disk reports having returned it.  A node with damaged
 data may exit with any message.
 
+A node that was removed from the cluster may also exit.  The fault that removed it lists the
+incarnations whose exits it expects.
+
 A power loss does not excuse an exit.  A node that exits on every restart after a power loss, and
 never serves another operation, has lost everything that it acknowledged.  This is reported as a
 single anomaly, with the log line that gives the reason.
@@ -39,6 +42,9 @@ _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate"})
 
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 
+EXPECTED_EXITS = "expected_exits"
+"""The parameter of ``change-members`` that lists the incarnations of its target that may exit."""
+
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
@@ -54,7 +60,9 @@ class NodeCrashChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
-        bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
+        bands = list(fault_bands(history))
+        ends = [op for op in ends if not any(_expects(band, op) for band in bands)]
+        bands = [band for band in bands if band.fault in _EXCUSING_FAULTS]
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
         expected_counts = _by_node([op for op in ends if op not in crashes])
         stats = {"foreseen": expected_counts} if expected_counts else {}
@@ -86,6 +94,16 @@ def lines_since_start(log: Sequence[str]) -> Sequence[str]:
     """
     start_lines = [i for i, line in enumerate(log) if _START_MARKER in line]
     return log[start_lines[-1] + 1 :] if start_lines else log
+
+
+def _expects(band: Band, end: Op) -> bool:
+    """Return whether the node exited because it was being replaced."""
+    incarnations = (band.value.get("parameters") or {}).get(EXPECTED_EXITS) or ()
+    return (
+        band.fault == "change-members"
+        and end.node in (band.value.get("targets") or ())
+        and value_of(end).get("incarnation") in incarnations
+    )
 
 
 def _excuses(band: Band, end: Op) -> bool:
