@@ -72,6 +72,8 @@ class FaultInjector:
             fault is active.
         slowness: how long ``start`` waits for the fault to take effect, on a scale from 1 (briefly)
             to 5, or 0 if it does not wait. Other faults may start during that wait.
+        runs_in_background: whether other faults always start and stop while ``start`` is running.
+            Set it if ``start`` may have to wait until another fault has ended.
         is_instant: whether injection takes no time, which allows the fault to wait for a trigger
             point.
         preferred_moments: the trigger points that the fault waits for most often.
@@ -96,6 +98,7 @@ class FaultInjector:
     harm: ClassVar[Harm] = Harm.NONE
     first_alone: ClassVar[bool] = False
     slowness: ClassVar[int] = 0
+    runs_in_background: ClassVar[bool] = False
     is_instant: ClassVar[bool] = False
     preferred_moments: ClassVar[tuple[str, ...]] = ()
     caused_moments: ClassVar[tuple[str, ...]] = ()
@@ -287,6 +290,8 @@ def down(world: RunContext, node: str, ledger: Ledger | None = None) -> str | No
 
     If the node exited on its own, and not because of a disk fault, the result is ``node-crash``.
     """
+    if ledger is not None and (replacement := ledger.disturbance((node,), Harm.REPLACED)):
+        return replacement
     cause = _CAUSE_OF_STATUS.get(world.testbed.node(node).state().status)
     if cause == "kill" and ledger is not None:
         return ledger.disturbance((node,), HOLDS & ~Harm.PAUSED) or cause

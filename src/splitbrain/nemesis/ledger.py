@@ -41,6 +41,8 @@ class Harm(Flag):
     """Messages are lost, delayed or altered."""
     WALL_CLOCK = auto()
     SPEED = auto()
+    REPLACED = auto()
+    """Nodes are leaving or joining the cluster. They count as down even while they run."""
 
 
 HOLDS = Harm.DEAD | Harm.PAUSED | Harm.FAILING | Harm.ENDING

@@ -19,13 +19,14 @@ from splitbrain.contracts.testbed import Inhabited, Links, Node, Program, Testbe
 from splitbrain.contracts.workload import METHODS, Body, Workload
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.env.threads import CallThread
+from splitbrain.env.threads import CallThread, call_plugin
 from splitbrain.errors import (
     Definite,
     HarnessError,
     NodeFailed,
     NotInstalled,
     RequestError,
+    SplitbrainError,
     Undetermined,
     Unsupported,
     describe_origin,
@@ -120,6 +121,9 @@ class ProgramSystem(System):
     splitbrain creates, calls and closes the client in a dedicated thread. ``async def`` methods run
     on the event loop. ``__init__`` always runs outside the event loop, so an async client should
     connect in its first operation rather than in ``__init__``.
+
+    A subclass can also form its cluster, change its members, transfer the leadership and run
+    maintenance actions. See ``operation`` and ``maintenance``.
 
     Attributes:
         name: the name to pass to ``--system``.
@@ -277,17 +281,25 @@ class ProgramSystem(System):
         return Running(self, spec, testbed)
 
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
-
-        def links(name: str) -> Links:
-            same_addresses = self.same_addresses
-            return Links.direct(testbed.nodes, name) if same_addresses else testbed.links(name)
-
         await asyncio.gather(
             *(
-                node.start(self.program(spec, node, links(name)))
+                node.start(self.program(spec, node, _links_of(self, testbed, name)))
                 for name, node in testbed.nodes.items()
             )
         )
+
+    def program_for_joining(self, spec: TestSpec, testbed: Testbed, name: str) -> Program:
+        """Return the program with which a node joins the running cluster.
+
+        To change it, define ``joining_program`` and decorate it with ``operation``.
+        """
+        routine = self.routine_operations().get("joining_program")
+        program = routine.method if routine else self.program
+        return program(spec, testbed.node(name), _links_of(self, testbed, name))
+
+
+def _links_of(system: ProgramSystem, testbed: Testbed, name: str) -> Links:
+    return Links.direct(testbed.nodes, name) if system.same_addresses else testbed.links(name)
 
 
 def fault_names(spec: TestSpec) -> list[str]:
@@ -406,11 +418,40 @@ class Running:
         self._testbed = testbed
 
     async def ready(self) -> None:
-        """Wait until every node is ready for clients."""
+        """Form the cluster if necessary, and wait until every node is ready for clients."""
+        routine = self._system.routine_operations().get("initialize")
+        # A cluster in existing containers has already been formed.
+        is_new = not isinstance(self._testbed, Inhabited)
+        if routine and is_new and not routine.unavailable(self._spec):
+            await self._wait_for_nodes(functools.partial(ProgramSystem.serves, self._system))
+            await self._initialize(routine.method)
+        await self._wait_for_nodes(self._system.serves)
+
+    async def _wait_for_nodes(self, serves: Callable[[str], Awaitable[bool]]) -> None:
         for name in self._testbed.nodes:
             address = self._testbed.client_address(name)
             self.awaited = f"{name} at {address}"
-            await self.wait_until(functools.partial(self._system.serves, address))
+            await self.wait_until(functools.partial(serves, address))
+
+    async def _initialize(self, initialize: Callable[..., Any]) -> None:
+        """Call ``initialize`` until it returns, for as long as its errors are transient."""
+        self.awaited = "initialize has not returned"
+        while True:
+            try:
+                await call_plugin(initialize, self._spec, self._testbed)
+            except (OSError, Definite) as error:
+                self.awaited = f"initialize failed with {error!r}"
+            except SplitbrainError:
+                raise
+            except Exception as error:
+                raise HarnessError(
+                    f"the initialize method of {describe_origin(type(self._system))} failed "
+                    f"with {error!r}"
+                ) from error
+            else:
+                return
+            self.raise_crash()
+            await asyncio.sleep(_POLL_S)
 
     async def wait_until(self, condition: Callable[[], Awaitable[object]]) -> None:
         """Poll until the condition is true. Connection and client errors count as false.

@@ -6,13 +6,13 @@ import inspect
 from collections.abc import Mapping, Sequence
 from typing import ClassVar, Final
 
-from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.routine import Routine
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.faults.members import ChangeMembers
 from splitbrain.nemesis.routine import Reply, RoutineFault, in_existing_containers
 
 _ATTEMPTS: Final = 3
@@ -125,7 +125,7 @@ class Maintenance(RoutineFault):
         proof = self.proof(node, None, "")
         for _ in range(0 if proof.masked else _ATTEMPTS):
             proof = await self._attempt(self.routines[self.methods[0]], node, since_event)
-            if proof.effective or proof.masked == IDLENESS or self._other_fault():
+            if proof.effective or self._other_fault():
                 break
         return proof
 
@@ -185,9 +185,13 @@ def _with_error(observed: str, reply: Reply) -> str:
 def routine_faults(system: System) -> Mapping[str, type[FaultInjector]]:
     """Return the faults that call this system's routine operations, by name."""
     routines = system.routine_operations()
+    bound = {
+        "routines": routines,
+        "joining_program": getattr(system, "program_for_joining", None),
+    }
     faults = [
-        type(fault.__name__, (fault,), {"routines": routines, "__doc__": fault.__doc__})
-        for fault in (Transfer,)
+        type(fault.__name__, (fault,), {**bound, "__doc__": fault.__doc__})
+        for fault in (Transfer, ChangeMembers)
         if not routines.keys().isdisjoint(fault.methods)
     ]
     for method, routine in routines.items():

@@ -25,6 +25,7 @@ from splitbrain.systems.existing_system import (
     reject_faults,
     reject_read_from,
 )
+from splitbrain.systems.program import fault_names
 from splitbrain.systems.sessions import encoded
 from splitbrain.workloads.lock import LockOptions
 
@@ -114,6 +115,9 @@ class Etcd(DatabaseSystem):
         }
         if EtcdOptions.of(spec).unsafe_no_fsync:
             settings["unsafe-no-fsync"] = True
+        if "change-members" in fault_names(spec):
+            # By default, etcd rejects changes until 5 s after a partition, to stay available.
+            settings["strict-reconfig-check"] = False
         # A config file makes etcd ignore environment variables meant for the user's own cluster.
         return Program(
             name=self.name,
