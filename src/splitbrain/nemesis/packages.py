@@ -189,6 +189,9 @@ def fault_packages(
     slow_starts = frozenset(
         f"start-{name}" for name, each in injectors.items() if each.slowness
     )
+    background_starts = frozenset(
+        f"start-{name}" for name, each in injectors.items() if each.runs_in_background
+    )
     scheduled_ids = frozenset(map(scheduled_id, run.spec.schedule))
 
     def runs_concurrently(op: Op) -> bool:
@@ -199,7 +202,7 @@ def fault_packages(
         """
         if not op.f.startswith("start-") or not isinstance(op.value, Mapping):
             return False
-        if "at" in op.value.get("parameters", {}):
+        if "at" in op.value.get("parameters", {}) or op.f in background_starts:
             return True
         return op.f in slow_starts and (options.in_waves or op.value.get("id") in scheduled_ids)
 
