@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
+from splitbrain.errors import Unsupported
 from splitbrain.nemesis.base import FaultInjector
 
 _POLLS = 30
@@ -25,6 +26,9 @@ class RollingRestart(FaultInjector):
     description = "Performs a rolling restart, shutting down and restarting one node at a time."
     legend = "rolling restart"
     one_shot = True
+
+    _reports_leaders = False
+    """Whether the system has ever reported a leader. If not, each node only gets a fixed time."""
 
     def draw(self, stream: Stream) -> Injection:
         return Injection(self.name, targets=("all",), aimed=True)
@@ -56,12 +60,20 @@ class RollingRestart(FaultInjector):
         """Wait until the node has reported a leader for a third of an election timeout."""
         steady_polls = 0
         for _ in range(_POLLS):
-            status = (await self.ask_all("status")).get(name, {})
-            steady_polls = steady_polls + 1 if status.get("leader") else 0
+            steady_polls = steady_polls + 1 if await self._has_leader(name) else 0
             if steady_polls > _POLLS / _RECOVERY_T / 3:
                 return True
             await asyncio.sleep(_RECOVERY_T * self.run.election_s / _POLLS)
         return False
+
+    async def _has_leader(self, name: str) -> bool:
+        """Query the node, or else the system if the node has no control socket."""
+        try:
+            return bool((await self.ask_all("status")).get(name, {}).get("leader"))
+        except Unsupported:
+            has_leader = bool(await self.run.running.primaries())
+            self._reports_leaders |= has_leader
+            return has_leader or not self._reports_leaders
 
 
 NEMESES = {"restart": RollingRestart}
