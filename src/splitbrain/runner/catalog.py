@@ -154,9 +154,10 @@ def builtin() -> Catalog:
 
 
 def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
-    from splitbrain.runner.faults import bundled_faults  # loads asyncio
+    from splitbrain.runner.faults import described_faults  # loads asyncio
 
-    return {name: fault.kinds for name, fault in bundled_faults().nemeses.items()}
+    nemeses = described_faults(Table("SYSTEMS")).nemeses
+    return {name: fault.kinds for name, fault in nemeses.items()}
 
 
 def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from importlib import import_module
+from inspect import isabstract
 from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
@@ -15,7 +16,7 @@ from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import System, with_defaults
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import HarnessError, UnknownName, Unsupported, describe_origin
 from splitbrain.harness.heal import HEAL_ALL
@@ -76,6 +77,7 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         foreign: whether to include the faults of other systems that the system cannot use, so that
             a request for one of them is rejected with a reason.
     """
+    system = with_defaults(system)
     local = bundled_faults(system.faults_of)
     borrows = bool(system.admin_actions) and not system.faults_of
     everything = bundled_faults() if foreign or borrows else local
@@ -93,6 +95,27 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         merge(everything.nemeses, local.nemeses),
         merge(everything.injectors, local.injectors),
         local.system,
+    )
+
+
+def described_faults(systems: Mapping[str, Any]) -> FaultSet:
+    """Return the faults to list: all bundled ones, and the maintenance actions of these systems.
+
+    Of several faults with one name, the generic one is listed.
+
+    Args:
+        systems: the factories of the systems. Only classes are inspected, and none is initialized.
+    """
+    actions: dict[str, type[FaultInjector]] = {}
+    for make in systems.values():
+        if isinstance(make, type) and issubclass(make, System) and not isabstract(make):
+            actions |= routine_faults(object.__new__(make))
+    everything, generic = bundled_faults(), bundled_faults("")
+    actions = {name: each for name, each in actions.items() if name not in everything.injectors}
+    return FaultSet(
+        {**everything.nemeses, **generic.nemeses, **actions},
+        {**everything.injectors, **generic.injectors, **actions},
+        everything.system,
     )
 
 

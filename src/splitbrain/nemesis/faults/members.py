@@ -105,16 +105,14 @@ class ChangeMembers(RoutineFault):
         if self._pending is not None:
             observed = f"the replacement of {self._pending.node.name} is not complete"
             return [Proof(target=name, masked=self.name, observed=observed)]
-        if (proof := self.proof(name, None, "")).masked:
-            return [proof]
-        if cause := self.ledger.disturbance((name,), HOLDS):
-            return [Proof(target=name, masked=cause, observed=f"{name} may exit at any time")]
+        if self.down(name) == "node-crash":
+            return [self.proof(name, None, "")]
         joining = (self._erase, self._launch, self._add)
         if not self.routines["add_node"].start_first:
             joining = (self._add, self._erase, self._launch)
         change = self._pending = _Replacement(
             node=self.run.testbed.node(name),
-            entry=self.record(injection, nodes=(name,)),
+            entry=self.ledger.record_start(injection.id, self.name, nodes=(name,)),
             stream=self.run.random.stream("members", injection.id),
             steps=[self._check_members, self._remove, *joining, self._await_member],
         )
@@ -143,7 +141,7 @@ class ChangeMembers(RoutineFault):
             await change.node.start(self._idle_program(change))
         await self._finish(change)
         if is_out:
-            raise HarnessError(
+            raise TimeoutError(  # recorded in the history, which is still checked
                 f"cannot complete the replacement of {change.node.name}: {change.obstacle}"
             )
 
@@ -180,9 +178,14 @@ class ChangeMembers(RoutineFault):
         lists = await self._lists_of_others(change)
         everyone = set(self.run.client_nodes)
         complete = [name for name, members in lists.items() if everyone <= set(members)]
-        if lists and not self._is_majority(complete):
-            change.obstacle = f"too few nodes report all members: {_describe(lists)}"
-        return self._is_majority(complete)
+        if not self._is_majority(complete):
+            if len(complete) < len(lists):
+                change.obstacle = f"too few nodes report all members: {_describe(lists)}"
+            return False
+        if self._is_held(change):
+            return False
+        change.entry.harm = self.harm  # other faults no longer restart the node
+        return True
 
     async def _remove(self, change: _Replacement) -> bool:
         node = change.node
@@ -218,7 +221,9 @@ class ChangeMembers(RoutineFault):
         node = change.node
         if self._is_held(change):
             return False
-        await node.kill()  # another fault may have restarted it
+        if node.state().status != "killed":  # a rolling restart was already in progress
+            change.expected_exits.add(node.state().incarnation)
+            await node.kill()
         command = ("sh", "-c", _ERASE, "sh", node.data_dir)
         if not node.data_dir.strip("/"):
             raise HarnessError(

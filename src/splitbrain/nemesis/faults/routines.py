@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import ClassVar, Final
 
 from splitbrain.contracts.fault import Injection, Proof
@@ -15,14 +16,29 @@ from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.members import ChangeMembers
 from splitbrain.nemesis.routine import Reply, RoutineFault, in_existing_containers
 
-_ATTEMPTS: Final = 3
-"""An operation may be rejected while the cluster recovers from the previous fault."""
+_PATIENCE_T: Final = 10.0
+"""For how many election timeouts to retry, since the cluster may be recovering from a fault."""
 _EFFECT_T: Final = 3.0
 """How many election timeouts to wait for the effect of a call that was not rejected."""
 _RETRY_T: Final = 1.0
 
 
-class Transfer(RoutineFault):
+class _BriefFault(RoutineFault):
+    """An operation that is retried until it has an effect, unless another fault is in its way."""
+
+    async def _retry(self, attempt: Callable[[], Awaitable[Proof]], deadline: float) -> Proof:
+        while True:
+            proof = await attempt()
+            if proof.effective or self._is_blocked() or not await self._wait_before(deadline):
+                return proof
+
+    def _is_blocked(self) -> bool:
+        """Whether a fault is active that may not end until this operation has returned."""
+        replacement = next(iter(self.ledger.active_entries(ChangeMembers.name)), None)
+        return self._other_fault(except_id=replacement.id if replacement else "") is not None
+
+
+class Transfer(_BriefFault):
     """Moves the leadership to another node, through the system's ``transfer_leader`` operation.
 
     In a fault schedule, the ``to`` parameter names the new leader. To confirm that the fault took
@@ -43,12 +59,8 @@ class Transfer(RoutineFault):
     async def start(self, injection: Injection) -> Sequence[Proof]:
         since_event = self.ledger.event_count
         stream = self.run.random.stream("transfer", injection.id)
-        proof = Proof(target="cluster")
-        for _ in range(_ATTEMPTS):
-            proof = await self._attempt(injection, stream, since_event)
-            if proof.effective or self._other_fault():
-                break
-        return [proof]
+        attempt = partial(self._attempt, injection, stream, since_event)
+        return [await self._retry(attempt, self._deadline(_PATIENCE_T))]
 
     async def _attempt(self, injection: Injection, stream: Stream, since_event: int) -> Proof:
         leader = await self._wait_for_leader(_RETRY_T)
@@ -88,7 +100,7 @@ class Transfer(RoutineFault):
                 return None
 
 
-class Maintenance(RoutineFault):
+class Maintenance(_BriefFault):
     """Runs a maintenance action on each target, and reads the action's probe before and after."""
 
     role: ClassVar[str] = "one"
@@ -109,35 +121,25 @@ class Maintenance(RoutineFault):
         return Injection(self.name, (self.role,), aimed=self.role in ("leader", "follower"))
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        since_event = self.ledger.event_count
-        if self.role == "leader":
+        since_event, deadline = self.ledger.event_count, self._deadline(_PATIENCE_T)
+        if self.role in ("leader", "follower"):
             # Without a leader, the role would resolve to a random node.
-            deadline = self._deadline(_EFFECT_T)
-            while not await self.run.running.primaries() and not self._other_fault():
+            while not await self.run.running.primaries() and not self._is_blocked():
                 if not await self._wait_before(deadline):
                     break
         injection.targets = injection.targets or (self.role,)
         names = await self.resolve_targets(injection, record_leader=self.role == "leader")
         self.ledger.mark_ended(self.record(injection, nodes=names))
-        return [await self._maintain(name, since_event) for name in names]
+        attempt = partial(self._attempt, self.routines[self.methods[0]], since_event)
+        return [await self._retry(partial(attempt, name), deadline) for name in names]
 
-    async def _maintain(self, node: str, since_event: int) -> Proof:
-        proof = self.proof(node, None, "")
-        for _ in range(0 if proof.masked else _ATTEMPTS):
-            proof = await self._attempt(self.routines[self.methods[0]], node, since_event)
-            if proof.effective or self._other_fault():
-                break
-        return proof
-
-    async def _attempt(self, routine: Routine, node: str, since_event: int) -> Proof:
-        assert routine.probe is not None
-        quantity = routine.probe.__name__.strip("_").replace("_", " ")
+    async def _attempt(self, routine: Routine, since_event: int, node: str) -> Proof:
+        if (proof := self.proof(node, None, "")).masked:
+            return proof
+        quantity = _quantity(routine)
         incarnation = self.run.testbed.node(node).state().incarnation
         before = await self._read(routine, node)
         if before.error:
-            deadline = self._deadline(_RETRY_T)
-            while not self._other_fault() and await self._wait_before(deadline):
-                pass
             return self._failure(node, f"cannot read {quantity}: {before.error}", since_event)
         reply = await self._call(routine.method, node)
         deadline = self._deadline(
@@ -178,6 +180,12 @@ class Compact(Maintenance):
     methods = ("compact",)
 
 
+def _quantity(routine: Routine) -> str:
+    """Name the number that a probe reads, after the probe's method."""
+    name = getattr(routine.probe, "__name__", "")
+    return name.strip("_").replace("_", " ") if name.isidentifier() else "probe"
+
+
 def _with_error(observed: str, reply: Reply) -> str:
     return f"{observed} (the operation failed: {reply.error})" if reply.error else observed
 
@@ -197,6 +205,11 @@ def routine_faults(system: System) -> Mapping[str, type[FaultInjector]]:
     for method, routine in routines.items():
         if routine.probe is not None:
             name, text = method.replace("_", "-"), inspect.getdoc(routine.method) or ""
+            quantity = _quantity(routine)
+            proof_text = (
+                f"This is a maintenance action of {system.name}. To confirm that it took effect, "
+                f"splitbrain compares the server's {quantity} before and after it."
+            )
             attributes = {
                 "name": name,
                 "description": text.partition("\n")[0] or "Runs a maintenance action.",
@@ -205,7 +218,7 @@ def routine_faults(system: System) -> Mapping[str, type[FaultInjector]]:
                 "routines": routines,
                 "role": routine.on,
                 "min_nodes": 2 if routine.on == "follower" else 1,
-                "__doc__": text,
+                "__doc__": f"{text}\n\n{proof_text}".strip(),
             }
             faults.append(type(name, (Maintenance,), attributes))
     return {fault.name: fault for fault in faults}  # type: ignore[attr-defined]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing as closing_now
+from contextlib import contextmanager
 from http.client import HTTPConnection
 from typing import Any, Final
 
@@ -35,12 +36,11 @@ async def _member_ids(run: RunContext, member: Member) -> Mapping[str, int]:
     return {name: ids[url] for name, node in nodes.items() if (url := peer_url(node)) in ids}
 
 
-async def _id_of(run: RunContext, member: Member, node: str) -> int:
-    """Return the id of a node's member. Raise Definite after any error, since nothing changed."""
+@contextmanager
+def _before_any_change() -> Iterator[None]:
+    """Report a failed query as a definite failure of the operation that needed it."""
     try:
-        return (await _member_ids(run, member))[node]
-    except KeyError:
-        raise Definite("not-a-member", f"{node} is not a member") from None
+        yield
     except Undetermined as error:
         raise Definite(error.code, error.detail) from None
 
@@ -52,7 +52,10 @@ async def members(run: RunContext, node: str) -> list[str]:
 
 async def remove(run: RunContext, node: str, via: str) -> None:
     async with _connect(run, via) as member:
-        await member.ask(pb.MemberRemoveRequest(id=await _id_of(run, member, node)))
+        with _before_any_change():
+            ids = await _member_ids(run, member)
+        if node in ids:
+            await member.ask(pb.MemberRemoveRequest(id=ids[node]))
 
 
 async def add(run: RunContext, node: str, via: str) -> None:
@@ -61,8 +64,10 @@ async def add(run: RunContext, node: str, via: str) -> None:
 
 
 async def move_leader(run: RunContext, leader: str, to: str) -> None:
-    async with _connect(run, leader) as member:
-        await member.ask(pb.MoveLeaderRequest(target_id=await _id_of(run, member, to)))
+    async with _connect(run, to) as target, _connect(run, leader) as member:
+        with _before_any_change():
+            status = await target.ask(pb.StatusRequest(), leaderless=True)
+        await member.ask(pb.MoveLeaderRequest(target_id=status.header.member_id))
 
 
 async def compact(run: RunContext, node: str) -> None:

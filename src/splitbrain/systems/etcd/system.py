@@ -180,14 +180,14 @@ class Etcd(DatabaseSystem):
 
         await operations.compact(run, node)
 
-    def _defragmentations(self, run: RunContext, node: str) -> int:
+    def _defragmentation_count(self, run: RunContext, node: str) -> int:
         from splitbrain.systems.etcd import operations
 
         return operations.defragmentations(run, node)
 
-    @maintenance(probe=_defragmentations, keeps_data=True)
+    @maintenance(probe=_defragmentation_count, keeps_data=True)
     async def defragment(self, run: RunContext, node: str) -> None:
-        """Rewrites the database file of one etcd member, which blocks the member meanwhile."""
+        """Rewrites the database file of one etcd member, which blocks its requests."""
         from splitbrain.systems.etcd import operations
 
         await operations.defragment(run, node)

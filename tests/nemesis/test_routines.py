@@ -1,0 +1,305 @@
+"""Tests of routine operations as faults: selection, rejection, and runs on a real etcd."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import splitbrain as sb
+from splitbrain.checkers.bands import fault_bands, observations
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.node_crash import NodeCrashChecker
+from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.errors import HarnessError, Unsupported
+from splitbrain.nemesis.faults import ALL, members
+from splitbrain.nemesis.routine import RoutineFault
+from splitbrain.runner.catalog import builtin, with_faults
+from splitbrain.runner.draws import possible_faults
+from splitbrain.runner.faults import faults_of
+from splitbrain.runner.resolve import inside_model
+from splitbrain.systems.etcd import Etcd
+from tests.systems.etcd import ETCD, MISSING
+
+ROOT = Path(__file__).resolve().parents[2]
+NODES = ("n1", "n2", "n3")
+ROUTINES = ("change-members", "transfer", "compact", "defragment")
+SPEC = sb.TestSpec(workload="register", system="etcd", substrate="local", nodes=NODES)
+
+
+def with_etcd(test):
+    return pytest.mark.processes(pytest.mark.skipif(ETCD is None, reason=MISSING)(test))
+
+
+def spec_with(**changes):
+    return msgspec.structs.replace(SPEC, **changes)
+
+
+def custom_fault(name):
+    return type("Custom", (sb.FaultInjector,), {"name": name})
+
+
+class Undecorated(Etcd):
+    """A plugin that uses the names of operations for its own purposes."""
+
+    def compact(self):
+        raise AssertionError
+
+    def add_node(self):
+        raise AssertionError
+
+
+def test_all_includes_operations_only_for_the_system_that_promises_them():
+    catalog = builtin()
+    assert inside_model(SPEC, catalog)[-4:] == ROUTINES
+    assert "change-members" not in inside_model(spec_with(nodes=NODES[:2]), catalog)
+    assert set(inside_model(SPEC, catalog, system=Undecorated())) <= set(ALL)
+    assert possible_faults(SPEC, catalog, Undecorated()).keys().isdisjoint(ROUTINES)
+    with_plugin = with_faults(catalog, {"defragment": custom_fault("defragment")})
+    assert "defragment" not in inside_model(SPEC, with_plugin)
+
+
+def test_the_most_specific_fault_of_a_name_applies():
+    def origin(system, name, plugins={}):  # noqa: B006
+        fault = faults_of(spec_with(nemesis=(name, "split")), system, plugins).injectors[name]
+        return "routine" if issubclass(fault, RoutineFault) else fault.__module__
+
+    class Borrower(sb.System):
+        admin_actions = frozenset({"compact"})
+
+    assert "minitikv" in origin(sb.bundled("system", "minitikv")(), "transfer")
+    assert "minitikv" in origin(Borrower(), "compact")
+    assert origin(Borrower(), "transfer") == origin(Etcd(), "compact") == "routine"
+    for name in ("change-members", "defragment"):
+        assert origin(Etcd(), name, {name: custom_fault(name)}) == __name__
+    with pytest.raises(HarnessError, match="two faults are named 'kill'"):
+        origin(Etcd(), "kill", {"mine": custom_fault("kill")})
+
+
+@pytest.mark.parametrize(
+    ("system", "name", "changes", "reason"),
+    [
+        (Undecorated, "compact", {}, "does not declare the operation compact"),
+        (Undecorated, "change-members", {}, "does not declare the operation add_node"),
+        (Etcd, "transfer", {"nodes": ("n1",)}, "needs at least 2 nodes"),
+        (Etcd, "compact", {"options": {"compose": "app"}}, "may discard data"),
+        (Etcd, "change-members", {"options": {"compose": "app"}}, "erases a node's data"),
+    ],
+)
+def test_impossible_operations_are_rejected(system, name, changes, reason):
+    spec = spec_with(nemesis=(name,), substrate="docker", **changes)
+    assert reason in faults_of(spec, system(), {}).nemeses[name].missing(spec, system())
+
+
+def test_operations_are_rejected_on_existing_servers():
+    with pytest.raises(Unsupported, match="--endpoints"):
+        Etcd().validate(
+            spec_with(nemesis=("compact",), options={"endpoints": "http://127.0.0.1:1"})
+        )
+
+
+def test_decorators_reject_other_names_and_parameters():
+    def transfer_leader(self, run):
+        pass
+
+    def kill(self, run, node):
+        pass
+
+    with pytest.raises(TypeError, match=r"\(self, run, leader, to\)"):
+        sb.operation(transfer_leader)
+    with pytest.raises(TypeError, match="Use @maintenance"):
+        sb.operation(kill)
+    with pytest.raises(ValueError, match="reserved"):
+        sb.maintenance(probe=kill)(kill)
+
+
+def test_only_the_listed_exits_of_a_replaced_member_are_expected():
+    value = {"id": "a", "targets": ["n1"], "parameters": {"expected_exits": [1]}, "over": True}
+    ops = [{"type": "info", "f": "start-change-members", "value": value}] * 2
+    ops += [
+        {"type": "info", "f": "node-crash", "node": node, "value": {"incarnation": incarnation}}
+        for node, incarnation in (("n1", 1), ("n1", 2), ("n2", 1))
+    ]
+    history = sb.History([sb.Op(index=i, process=-1, **op) for i, op in enumerate(ops)])
+    result = NodeCrashChecker().check(history, {}, Budget())
+    assert [anomaly.ops for anomaly in result.anomalies] == [(3,), (4,)]
+
+
+# --- runs -----------------------------------------------------------------------------------------
+
+
+def run(system, directory, *starts, **settings):
+    """Run faults, given as (name, target), half a second apart. Return the result and proofs."""
+    schedule = [
+        ScheduledFault(time_ns=i * 500_000_000, f=f"start-{name}", targets=targets)
+        for i, (name, *targets) in enumerate(starts)
+    ]
+    result = sb.run(
+        "register",
+        system=system,
+        faults=msgspec.to_builtins(schedule),
+        results_dir=directory,
+        **{"nodes": 3, "seed": 1, "time_limit": len(starts) / 2 + 1, **settings},
+    )
+    return result, {band.fault: observations(band) for band in fault_bands(result.history)}
+
+
+def effects(proofs):
+    return {name: [proof.get("effective") for proof in each] for name, each in proofs.items()}
+
+
+@with_etcd
+def test_etcd_withstands_each_operation(tmp_path):
+    starts = [
+        ("transfer",),
+        ("defragment", "n1"),
+        ("compact", "n3"),
+        ("change-members", "leader"),
+    ]
+    result, proofs = run("etcd", tmp_path, *starts, time_limit=3.5)
+    assert result.verdict == "valid", result
+    assert effects(proofs) == {name: [True] for name in ROUTINES}
+
+
+class Hasty(Etcd):
+    """Shortens the time for which faults wait for their effect."""
+
+    election_s = 0.2
+
+    def default_op_timeout_s(self, spec):
+        return 2.0
+
+
+class Idle(Hasty):
+    """Acknowledges every operation without performing it."""
+
+    @sb.operation
+    async def transfer_leader(self, run, leader, to):
+        pass
+
+    @sb.operation
+    async def remove_node(self, run, node, via):
+        pass
+
+    @sb.maintenance(probe=Etcd._oldest_readable_revision)
+    async def compact(self, run, node):
+        pass
+
+    @sb.maintenance(probe=Etcd._defragmentation_count)
+    async def defragment(self, run, node):
+        pass
+
+
+@with_etcd
+def test_operations_that_do_nothing_have_no_effect_and_erase_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(members, "_ERASE", f"touch {tmp_path}/erased")
+    starts = [("transfer",), ("defragment", "n1"), ("compact", "n3"), ("change-members", "n2")]
+    monkeypatch.setattr(members.ChangeMembers, "harm", sb.Harm.NONE)  # it would mask the others
+    result, proofs = run(Idle, tmp_path, *starts)
+    assert (result.verdict, result.result.reason) == ("unknown", "no-effect")
+    assert effects(proofs) == {name: [False] for name in ROUTINES}
+    assert not (tmp_path / "erased").exists()
+
+
+@with_etcd
+@pytest.mark.parametrize("accepts", [True, pytest.param(False, marks=pytest.mark.deep)])
+def test_the_final_heal_completes_a_replacement_or_keeps_the_node_out(
+    accepts, tmp_path, monkeypatch
+):
+    heal, patience = members.ChangeMembers.heal, members._PATIENCE_T
+
+    class Interrupted(Etcd):
+        """Makes the fault give up soon after the removal, because it cannot add the node."""
+
+        is_healing = False
+
+        @sb.operation
+        async def remove_node(self, run, node, via):
+            await super().remove_node(run, node, via)
+            monkeypatch.setattr(members, "_PATIENCE_T", 1.0)
+
+        @sb.operation
+        async def add_node(self, run, node, via):
+            if not (self.is_healing and accepts):
+                raise sb.Definite("refused")
+            await super().add_node(run, node, via)
+
+    async def heal_with_patience(self):
+        Interrupted.is_healing = True
+        monkeypatch.setattr(members, "_PATIENCE_T", patience if accepts else 1.0)
+        await heal(self)
+
+    monkeypatch.setattr(members.ChangeMembers, "heal", heal_with_patience)
+    options = {} if accepts else {"recovery-seconds": 2}
+    result, proofs = run(Interrupted, tmp_path, ("change-members", "n2"), options=options)
+    assert effects(proofs) == {"change-members": [False]}
+    assert result.verdict == "unknown"
+    final = next(op.index for op in result.history if op.value == {"phase": "final"})
+    served = {op.node for op in result.history if op.type == "ok" and op.index > final}
+    assert served == (set(NODES) if accepts else {"n1", "n3"})
+
+
+@pytest.mark.processes
+def test_initialize_is_repeated_until_it_succeeds_and_only_if_declared(tmp_path):
+    calls = []
+
+    class Client:
+        def __init__(self, address, timeout_s):
+            pass
+
+        def get(self, key):
+            raise sb.Definite("refused")
+
+        put = get
+
+    class Plain(sb.ProgramSystem):
+        name = "plain"
+        client = Client
+
+        def program(self, spec, node, links):
+            host, port = node.address.split(":")
+            argv = (sys.executable, "-m", "http.server", "--bind", host, port)
+            return sb.Program(name="http", argv=(*argv, "--directory", node.data_dir))
+
+        def initialize(self):
+            raise AssertionError
+
+    class Formed(Plain):
+        @sb.operation
+        def initialize(self, spec, testbed):
+            calls.append(testbed.node("n1").state().status)
+            if len(calls) == 1:
+                raise ConnectionRefusedError
+
+    settings = {"nodes": 1, "time_limit": 0.1, "options": {"recovery-seconds": 0.1}}
+    for system in (Plain, Formed):
+        sb.run("register", system=system, nemesis="none", results_dir=tmp_path, **settings)
+    assert calls == ["running", "running"]
+
+
+@with_etcd
+@pytest.mark.deep
+def test_the_example_plugin_gets_the_faults_and_restarts(tmp_path):
+    plugin = ROOT / "examples" / "my_etcd" / "my_etcd_operations.py"
+    argv = [sys.executable, "-m", "splitbrain", "run", "register", "--load", str(plugin)]
+    argv += [
+        "--system",
+        "my-operated-etcd",
+        "--nodes",
+        "3",
+        "--seed",
+        "1",
+        "--time-limit",
+        "20",
+    ]
+    argv += [
+        "--nemesis",
+        "transfer,defragment,restart,change-members",
+        "--nemesis-interval",
+        "3",
+    ]
+    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
