@@ -26,7 +26,8 @@ PUBLIC = {
         FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker Op
         Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
-        Versioned Workload __version__ bundled check fault kv_ops option outcome run stand_in
+        Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome
+        run stand_in
     """,
     "splitbrain.generators": """
         Context Emit Generator PENDING Promise Random any_of cache clients concat

@@ -11,7 +11,7 @@ from splitbrain.commands.listing import bug_command
 from splitbrain.commands.option_listing import by_owner, entries
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.faults import bundled_faults
+from splitbrain.runner.faults import described_faults
 
 OPTIONS_INTRODUCTION = """
 Set an option with `--option NAME=VALUE` on the command line, with `options = { NAME = VALUE }` in a
@@ -66,7 +66,7 @@ def options_page() -> Iterator[str]:
 def faults_page() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield from ("# Faults", FAULTS_INTRODUCTION)
-    bundled = bundled_faults()
+    bundled = described_faults(builtin().systems)
     faults = dict(sorted({**bundled.injectors, **bundled.nemeses}.items()))
     for heading, for_minitikv in (("General faults", False), ("Faults of minitikv", True)):
         group = {

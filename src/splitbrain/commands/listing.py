@@ -209,9 +209,12 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     if kind == "options":
         return sorted((entry.name, entry.option.describe()) for entry in entries(catalog))
     if kind == "faults":
-        from splitbrain.runner.faults import bundled_faults, plugin_faults  # loads asyncio
+        from splitbrain.runner.faults import described_faults, plugin_faults  # loads asyncio
 
-        faults = {**bundled_faults().nemeses, **plugin_faults(catalog.families)}
+        faults = {
+            **described_faults(catalog.systems).nemeses,
+            **plugin_faults(catalog.families),
+        }
         return [(name, each.description or summary_of(each)) for name, each in faults.items()]
     if kind == "systems":
         return [(name, summary_of(make, name)) for name, make in catalog.systems.items()]

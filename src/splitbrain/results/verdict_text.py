@@ -586,6 +586,9 @@ _FAULT_NOUNS: Final = {
     "disk-full": "full disk",
     "truncate": "truncated file",
     "change-members": "membership change",
+    "transfer": "leader transfer",
+    "compact": "compaction",
+    "defragment": "defragmentation",
 }
 
 

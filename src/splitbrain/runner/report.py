@@ -129,7 +129,9 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     }
     # System-specific faults have no kind, and are part of every fault model.
     outside_model = [
-        name for name, kinds in nemesis_kinds.items() if kinds and not kinds & frozenset(model)
+        name
+        for name, kinds in nemesis_kinds.items()
+        if kinds and not kinds & frozenset(model) and name not in system.further_faults(spec)
     ]
     outside_model += sorted(
         beyond_size(spec, frozenset().union(*nemesis_kinds.values()), model)
