@@ -242,42 +242,81 @@ def test_the_final_heal_completes_a_replacement_or_keeps_the_node_out(
     assert served == (set(NODES) if accepts else {"n1", "n3"})
 
 
+class Refusing:
+    def __init__(self, address, timeout_s):
+        pass
+
+    def get(self, key, *value):
+        raise sb.Definite("refused")
+
+    put = get
+
+
+class Plain(sb.ProgramSystem):
+    """Nodes that only accept connections, with a method that is not an operation."""
+
+    name = "plain"
+    client = Refusing
+
+    def program(self, spec, node, links):
+        host, port = node.address.split(":")
+        argv = (sys.executable, "-m", "http.server", "--bind", host, port)
+        return sb.Program(name="http", argv=(*argv, "--directory", node.data_dir))
+
+    def initialize(self):
+        raise AssertionError
+
+
 @pytest.mark.processes
-def test_initialize_is_repeated_until_it_succeeds_and_only_if_declared(tmp_path):
-    calls = []
+def test_an_undecorated_initialize_is_not_called(tmp_path):
+    options = {"recovery-seconds": 0.1}
+    sb.run(
+        "register", system=Plain, nodes=1, time_limit=0.1, options=options, results_dir=tmp_path
+    )
 
-    class Client:
-        def __init__(self, address, timeout_s):
-            pass
 
-        def get(self, key):
-            raise sb.Definite("refused")
+@pytest.mark.processes
+def test_a_cluster_is_formed_once_and_data_is_erased_only_after_the_removal(tmp_path):
+    calls, cluster = [], set()
 
-        put = get
-
-    class Plain(sb.ProgramSystem):
-        name = "plain"
-        client = Client
-
-        def program(self, spec, node, links):
-            host, port = node.address.split(":")
-            argv = (sys.executable, "-m", "http.server", "--bind", host, port)
-            return sb.Program(name="http", argv=(*argv, "--directory", node.data_dir))
-
-        def initialize(self):
-            raise AssertionError
+    def log(call, node):
+        calls.append((call, node.state().status, (Path(node.data_dir) / ".data").exists()))
 
     class Formed(Plain):
         @sb.operation
         def initialize(self, spec, testbed):
-            calls.append(testbed.node("n1").state().status)
+            log("initialize", testbed.node("n2"))
             if len(calls) == 1:
                 raise ConnectionRefusedError
+            (Path(testbed.node("n2").data_dir) / ".data").touch()
+            cluster.update(spec.nodes)
 
-    settings = {"nodes": 1, "time_limit": 0.1, "options": {"recovery-seconds": 0.1}}
-    for system in (Plain, Formed):
-        sb.run("register", system=system, nemesis="none", results_dir=tmp_path, **settings)
-    assert calls == ["running", "running"]
+        @sb.operation
+        def members(self, run, node):
+            return sorted(cluster)
+
+        @sb.operation
+        def remove_node(self, run, node, via):
+            log("remove", run.testbed.node(node))
+            if len(calls) == 3:
+                return  # acknowledged, but lost
+            cluster.remove(node)
+            raise TimeoutError
+
+        @sb.operation(start_first=True)
+        def add_node(self, run, node, via):
+            log("add", run.testbed.node(node))
+            cluster.add(node)
+
+    _, proofs = run(
+        Formed, tmp_path, ("change-members", "n2"), options={"recovery-seconds": 0.1}
+    )
+    assert effects(proofs) == {"change-members": [True]}
+    assert calls == [
+        *[("initialize", "running", False)] * 2,
+        *[("remove", "running", True)] * 2,
+        ("add", "running", False),
+    ]
 
 
 @with_etcd

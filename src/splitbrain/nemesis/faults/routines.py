@@ -213,7 +213,7 @@ def routine_faults(system: System) -> Mapping[str, type[FaultInjector]]:
             attributes = {
                 "name": name,
                 "description": text.partition("\n")[0] or "Runs a maintenance action.",
-                "legend": f"maintenance: {name}",
+                "legend": "maintenance action",
                 "methods": (method,),
                 "routines": routines,
                 "role": routine.on,

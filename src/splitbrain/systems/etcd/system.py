@@ -99,6 +99,8 @@ class Etcd(DatabaseSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""
+        if PEER not in node.ports:  # an existing container, which runs its own command
+            return Program(name=self.name)
         client_url = f"http://{node.address}"
         peer_addresses = links.at(PEER) if links else {}
         peers = {name: f"http://{address}" for name, address in peer_addresses.items()}
