@@ -41,7 +41,7 @@ class CallThread:
 
 
 async def call_plugin(function: Callable[..., Any], *arguments: Any) -> Any:
-    """Call a plugin's function, in a thread of its own unless it is a coroutine function."""
+    """Call a plugin's function, in a separate thread unless it is a coroutine function."""
     if inspect.iscoroutinefunction(function):
         return await function(*arguments)
     thread = CallThread()
