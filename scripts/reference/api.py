@@ -22,6 +22,7 @@ TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
     "Errors": "RequestError CannotError Unsupported HarnessError",
     "Systems": "ProgramSystem Program EndpointSystem SqlSystem Dialect System Fault Limit stand_in",
+    "Routine operations": "operation maintenance",
     "Clients": "Definite Undetermined Undecodable Taken outcome Versioned",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
     "Checkers": "Checker History Op Result Anomaly Step Budget",
