@@ -133,6 +133,7 @@ class ScenarioForm(msgspec.Struct, frozen=True, kw_only=True, rename={"seeds_nee
         key_lines: the line number of each key. Options are listed as ``options.NAME``.
         settings: the remaining test settings, by their names in ``SETTINGS``.
         seeds_needed: how many seeds must find the expected anomaly (``found``), or None for all.
+        install: the command that installs what the scenario needs, shown if it is skipped.
     """
 
     name: str
@@ -147,6 +148,7 @@ class ScenarioForm(msgspec.Struct, frozen=True, kw_only=True, rename={"seeds_nee
     accept: Accept = Accept()
     seeds_needed: Annotated[int, Meta(ge=1, le=SEEDS_MAX)] | None = None
     kinds: NonEmptyStrTuple = ()
+    install: str = ""
 
 
 _FORM_FIELDS = {

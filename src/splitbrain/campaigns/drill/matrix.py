@@ -207,6 +207,8 @@ def _expand(
         except SplitbrainError as error:
             problems.append(_problem(form, error))
             continue
+        if missing and form.install:
+            missing = f"{missing.rstrip('.')}. To install it, run: {form.install}"
         yield Scenario(
             name=_name(form, workload, on, nemesis),
             line=form.line,

@@ -37,6 +37,18 @@ user=$1
 first=$2
 shift 2
 PATH=$PATH:/usr/local/sbin:/usr/sbin
+install=mariadb-install-db
+if selected=${SPLITBRAIN_SERVER_PROGRAM%/*} && [ -n "$selected" ]; then
+    # Use only the selected version. The shell would skip a directory that it may not enter.
+    [ -x "$selected/mariadbd" ] || {
+        echo "the user $(id -un) cannot run $selected/mariadbd. Make it readable by all users"
+        exit 1
+    }
+    for directory in ../scripts ../bin .; do
+        install=$selected/$directory/mariadb-install-db
+        if [ -x "$install" ]; then break; fi
+    done
+fi
 mkdir -p tmp
 export TMPDIR="$PWD/tmp" # private, because a server deletes other servers' temporary files
 # rsync resolves each address, which takes ten seconds if DNS is unreachable.
@@ -57,7 +69,7 @@ elif [ "$first" = join ]; then
 elif [ ! -d database ]; then
     rm -rf new
     {
-        mariadb-install-db --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve $log &&
+        "$install" --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve $log &&
             echo "$user" | mariadbd --no-defaults --datadir="$PWD/new" $log --bootstrap
     } >new.log 2>&1 || {
         cat new.log

@@ -24,6 +24,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.binaries import selected_program
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     READ_FROM,
@@ -132,9 +133,9 @@ def _galera_reads_lag(spec: TestSpec) -> bool:
     )
 
 
-def require_snapshot_isolation_support() -> None:
+def require_snapshot_isolation_support(server: str | None = None) -> None:
     """Raise Unsupported if the installed MariaDB does not have innodb_snapshot_isolation."""
-    server = find_program("mariadbd") or "mariadbd"
+    server = server or find_program("mariadbd") or "mariadbd"
     setting = "--innodb-snapshot-isolation=on"
     answer = subprocess.run(
         [server, "--no-defaults", setting, "--verbose", "--help"], capture_output=True
@@ -244,7 +245,7 @@ class MySql(DatabaseSystem):
         self.refuse_missing(spec)
         snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation
         if snapshots is not None and spec.substrate in ON_THIS_MACHINE:
-            require_snapshot_isolation_support()
+            require_snapshot_isolation_support(selected_program(spec, "mariadbd"))
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restart reuses the database from the first start."""

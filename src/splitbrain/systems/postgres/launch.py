@@ -43,6 +43,11 @@ PASSWORD = "SPLITBRAIN_POSTGRES_PASSWORD"  # noqa: S105  # this is the name of a
 log in and run programs as the server.
 """
 
+UPGRADE = "SPLITBRAIN_POSTGRES_UPGRADE"
+"""The environment variable with the directory of the version that the test upgrades to."""
+_SELECTED = "SPLITBRAIN_SERVER_PROGRAM"
+"""The environment variable with the path of ``postgres``, if the test selects a directory."""
+
 MANAGED = "--managed"
 _LOGIN_DATABASES = ("all", "replication")
 _APPEND = os.O_WRONLY | os.O_APPEND | os.O_CREAT
@@ -61,10 +66,18 @@ class TooOld(SystemExit):
     """PostgreSQL is too old for standbys."""
 
 
+class OtherMajor(SystemExit):
+    """An upgrade would change the major version."""
+
+
 def main() -> None:
     managed = sys.argv[1] == MANAGED
     data, address, *settings = sys.argv[1 + managed :]
-    binaries = find_binaries(several=managed)
+    binaries = find_binaries(several=managed, selected=os.environ.get(_SELECTED))
+    upgrade = os.environ.get(UPGRADE)
+    upgrade = upgrade and find_binaries(several=managed, selected=f"{upgrade}/postgres")
+    if upgrade:
+        reject_other_major(binaries, upgrade)
     password = os.environ.pop(PASSWORD)
     for name in [name for name in os.environ if name.startswith("PG")]:
         del os.environ[name]  # these are meant for the user's own servers
@@ -76,6 +89,12 @@ def main() -> None:
         os.close(os.open("order", _APPEND, 0o644, dir_fd=data_fd))
     if os.geteuid() == 0:
         become_nobody(data_fd, *["order"] * managed)
+    for directory in filter(None, (binaries, upgrade)):
+        if not os.access(f"{directory}/postgres", os.X_OK):
+            raise SystemExit(
+                f"PostgreSQL runs as the user nobody, which cannot access {directory}. Install "
+                "it in a directory that all users can read."
+            )
     os.chdir("/")
     data_path = f"/proc/self/fd/{data_fd}"
     if managed:
@@ -87,20 +106,25 @@ def main() -> None:
         ctypes.CDLL(None).syncfs(data_fd)  # otherwise the first restart would be slow
         sync_files(data_path)
     command = server(binaries, data_path, address, settings)
+    if upgrade:  # SIGTERM alone would wait for all clients to disconnect
+        process = subprocess.Popen(command, close_fds=False)
+        signal.signal(signal.SIGTERM, lambda *_: process.send_signal(signal.SIGINT))
+        raise SystemExit(abs(process.wait()))
     os.execv(command[0], command)  # noqa: S606  # no shell is involved
 
 
-def find_binaries(*, several: bool = False) -> str:
+def find_binaries(*, several: bool = False, selected: str | None = None) -> str:
     """Return the directory of PostgreSQL's programs, from the PATH or else Debian's latest version.
 
     Args:
         several: whether the test has standbys.
+        selected: the path of ``postgres``. If it is set, no other installation is considered.
 
     Raises:
         NotFound: PostgreSQL is not installed.
         TooOld: the installed version is too old for standbys.
     """
-    program = shutil.which("postgres")
+    program = selected or shutil.which("postgres")
     directories = (
         [os.path.dirname(path) for path in (program, os.path.realpath(program))]
         if program
@@ -109,7 +133,7 @@ def find_binaries(*, several: bool = False) -> str:
     numbered = [
         directory
         for directory in glob(_DEBIAN_DIRECTORIES)
-        if directory.split("/")[-2].isdecimal()
+        if directory.split("/")[-2].isdecimal() and not selected
     ]
     directories += sorted(
         numbered, key=lambda directory: int(directory.split("/")[-2]), reverse=True
@@ -120,6 +144,11 @@ def find_binaries(*, several: bool = False) -> str:
             if several:
                 reject_old_version(directory)
             return directory
+    if selected:
+        raise NotFound(
+            f"the directory {directories[0]} must contain {', '.join(names[:-1])} and "
+            f"{names[-1]}. Choose the bin directory of a complete PostgreSQL installation."
+        )
     raise NotFound(
         "PostgreSQL is not installed. Run apt install postgresql, or add the directory that "
         f"contains {', '.join(names[:-1])} and {names[-1]} to the PATH."
@@ -138,6 +167,25 @@ def reject_old_version(binaries: str) -> None:
             f"but {binaries} has {output.stdout.strip() or 'an unknown version'}. Put a "
             "newer version on the PATH, or use --nodes 1."
         )
+
+
+def reject_other_major(binaries: str, upgrade: str) -> None:
+    """Raise OtherMajor unless both directories have the same major version."""
+    old, new = (_major_version(directory) for directory in (binaries, upgrade))
+    if old != new:
+        raise OtherMajor(
+            f"option upgrade-binaries: cannot upgrade PostgreSQL {old} ({binaries}) to {new} "
+            f"({upgrade}), because major versions cannot share data files or replicate to "
+            f"each other. Choose another minor version of PostgreSQL {old}."
+        )
+
+
+def _major_version(binaries: str) -> str:
+    output = subprocess.run(
+        [f"{binaries}/postgres", "--version"], capture_output=True, text=True
+    )
+    version = re.search(r"9\.\d|\d+", output.stdout)
+    return version[0] if version else "of an unknown version"
 
 
 def create_database(binaries: str, data_path: str, password: str) -> None:
@@ -175,10 +223,14 @@ def server(binaries: str, data_path: str, address: str, settings: Sequence[str])
     host, _, port = address.rpartition(":")
     command = [f"{binaries}/postgres", "-D", f"{data_path}/database", "-h", host, "-p", port]
     settings = [*settings, "unix_socket_directories="]
-    with open(f"{data_path}/database/PG_VERSION") as version:
-        # Otherwise a restart syncs a thousand files one by one.
-        if float(version.read()) >= 14 and not loses_power():
-            settings.append("recovery_init_sync_method=syncfs")
+    # Otherwise a restart syncs a thousand files one by one. Not every build has this method.
+    syncfs = "recovery_init_sync_method=syncfs"
+    trial = [*command, "-c", syncfs, "-C", "port"]
+    if (
+        not loses_power()
+        and not subprocess.run(trial, close_fds=False, capture_output=True).returncode
+    ):
+        settings.append(syncfs)
     for setting in settings:
         command += ["-c", setting]
     return command

@@ -7,6 +7,7 @@ their processes. On those, it writes to a new schema, which it drops at the end.
 
 from __future__ import annotations
 
+import os
 import secrets
 from collections.abc import Awaitable, Mapping
 from itertools import cycle
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.contracts.binaries import BinariesOptions
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
@@ -144,7 +146,7 @@ class Postgres(DatabaseSystem):
             "replication", PostgresOptions.of(spec).replication, "PostgreSQL", _REPLICATION
         )
         if spec.substrate in ON_THIS_MACHINE:
-            find_binaries(several=len(spec.nodes) > 1)
+            _check_binaries(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
         """Return the node's command. A restart reuses the database from the first start."""
@@ -163,7 +165,7 @@ class Postgres(DatabaseSystem):
         return Program(
             name="postgres",
             argv=(*argv, node.data_dir, node.address, *settings),
-            environment={PASSWORD: self._password},
+            environment={PASSWORD: self._password, launch.UPGRADE: _upgrade_directory(spec)},
             files={"launch.py": Path(launch.__file__).read_bytes()},
         )
 
@@ -222,7 +224,25 @@ def group_of(spec: TestSpec) -> Group:
     )
 
 
-def find_binaries(*, several: bool = False) -> str:
+def _upgrade_directory(spec: TestSpec) -> str:
+    directory = BinariesOptions.of(spec).upgrade_binaries
+    return directory and os.path.abspath(os.path.expanduser(directory))
+
+
+def _check_binaries(spec: TestSpec) -> None:
+    """Reject versions on this machine that are missing or cannot run the test."""
+    several, directory = len(spec.nodes) > 1, BinariesOptions.of(spec).binaries
+    selected = directory and os.path.expanduser(f"{directory}/postgres")
+    binaries = find_binaries(several=several, selected=selected)
+    if upgrade := _upgrade_directory(spec):
+        upgrade = find_binaries(several=several, selected=f"{upgrade}/postgres")
+        try:
+            launch.reject_other_major(binaries, upgrade)
+        except launch.OtherMajor as error:
+            raise Unsupported(str(error)) from None
+
+
+def find_binaries(*, several: bool = False, selected: str | None = None) -> str:
     """Return the directory of PostgreSQL's programs on this machine. See ``launch.find_binaries``.
 
     Raises:
@@ -230,7 +250,7 @@ def find_binaries(*, several: bool = False) -> str:
         Unsupported: the installed version is too old for several nodes.
     """
     try:
-        return launch.find_binaries(several=several)
+        return launch.find_binaries(several=several, selected=selected)
     except launch.NotFound as error:
         raise NotInstalled(str(error)) from None
     except launch.TooOld as error:

@@ -97,6 +97,11 @@ class Cluster(Running):
     async def server_versions(self) -> Sequence[str]:
         return await _versions_of(map(self._broker_at, self._testbed.nodes), self._ledger)
 
+    async def version_on(self, node: str) -> str | None:
+        if not await self._serves(node):
+            return None
+        return next(iter(await _versions_of([self._broker_at(node)], self._ledger)), "")
+
     async def settings(self) -> Mapping[str, str]:
         """Return the settings of the first node, which are the same on all nodes."""
         node = next(iter(self._testbed.nodes.values()))

@@ -28,7 +28,9 @@ set -e
 umask 077
 cookie="$HOME/.erlang.cookie"
 [ -f "$cookie" ] || { printf %s "$SPLITBRAIN_COOKIE" >"$cookie"; chmod 400 "$cookie"; }
-server=/usr/lib/rabbitmq/bin/rabbitmq-server
+debian=/usr/lib/rabbitmq/bin
+server=${SPLITBRAIN_SERVER_PROGRAM:-$debian/rabbitmq-server}
+case $(readlink -f "$server") in */rabbitmq-script-wrapper) server=$debian/rabbitmq-server; esac
 [ -x "$server" ] || server=rabbitmq-server
 exec "$server"
 """

@@ -19,7 +19,8 @@ PRIMARY: Final = "splitbrain"
 
 _START: Final = """
 set -e
-version=$("$3" --version)
+server=${SPLITBRAIN_SERVER_PROGRAM:-$3}
+version=$("$server" --version)
 case $version in *" v="[0-4].*)
     echo "${version%% sha=*} is too old: splitbrain requires 5.0 or later"
     exit 1
@@ -30,8 +31,8 @@ for first in "$2"/*.conf; do
     if [ ! -e "$name" ]; then cp "$first" "$name.new"; mv "$name.new" "$name"; fi
 done
 if [ "$SPLITBRAIN_POWER" = 1 ]; then sync ./*.conf .; fi  # or a power loss may empty them
-if [ -e sentinel.conf ]; then ("$3" sentinel.conf --sentinel || :; kill $$) & fi
-exec "$3" redis.conf
+if [ -e sentinel.conf ]; then ("$server" sentinel.conf --sentinel || :; kill $$) & fi
+exec "$server" redis.conf
 """
 """A shell script, because not every image has Python. If the sentinel exits, the server is stopped."""
 

@@ -105,8 +105,11 @@ class Started(Running):
         return info_of(await self._query(node, "INFO", "replication") or b"")
 
     async def server_versions(self) -> Sequence[str]:
-        replies = [await self._query(node, "INFO", "server") for node in self._testbed.nodes]
-        return [server_name(reply or b"") for reply in replies]
+        return [await self.version_on(node) or "" for node in self._testbed.nodes]
+
+    async def version_on(self, node: str) -> str | None:
+        reply = await self._query(node, "INFO", "server")
+        return None if reply is None else server_name(reply)
 
     async def settings(self) -> Mapping[str, str]:
         """Return the settings of the primary."""

@@ -13,8 +13,9 @@ from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.errors import RequestError
+from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.systems.binaries import dotted, printed_version, upgrade_programs
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
@@ -69,6 +70,7 @@ class Redis(DatabaseSystem):
     server = "redis-server"
     needs: Mapping[str, str] = {"redis-server": "redis-server"}
     data_files = ("appendonlydir/*.aof",)
+    _successor_programs = ("valkey-server",)
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
@@ -130,6 +132,8 @@ class Redis(DatabaseSystem):
             return
         reject_existing_containers(spec, self.name)
         super().validate(spec)
+        if programs := upgrade_programs(spec, self.server, *self._successor_programs):
+            reject_impossible_upgrade(*map(printed_version, programs))
         min_replicas = RedisOptions.of(spec).min_replicas_to_write
         if min_replicas >= len(spec.nodes):
             raise RequestError(
@@ -179,6 +183,32 @@ class Valkey(Redis):
     name = "valkey"
     server = "valkey-server"
     needs: Mapping[str, str] = {"valkey-server": "valkey-server"}
+
+
+def reject_impossible_upgrade(
+    old: tuple[str, tuple[int, ...]], new: tuple[str, tuple[int, ...]]
+) -> None:
+    """Raise Unsupported if the new product and version cannot read the old one's files.
+
+    Valkey 7 prints "Server" as its name.
+
+    >>> reject_impossible_upgrade(("Redis", (7, 2, 4)), ("Valkey", (9, 0, 0)))
+    """
+    (old_product, old_number), (new_product, new_number) = (
+        ("Redis" if product == "Redis" else "Valkey", number) for product, number in (old, new)
+    )
+    if (old_product, new_product) == ("Redis", "Valkey") and old_number >= (7, 4):
+        reason = "Valkey reads only the files of Redis 7.2 and earlier"
+    elif (old_product, new_product) == ("Valkey", "Redis") and old_number >= (9,):
+        reason = "Redis cannot read the files of Valkey 9 and later"
+    elif new_number[:2] < old_number[:2]:
+        reason = "an older release may be unable to read the files of a newer one"
+    else:
+        return
+    raise Unsupported(
+        f"option upgrade-binaries: cannot upgrade {old_product} {dotted(old_number)} to "
+        f"{new_product} {dotted(new_number)}, because {reason}. Choose other versions"
+    )
 
 
 def _reads_from_replicas(spec: TestSpec) -> bool:

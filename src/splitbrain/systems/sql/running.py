@@ -120,14 +120,22 @@ class _Running(program.Running):
         versions, dialect = list(await super().server_versions()), self._table.dialect
         if versions or not dialect.version:
             return versions
-        for node in {address: node for node, address in self._addresses.items()}.values():
-            async with closing(await self._connect_to_node(node)) as connection:
-                text = str((await connection.ask(dialect.version)).rows[0][0])
-            if dialect.server_name is not None:
-                versions.append(dialect.server_name(text))
-            else:
-                versions.append(f"{dialect.system} {text}" if text[:1].isdigit() else text)
-        return versions
+        nodes = {address: node for node, address in self._addresses.items()}.values()
+        return [await self._query_version(node) for node in nodes]
+
+    async def version_on(self, node: str) -> str | None:
+        version = await super().version_on(node)
+        if version == "" and self._table.dialect.version:
+            return await self._query_version(node)
+        return version
+
+    async def _query_version(self, node: str) -> str:
+        dialect = self._table.dialect
+        async with closing(await self._connect_to_node(node)) as connection:
+            text = str((await connection.ask(dialect.version)).rows[0][0])
+        if dialect.server_name is not None:
+            return dialect.server_name(text)
+        return f"{dialect.system} {text}" if text[:1].isdigit() else text
 
     async def primaries(self) -> Sequence[str]:
         """Return the only server, or nothing if there are several and the primary is unknown."""

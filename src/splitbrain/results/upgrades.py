@@ -1,0 +1,30 @@
+"""Describes the version to which a run upgraded its nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.results.text import and_list
+
+
+def describe_upgrade(faults: Iterable[ScheduledFault]) -> str:
+    """Return the text that follows the servers' first version, or "" if nothing was upgraded.
+
+    >>> parameters = {"to": "etcd 3.4.23", "upgraded": ["n2"]}
+    >>> describe_upgrade([ScheduledFault(time_ns=1, f="start-upgrade", parameters=parameters)])
+    ', with n2 upgraded to etcd 3.4.23'
+    """
+    upgrades = [
+        fault.parameters
+        for fault in faults
+        if fault.f == "start-upgrade"
+        and "to" in fault.parameters
+        and isinstance(fault.parameters.get("upgraded"), list | tuple)
+    ]
+    if not upgrades:
+        return ""
+    nodes = sorted({str(node) for upgrade in upgrades for node in upgrade["upgraded"]})
+    # A node that did not report its version recorded the directory instead.
+    version = min((str(upgrade["to"]) for upgrade in upgrades), key=lambda to: to[:1] == "/")
+    return f", with {and_list(nodes)} upgraded to {version}"
