@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
@@ -105,6 +106,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
+        binaries: the directories from which the nodes run their server, if the test selects any.
     """
 
     spec: TestSpec
@@ -117,6 +119,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     serving: tuple[str, ...] = ()
     served_rest: bool = False
     named: frozenset[Fault] = frozenset()
+    binaries: Binaries | None = None
 
     @property
     def client_nodes(self) -> tuple[str, ...]:
@@ -143,6 +146,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             disk_faults=not DISK_FAULTS.isdisjoint(faults),
             ports=tuple(self.system.ports),
             needs=self.system.needs,
+            binaries=self.binaries,
         )
 
 

@@ -23,6 +23,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
+from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.fault import Cut, Fault, Shape
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
@@ -475,6 +476,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         disk_faults: whether the run may use other disk faults.
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
+        binaries: the directories from which the nodes run their server, if the test selects any.
         visits: the coverage points that the run reaches. Only simulations count them.
     """
 
@@ -488,6 +490,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     disk_faults: bool = False
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}
+    binaries: Binaries | None = None
     visits: Visits = msgspec.field(default_factory=Visits)
 
     def intend(self, act: str, target: Any, /, **fields: Any) -> int:

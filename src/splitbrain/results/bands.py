@@ -143,9 +143,13 @@ def bands_of(
             )
             for band in fault_bands(paired_history)
         ]
-    return tuple(
-        sorted(bands or _scheduled_applications(faults), key=lambda band: band.start_ns)
-    )
+    bands = sorted(bands or _scheduled_applications(faults), key=lambda band: band.start_ns)
+    return tuple(band for band in bands if not _is_skipped_upgrade(band))
+
+
+def _is_skipped_upgrade(band: Application) -> bool:
+    """Whether an upgrade did nothing, because its node was down or was already upgraded."""
+    return band.parameters.get("upgraded") == [] and band.effect == "masked"
 
 
 def cut_links(band: Application) -> set[tuple[str, str]] | None:
@@ -225,6 +229,7 @@ CONSEQUENCES: Final = {
     "oom": "killed for running out of memory",
     "cpu": "starved of CPU time",
     "disk-full": "out of disk space",
+    "upgrade": "upgraded",
     "bit-flip": "restarted with a flipped bit on disk",
     "truncate": "restarted with truncated data",
 }

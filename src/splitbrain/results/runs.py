@@ -36,6 +36,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.stored_result import StoredResult, with_fields
+from splitbrain.results.upgrades import describe_upgrade
 from splitbrain.results.verdict_text import verdict_text
 
 _TAIL_LINES = 40
@@ -123,7 +124,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
             for event in self.events
             if event.get("kind") == "server" and event.get("node") is None
         )
-        return str(next(texts, ""))
+        return str(next(texts, "")) + describe_upgrade(self.faults)
 
     @property
     def operations(self) -> int:

@@ -35,6 +35,7 @@ from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
+from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.program import reject_missing_methods
 
 _NO_MOUNTS = (
@@ -86,7 +87,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
                 f"--bug. To configure {spec.system}, use --option NAME=VALUE"
             )
             raise UnknownName("bug", bug, system.bugs, if_empty=no_bugs)
+    binaries = binaries_of(catalog.spec_for_builtins(spec), system)
     not_installed = _not_installed(system, spec)
+    not_installed = missing_binaries(spec, binaries) or not_installed
     substrate = make_substrate(spec, catalog)
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
@@ -119,6 +122,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         outside=outside_model,
         named=wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults))),
         serving=client_nodes,
+        binaries=binaries,
         served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
     )
 

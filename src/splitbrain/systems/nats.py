@@ -19,6 +19,7 @@ from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, NotInstalled, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.binaries import selected_program
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
 from splitbrain.systems.sessions import decoded, encoded
@@ -160,7 +161,7 @@ class Nats(ProgramSystem):
     def refuse_missing(self, spec: TestSpec) -> None:
         """Also raise NotInstalled if the server is too old for ``sync-interval``."""
         super().refuse_missing(spec)
-        program = find_program("nats-server")
+        program = selected_program(spec, "nats-server") or find_program("nats-server")
         has_interval = NatsOptions.of(spec).sync_interval is not None
         if has_interval and program and spec.substrate in ON_THIS_MACHINE:
             version = _version(program)

@@ -33,6 +33,7 @@ from splitbrain.errors import (
 )
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.binaries import selected_program
 
 T = TypeVar("T")
 
@@ -244,7 +245,7 @@ class ProgramSystem(System):
         """Raise NotInstalled if the nodes run on this machine and a program in ``needs`` is missing."""
         if spec.substrate in ON_THIS_MACHINE:
             for program, package in self.needs.items():
-                if find_program(program) is None:
+                if (selected_program(spec, program) or find_program(program)) is None:
                     raise NotInstalled(
                         f"{self.name} requires {program}, which is not installed. Run apt "
                         f"install {package}, or add the program's directory to the PATH."
@@ -476,6 +477,13 @@ class Running:
 
     async def server_versions(self) -> Sequence[str]:
         return await server_versions_at(self._system, self._server_addresses())
+
+    async def version_on(self, node: str) -> str | None:
+        """Return the version that a node's server reports, or None if it is not ready."""
+        address = self._testbed.client_address(node)
+        if not await self._system.serves(address):
+            return None
+        return await self._system.server_version(address)
 
     def _server_addresses(self) -> Iterable[str]:
         return map(self._testbed.client_address, self._testbed.nodes)

@@ -33,6 +33,7 @@ from splitbrain.contracts.testbed import (
 )
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
+from splitbrain.substrates.real.binaries import with_binaries
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.tools.child import describe_exit
 
@@ -279,6 +280,7 @@ class RealNode(Generic[H]):
         self._time_ns = time_ns
         self._on_crash = on_crash
         self._program: Program | None = None
+        self._upgrade_id = ""
         self._instance: Instance | None = None
         self._status = "new"
         self._incarnation = 0
@@ -346,6 +348,18 @@ class RealNode(Generic[H]):
                 await self._instance.kill_leftovers()
             instance = await self._launch(self._program)
         await self._wait_ready(instance, self._program)
+
+    def select_upgrade(self) -> tuple[str, str]:
+        """Use the second version in all later starts. Return their ``LAUNCH_ID`` and directory."""
+        if self._run.binaries is None or not self._run.binaries.upgrade_directory:
+            raise Unsupported(
+                f"cannot upgrade node {self.name}: the test has no second version"
+            )
+        directory = self._run.binaries.upgrade_directory
+        act = self._run.intend("upgrade", self.name, directory=directory, undo="")
+        self._upgrade_id = f"{self._run.label}/{self.name}/"
+        self._run.journal.done(act)
+        return self._upgrade_id, directory
 
     async def stop(self) -> None:
         """Send SIGTERM, followed by SIGKILL if the node does not exit in time."""
@@ -531,6 +545,8 @@ class RealNode(Generic[H]):
             return self._instance
 
     async def _launch(self, program: Program) -> Instance:
+        if self._run.binaries is not None:
+            program = with_binaries(program, self._run.binaries, self._upgrade_id)
         log = self.host.paths.log
         self._log_start = os.path.getsize(log) if os.path.exists(log) else 0  # noqa: ASYNC240 - quick
         self._end_torn_line()

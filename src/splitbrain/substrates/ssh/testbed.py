@@ -529,7 +529,8 @@ class SshTestbed(PacketTestbed[SshHost]):
         for host in self._hosts:
             self.add(host)
         await gather_all(host.claim(self.files.log("agents")) for host in self._hosts)
-        await gather_all(host.check_programs(self.run.needs) for host in self._hosts)
+        if self.run.binaries is None or not self.run.binaries.directory:
+            await gather_all(host.check_programs(self.run.needs) for host in self._hosts)
         facts = {host.name: host.access.facts for host in self._hosts}
         self.make_net(
             {name: host_facts.client for name, host_facts in facts.items()},

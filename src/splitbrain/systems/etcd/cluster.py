@@ -58,6 +58,10 @@ class Sessions:
     async def server_versions(self) -> Sequence[str]:
         return [f"etcd {version}" for version in await self._versions()]
 
+    async def version_on(self, node: str) -> str | None:
+        async with closing(self.member(node)) as member:
+            return f"etcd {(await status_of(member, node)).version}"
+
     async def _versions(self) -> list[str]:
         members = {node: self.member(node) for node in self.test.nodes}
         try:

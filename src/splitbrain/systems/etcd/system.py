@@ -18,6 +18,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.etcd.settings import PEER, EtcdOptions, bug_behind, peer_url
+from splitbrain.systems.etcd.upgrade import reject_impossible_upgrade
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
@@ -96,6 +97,7 @@ class Etcd(DatabaseSystem):
             reject_faults(spec)
         else:
             super().validate(spec)
+            reject_impossible_upgrade(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""
