@@ -20,6 +20,12 @@ the new primary does not, so its data is replaced with a fresh copy as soon as i
 
 Asynchronous replication uses the same procedure without its guarantees. A commit waits for no
 standby, and a primary is considered lost only if it does not respond.
+
+**Planned switchover.** The primary shuts down cleanly, which sends its remaining log to the
+standbys, and restarts as a standby. Only then are the others fenced and one server promoted, so
+there are never two primaries. The old primary's log takes part in the comparison, so no commit is
+lost even with asynchronous replication: if every standby is behind, the old primary is promoted
+again. If the old primary does not return in time, the usual failover follows.
 """
 
 from __future__ import annotations
@@ -83,6 +89,13 @@ class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
     standbys: int = 0
 
 
+class Switchover(msgspec.Struct, frozen=True):
+    """A planned switchover to the node ``to``, which is abandoned at ``until_s``."""
+
+    to: str
+    until_s: float
+
+
 class Lead(msgspec.Struct, frozen=True, kw_only=True):
     """The current primary, and the copies of the data that share its history.
 
@@ -91,6 +104,7 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
         newest: the highest copy number so far.
         until_s: the deadline after which the primary is considered lost.
         asking_s: when the controller began to collect the standbys' log positions for a failover.
+        switchover: the planned switchover that is in progress.
     """
 
     leader: str
@@ -98,6 +112,7 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
     newest: int
     until_s: float
     asking_s: float | None = None
+    switchover: Switchover | None = None
 
 
 class Follow(msgspec.Struct, frozen=True):
@@ -117,7 +132,11 @@ class Copy(msgspec.Struct, frozen=True):
     leader: str
 
 
-Step = Follow | Promote | Copy
+class Demote(msgspec.Struct, frozen=True):
+    """An order to shut down cleanly and restart as a standby."""
+
+
+Step = Follow | Promote | Copy | Demote
 
 
 def settings_of(group: Group, name: str) -> tuple[str, ...]:
@@ -155,6 +174,23 @@ def begin(group: Group, now_s: float) -> tuple[Lead, Mapping[str, Step]]:
     return lead, steps
 
 
+def begin_switchover(
+    group: Group, lead: Lead, statuses: Mapping[str, ServerStatus], to: str, now_s: float
+) -> tuple[Lead, Mapping[str, Step]] | None:
+    """Return the state and orders that begin a switchover, or None unless both servers are healthy."""
+    primary, standby = statuses.get(lead.leader), statuses.get(to)
+    if lead.switchover is not None or lead.asking_s is not None or now_s >= lead.until_s:
+        return None
+    if primary is None or primary.standby or standby is None or standby.copy != lead.copies[to]:
+        return None
+    if standby.follows != lead.leader or not standby.receives:
+        return None
+    # With asynchronous replication, only the old primary is certain to have every commit.
+    wait_s = _FIRST_DEADLINE_FACTOR * group.patience_s if group.synchronous else _START_S
+    lead = msgspec.structs.replace(lead, switchover=Switchover(to, now_s + wait_s))
+    return lead, {lead.leader: Demote()}
+
+
 def decide(
     group: Group, lead: Lead, statuses: Mapping[str, ServerStatus], now_s: float
 ) -> tuple[Lead, Mapping[str, Step]]:
@@ -166,6 +202,10 @@ def decide(
         name: status for name, status in statuses.items() if status.copy == lead.copies[name]
     }
     standbys = {name: status for name, status in valid_statuses.items() if status.standby}
+    if lead.switchover is not None:
+        if now_s < lead.switchover.until_s:
+            return _switch_over(group, lead, lead.switchover.to, standbys, now_s)
+        lead = msgspec.structs.replace(lead, switchover=None, asking_s=None)
     leader = valid_statuses.get(lead.leader)
     if leader is not None and leader.standby:  # it restarted, or is not promoted yet
         leader = None
@@ -180,6 +220,23 @@ def decide(
     if len(ends) < (group.read_quorum if timed_out else len(standbys)):
         return lead, {name: Follow("") for name, status in standbys.items() if status.follows}
     return _promote(group, lead, ends, now_s)
+
+
+def _switch_over(
+    group: Group, lead: Lead, to: str, standbys: Mapping[str, ServerStatus], now_s: float
+) -> tuple[Lead, Mapping[str, Step]]:
+    """Wait until the primary is a standby, fence all servers, and promote one with the whole log."""
+    if lead.leader not in standbys:
+        return lead, {}
+    asking_s = now_s if lead.asking_s is None else lead.asking_s
+    lead = msgspec.structs.replace(lead, asking_s=asking_s)
+    ends = {name: status.end for name, status in standbys.items() if status.end is not None}
+    needed = group.read_quorum if now_s > asking_s + group.patience_s else len(group.nodes)
+    if lead.leader not in ends or len(ends) < needed:
+        return lead, {name: Follow("") for name, status in standbys.items() if status.follows}
+    # Among logs of the same length, the first is chosen.
+    by_preference = sorted(ends, key=lambda name: (name != to, name == lead.leader))
+    return _promote(group, lead, {name: ends[name] for name in by_preference}, now_s)
 
 
 def _extend_deadline(

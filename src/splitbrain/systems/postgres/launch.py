@@ -8,7 +8,8 @@ which data to use:
     {"copy": 0, "source": ""}                           create an empty database, as the primary
     {"copy": 3, "source": "host=127.0.0.1 port=4001"}   copy that server's data, and follow it
 
-Each order is executed once. A restarted server is always a standby, even if it was the primary,
+If the order also has a new number under the key "demotion", the server is restarted cleanly. Each
+order is executed once. A restarted server is always a standby, even if it was the primary,
 because only the controller may promote it.
 
 PostgreSQL does not run as root, so this script switches to ``nobody`` if it is started as root.
@@ -253,6 +254,7 @@ class ManagedServer:
         self._events = events
         self._leads = False
         self._order: dict[str, Any] = {}
+        self._demotion: int | None = None
         self._server: subprocess.Popen[bytes] | None = None
 
     def run(self) -> None:
@@ -274,6 +276,9 @@ class ManagedServer:
                     self._start_server()
                 elif self._server.poll() is not None:
                     raise SystemExit(max(self._server.returncode, 1))
+                elif self._order.get("demotion") != self._demotion:
+                    self._stop_server(signal.SIGINT)
+                    self._start_server()
                 self._report_role()
                 time.sleep(_POLL_S)
                 self._read_order()
@@ -331,6 +336,7 @@ class ManagedServer:
         return not backup.returncode
 
     def _start_server(self, *, leads: bool = False) -> None:
+        self._demotion = self._order.get("demotion")
         if not leads:
             open(f"{self._data_path}/database/standby.signal", "w").close()
         command = server(self._binaries, self._data_path, self._address, self._settings)

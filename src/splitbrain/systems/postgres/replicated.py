@@ -1,7 +1,7 @@
 """Monitors a primary and its standbys, and executes the decisions of ``failover``.
 
-Orders to a running server are SQL statements. Copying another server's data requires stopping the
-server, so that order is written to a file, which the server's parent (``launch.ManagedServer``)
+Orders to a running server are SQL statements. Copying another server's data and demoting the primary
+require stopping the server, so those orders are written to a file, which the server's parent (``launch.ManagedServer``)
 reads. A node that is down reads the file when it restarts.
 """
 
@@ -23,11 +23,14 @@ from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.postgres.failover import (
     Copy,
+    Demote,
     Group,
+    Lead,
     Promote,
     ServerStatus,
     Step,
     begin,
+    begin_switchover,
     decide,
 )
 from splitbrain.systems.postgres.launch import USER
@@ -61,6 +64,8 @@ _PROMOTE: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) E
 
 
 _READY_POLL_S: Final = 0.05
+_SWITCHOVER_FACTOR: Final = 4.0
+"""How long to wait for a switchover, as a multiple of ``patience_s``."""
 
 
 class Members:
@@ -110,13 +115,42 @@ class Members:
         self._tasks = [loop.create_task(member.run()) for member in self._members.values()]
         self._tasks.append(loop.create_task(self._decide()))
 
+    async def switch_over(self, to: str) -> None:
+        """Run a planned switchover. It continues after a timeout, or if this call is cancelled.
+
+        Raises:
+            Definite: the servers are not ready for a switchover.
+            Undetermined: no server has been promoted yet.
+        """
+        patience_s = self._group.patience_s
+        deadline_s = time.monotonic() + patience_s
+        while not (
+            decision := begin_switchover(
+                self._group, self._lead, self._statuses(), to, time.monotonic()
+            )
+        ):
+            if time.monotonic() > deadline_s:
+                raise Definite("no-standby", f"{to} does not stream from a healthy primary")
+            await asyncio.sleep(_POLL_S)
+        self._apply(*decision)
+        deadline_s = time.monotonic() + _SWITCHOVER_FACTOR * patience_s
+        while self._lead.switchover is not None or not self.leads():
+            if time.monotonic() > deadline_s:
+                raise Undetermined("timeout", "no server has been promoted yet")
+            await asyncio.sleep(_READY_POLL_S)
+
+    def _statuses(self) -> Mapping[str, ServerStatus]:
+        statuses = {name: member.status for name, member in self._members.items()}
+        return {name: status for name, status in statuses.items() if status is not None}
+
+    def _apply(self, lead: Lead, steps: Mapping[str, Step]) -> None:
+        self._lead = lead
+        for name, step in steps.items():
+            self._members[name].set_step(step)
+
     async def _decide(self) -> None:
         while True:
-            statuses = {name: member.status for name, member in self._members.items()}
-            answers = {name: status for name, status in statuses.items() if status is not None}
-            self._lead, steps = decide(self._group, self._lead, answers, time.monotonic())
-            for name, step in steps.items():
-                self._members[name].set_step(step)
+            self._apply(*decide(self._group, self._lead, self._statuses(), time.monotonic()))
             await asyncio.sleep(_POLL_S)
 
     async def close(self) -> None:
@@ -147,6 +181,7 @@ class _Member:
         self._timeout_s = timeout_s
         self._connection: Connection | None = None
         self._step: Step | None = None
+        self._order: dict[str, Any] = {}
         self._log_state: list[Any] = []
         self._log_since_s = 0.0
 
@@ -172,14 +207,19 @@ class _Member:
 
     async def execute(self, step: Step) -> None:
         if isinstance(step, Copy):
-            order = {"copy": step.number, "source": self._sources[step.leader]}
-            await self._node.put(f"{self._node.data_dir}/order", json.dumps(order).encode())
+            await self._write_order(copy=step.number, source=self._sources[step.leader])
+        elif isinstance(step, Demote):
+            await self._write_order(demotion=self._order.get("demotion", 0) + 1)
         elif isinstance(step, Promote):
             await self._ask(_PROMOTE)
         else:
             await self._ask(sql.SQL(_FOLLOW).format(sql.Literal(self._sources[step.leader])))
             await self._ask(_RELOAD)
             self._log_state = []  # earlier log positions are now obsolete
+
+    async def _write_order(self, **changes: object) -> None:
+        self._order |= changes
+        await self._node.put(f"{self._node.data_dir}/order", json.dumps(self._order).encode())
 
     async def _ask(self, statement: str | sql.Composed) -> Answer:
         if self._connection is None:
@@ -259,9 +299,12 @@ class Replicated(replicated.Replicated):
         await super().ready()
 
     async def _open(self, node: str) -> Connection:
-        """Connect to the primary, regardless of the client's node."""
+        """Connect to the primary, regardless of the client's node.
+
+        A primary that restarted as a standby is rejected, because its data is about to be stale.
+        """
         return await Connection.open(
-            self._servers[self._members.leader],
+            f"{self._servers[self._members.leader]} target_session_attrs=read-write",
             self._op_timeout_s,
             confirms=self._group.synchronous,
         )
@@ -271,6 +314,9 @@ class Replicated(replicated.Replicated):
 
     async def primaries(self) -> Sequence[str]:
         return [self._members.leader] if self._members.leads() else []
+
+    async def switch_over(self, to: str) -> None:
+        await self._members.switch_over(to)
 
     async def stop(self) -> None:
         await self._members.close()

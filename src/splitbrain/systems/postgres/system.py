@@ -12,14 +12,16 @@ import secrets
 from collections.abc import Awaitable, Mapping
 from itertools import cycle
 from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.binaries import BinariesOptions
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import option
+from splitbrain.contracts.routine import maintenance, operation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
@@ -44,6 +46,7 @@ from splitbrain.systems.program import (
     need_driver,
     reject_existing_containers,
 )
+from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
     by_isolation,
@@ -53,6 +56,9 @@ from splitbrain.systems.sql.guarantees import (
 )
 from splitbrain.systems.sql.running import ExistingServers, Started
 
+if TYPE_CHECKING:
+    from splitbrain.systems.postgres.replicated import Replicated
+
 _ISOLATION: Final[Mapping[str, str]] = {
     "serializable": "serializable",
     "repeatable-read": "snapshot-isolation",
@@ -61,6 +67,8 @@ _ISOLATION: Final[Mapping[str, str]] = {
 }
 """Maps each isolation level to the consistency model that it guarantees."""
 _REPLICATION: Final = ("synchronous", "asynchronous")
+_MAINTENANCE_TIMEOUT_S: Final = 60.0
+_CHECKPOINTER_VIEW_SINCE: Final = 170000
 
 
 class PostgresOptions(FailoverOptions, ReplicationOptions, owner="postgres"):
@@ -85,6 +93,7 @@ class Postgres(DatabaseSystem):
     data_files = ("database/pg_wal/0*", "database/base/*/16*")  # the WAL and user tables
     election_s = 1.0  # enough for a killed server to restart, even on a busy disk
     fault_model = FAULT_MODEL
+    also_withstands = ("checkpoint", "vacuum", "transfer", "upgrade")
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
@@ -204,6 +213,45 @@ class Postgres(DatabaseSystem):
             running = Started(self, spec, testbed, DIALECT, connect)
             await self.launch(spec, testbed)
         return running
+
+    @operation
+    async def transfer_leader(self, run: RunContext, leader: str, to: str) -> None:
+        await cast("Replicated", run.running).switch_over(to)
+
+    async def _requested_checkpoints(self, run: RunContext, node: str) -> int:
+        version = int(await self._execute(run, node, "SHOW server_version_num"))
+        query = (
+            "SELECT num_requested FROM pg_stat_checkpointer"
+            if version >= _CHECKPOINTER_VIEW_SINCE
+            else "SELECT checkpoints_req FROM pg_stat_bgwriter"
+        )
+        return int(await self._execute(run, node, query))
+
+    @maintenance(probe=_requested_checkpoints, on="leader", keeps_data=True)
+    async def checkpoint(self, run: RunContext, node: str) -> None:
+        """Makes the PostgreSQL primary write a checkpoint."""
+        await self._execute(run, node, "CHECKPOINT")
+
+    async def _manual_vacuums(self, run: RunContext, node: str) -> int:
+        query = "SELECT coalesce(sum(vacuum_count), 0) FROM pg_stat_user_tables"
+        return int(await self._execute(run, node, query))
+
+    @maintenance(probe=_manual_vacuums, on="leader", keeps_data=True)
+    async def vacuum(self, run: RunContext, node: str) -> None:
+        """Makes the PostgreSQL primary vacuum and freeze the test's table."""
+        table = await self._execute(
+            run, node, "SELECT relid::regclass::text FROM pg_stat_user_tables"
+        )
+        await self._execute(run, node, f"VACUUM (FREEZE) {table}")
+
+    async def _execute(self, run: RunContext, node: str, statement: str) -> Any:
+        """Execute a statement on a node's server, and return the first value of its result."""
+        from splitbrain.systems.postgres.session import Connection
+
+        server = self._server(run.testbed.client_address(node))
+        async with closing(await Connection.open(server, _MAINTENANCE_TIMEOUT_S)) as connection:
+            rows = (await connection.ask(statement)).rows
+        return rows[0][0] if rows else None
 
     def _server(self, address: str) -> str:
         """Return a connection string that overrides the user's PG* environment variables."""

@@ -102,7 +102,7 @@ def _sentinel(
 
     return (
         *_listener_settings(places[name].sentinel, password).items(),
-        ("sentinel", f"myid {_sentinel_id(name)}"),
+        ("sentinel", f"myid {sentinel_id(name)}"),
         ("sentinel", f"announce-ip {host}"),
         ("sentinel", f"announce-port {port}"),
         primary_setting("monitor", *split_address(places[first].server), majority),
@@ -115,7 +115,7 @@ def _sentinel(
         ),
         *(
             primary_setting(
-                "known-sentinel", *split_address(addresses.sentinel), _sentinel_id(other)
+                "known-sentinel", *split_address(addresses.sentinel), sentinel_id(other)
             )
             for other, addresses in places.items()
             if other != name
@@ -128,7 +128,7 @@ def _listener_settings(address: str, password: str) -> dict[str, object]:
     return {"bind": host, "port": port, "requirepass": password, "dir": "."}
 
 
-def _sentinel_id(name: str) -> str:
+def sentinel_id(name: str) -> str:
     """Return the id of the node's sentinel, which must be 40 hexadecimal digits."""
     return hashlib.sha1(name.encode(), usedforsecurity=False).hexdigest()
 

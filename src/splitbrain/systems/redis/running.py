@@ -27,9 +27,11 @@ from splitbrain.systems.redis.connection import (
 )
 from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession, TxnSession
+from splitbrain.systems.redis.switchover import Switchover
 from splitbrain.systems.sessions import closing
 
 _QUERY_TIMEOUT_S: Final = 0.5
+_SWITCHOVER_TIMEOUT_S: Final = 5.0
 
 
 _SCHEMES: Final = {"redis": 6379, "rediss": 6379}
@@ -64,6 +66,7 @@ class Started(Running):
             else {name: self._create_sentinel_client(name) for name in testbed.nodes}
         )
         self._listeners: list[asyncio.Task[None]] = []
+        self._switchover: asyncio.Task[None] | None = None
 
     def _create_sentinel_client(self, node: str) -> SentinelClient:
         client_address = self._testbed.client_address
@@ -119,9 +122,48 @@ class Started(Running):
         ) as connection:
             return await settings_of(connection)
 
+    async def switch_over(self, old: str, new: str) -> None:
+        """Run a planned failover. It continues after a timeout, or if this call is cancelled.
+
+        Raises:
+            Definite: the old primary has kept its role.
+            Undetermined: the sentinels began their own failover.
+        """
+        if self._switchover is not None and not self._switchover.done():
+            raise Definite("busy", "an earlier planned failover has not finished")
+        switchover = Switchover(self._testbed.nodes, self._query, old=old, new=new)
+        task = self._switchover = asyncio.create_task(switchover.run())
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # not logged
+        # The fault that interrupts a failover may be healed only after this call has returned.
+        await asyncio.wait([task], timeout=_SWITCHOVER_TIMEOUT_S)
+        if not task.done():
+            raise Undetermined("timeout", f"{old} or {new} does not respond")
+        task.result()
+
+    async def ask(self, node: str, *arguments: str) -> Any:
+        """Send one command to a node's server. See ``ReconnectingConnection.ask``."""
+        async with closing(
+            ReconnectingConnection(partial(self._open, node), self._timeout_s)
+        ) as connection:
+            return await connection.ask(*arguments)
+
+    async def completed_rewrites(self, node: str) -> int:
+        """Return how many rewrites of the append-only file the server has completed.
+
+        Raises:
+            Definite: the server does not count them.
+        """
+        info = info_of(await self.ask(node, "INFO", "persistence"))
+        if "aof_rewrites" not in info:
+            raise Definite("not-supported", "only Redis 7.0 and later count rewrites")
+        is_unfinished = (
+            info["aof_rewrite_in_progress"] == "1" or info["aof_last_bgrewrite_status"] != "ok"
+        )
+        return int(info["aof_rewrites"]) - is_unfinished
+
     async def _query(self, node: str, *arguments: str) -> Any:
         """Return the reply from a node's server or sentinel, or None if it does not respond."""
-        port = "sentinel" if arguments[0] == "SENTINEL" else ""
+        port = "sentinel" if arguments[0] in ("SENTINEL", "PUBLISH") else ""
         address = self._testbed.client_address(node, port=port)
         connection = ReconnectingConnection(
             partial(connected, address, password=self._password), _QUERY_TIMEOUT_S
@@ -158,7 +200,7 @@ class Started(Running):
         return await connected(self._testbed.client_address(node), password=self._password)
 
     async def stop(self) -> None:
-        await end_tasks(self._listeners)
+        await end_tasks([*self._listeners, *filter(None, [self._switchover])])
         await super().stop()
 
 

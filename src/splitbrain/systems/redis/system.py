@@ -4,18 +4,26 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import NUMBER_MAX, option
+from splitbrain.contracts.routine import Unless, maintenance, operation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.systems.binaries import dotted, printed_version, upgrade_programs
+from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.binaries import (
+    dotted,
+    printed_version,
+    selected_program,
+    upgrade_programs,
+)
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
@@ -25,14 +33,18 @@ from splitbrain.systems.existing_system import (
     reject_faults,
     reject_read_from,
 )
-from splitbrain.systems.program import need_driver, reject_existing_containers
+from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
 from splitbrain.systems.redis import node as nodes
+
+if TYPE_CHECKING:
+    from splitbrain.systems.redis.running import Started
 
 _NOT_CAUSED_BY_LOSS: Final = frozenset({
     "duplicate", "failed-write-visible", "garbage-read", "node-crash", "phantom-element", "undecodable",
     "write-applied-twice",
 })  # fmt: skip
 """Anomaly kinds that a lost write does not explain."""
+_MIN_SWITCHOVER_FAILOVER_S: Final = 2
 
 
 class RedisOptions(FailoverOptions, owner="redis"):
@@ -60,6 +72,33 @@ class RedisOptions(FailoverOptions, owner="redis"):
         }
 
 
+def _unless_older_than(*version: int) -> Unless:
+    """Reject a fault if Redis runs on this machine and is too old. Every Valkey is new enough."""
+
+    def reason(spec: TestSpec) -> str | None:
+        program = selected_program(spec, "redis-server") or find_program("redis-server")
+        if spec.system != "redis" or spec.substrate not in ON_THIS_MACHINE or not program:
+            return None
+        _, installed = printed_version(program)
+        if installed >= version:
+            return None
+        return (
+            f"needs Redis {dotted(version)} or later, but {program} is version "
+            f"{dotted(installed)}. Select a newer version with --option binaries=DIRECTORY"
+        )
+
+    return reason
+
+
+def _why_no_switchover(spec: TestSpec) -> str | None:
+    if RedisOptions.of(spec).failover_after_s < _MIN_SWITCHOVER_FAILOVER_S:
+        return (
+            f"needs failover-after-s={_MIN_SWITCHOVER_FAILOVER_S} or more, because the sentinels "
+            "would otherwise mistake a planned failover for an outage. Increase that option"
+        )
+    return _unless_older_than(6, 2)(spec)
+
+
 class Redis(DatabaseSystem):
     """Redis servers that splitbrain starts (with Sentinel), or an existing one (--endpoints)."""
 
@@ -70,6 +109,7 @@ class Redis(DatabaseSystem):
     server = "redis-server"
     needs: Mapping[str, str] = {"redis-server": "redis-server"}
     data_files = ("appendonlydir/*.aof",)
+    also_withstands = ("rewrite-aof", "transfer", "upgrade")
     _successor_programs = ("valkey-server",)
 
     def __init__(self) -> None:
@@ -175,6 +215,18 @@ class Redis(DatabaseSystem):
             return Servers(spec, self.op_timeout_s(spec))
         await self.launch(spec, testbed)
         return Started(self, spec, testbed, self._password)
+
+    @operation(unless=_why_no_switchover)
+    async def transfer_leader(self, run: RunContext, leader: str, to: str) -> None:
+        await cast("Started", run.running).switch_over(leader, to)
+
+    async def _completed_rewrites(self, run: RunContext, node: str) -> int:
+        return await cast("Started", run.running).completed_rewrites(node)
+
+    @maintenance(probe=_completed_rewrites, keeps_data=True, unless=_unless_older_than(7, 0))
+    async def rewrite_aof(self, run: RunContext, node: str) -> None:
+        """Makes a Redis or Valkey server rewrite its append-only file."""
+        await cast("Started", run.running).ask(node, "BGREWRITEAOF")
 
 
 class Valkey(Redis):
