@@ -589,6 +589,7 @@ _FAULT_NOUNS: Final = {
     "transfer": "leader transfer",
     "compact": "compaction",
     "defragment": "defragmentation",
+    "rewrite-aof": "AOF rewrite",
 }
 
 

@@ -51,7 +51,7 @@ class Etcd(DatabaseSystem):
         **DatabaseSystem.fault_model,
         **dict.fromkeys((Fault.POWER, *DISK_FAULTS), Limit()),
     }
-    also_withstands = ("change-members", "transfer", "compact", "defragment")
+    also_withstands = ("change-members", "transfer", "compact", "defragment", "upgrade")
 
     def level(self, spec: TestSpec) -> str:
         """Return the guarantee of transactions, which is weaker if reads may be stale."""
