@@ -40,6 +40,21 @@ def test_promoted_standby_has_every_acknowledged_write(tool: Any) -> None:
 
 
 @pytest.mark.processes
+def test_asynchronous_switchover_and_maintenance_are_proven_and_lose_nothing(tool: Any) -> None:
+    rows = [{"time_ns": 0, "f": f"start-{name}"} for name in ("checkpoint", "vacuum")]
+    rows.append({"time_ns": 1_000_000_000, "f": "start-transfer", "parameters": {"to": "n3"}})
+    schedule = tool.directory / "routines.jsonl"
+    schedule.write_text("".join(f"{json.dumps(row)}\n" for row in rows))
+    result = run_json(
+        tool, "register", "--faults", schedule, "--time-limit", 4,
+        "--option", "replication=asynchronous",
+    )  # fmt: skip
+    assert result["verdict"] == "valid", result["summary"]
+    for name in ("checkpoint", "vacuum", "transfer"):
+        assert result["faults"][name]["effective"], name
+
+
+@pytest.mark.processes
 @pytest.mark.deep
 def test_asynchronous_standby_loses_writes(tool: Any) -> None:
     result = run_json(

@@ -56,6 +56,73 @@ def test_server_with_appendfsync_always_survives_kills(tool: Any) -> None:
     assert result["faults"]["kill"]["effective"]
 
 
+@pytest.mark.processes
+def test_planned_failover_and_rewrite_are_proven_and_lose_nothing(tool: Any) -> None:
+    completed = tool.call(
+        "run", "register", "--system", "redis", "--nodes", 3, "--seed", 1, "--time-limit", 3,
+        "--nemesis", "transfer,rewrite-aof", "--nemesis-interval", 0.3, "--json", timeout_s=100,
+    )  # fmt: skip
+    result = json.loads(completed.stdout)
+    assert result["verdict"] == "valid", result["summary"]
+    assert result["faults"]["transfer"]["effective"]
+    assert result["faults"]["rewrite-aof"]["effective"]
+
+
+INTERRUPTED = """
+import asyncio
+import itertools
+import splitbrain as sb
+from splitbrain.systems.redis import running
+
+STEPS = itertools.cycle({steps})
+TASKS = []
+
+class Interrupted(running.Switchover):
+    # Kills or pauses one of the two servers just before the n-th command of a failover.
+
+    async def run(self):
+        query, commands, step = self._query, itertools.count(), next(STEPS)
+
+        async def revive(node):
+            await asyncio.sleep({seconds})
+            await node.resume()
+            await node.restart()
+
+        async def interrupting(name, *command):
+            if command[0] not in ("INFO", "SENTINEL") and next(commands) == step:
+                node = self._nodes[self._{victim}]
+                await node.{fault}()
+                TASKS.append(asyncio.create_task(revive(node)))
+            return await query(name, *command)
+
+        self._query = interrupting
+        try:
+            await super().run()
+        finally:
+            await asyncio.gather(*TASKS)
+
+running.Switchover = Interrupted
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.parametrize("victim", ["old", "new"])
+def test_interrupted_planned_failover_loses_nothing(tool: Any, victim: str, fault: str) -> None:
+    plugin = INTERRUPTED.format(steps=[1, 2, 3, 4, 0], victim=victim, fault=fault, seconds=1)
+    (tool.directory / "interrupted.py").write_text(plugin)
+    completed = tool.call(
+        "run", "register", "--system", "redis", "--nodes", 3, "--seed", 1, "--time-limit", 40,
+        "--load", "interrupted.py", "--nemesis", "transfer", "--nemesis-interval", 2, "--json",
+        "--option", "appendfsync=always", "--option", "unproven-share=1",
+        # An automatic failover would lose writes, whether or not a planned one is in progress.
+        "--option", "failover-after-s=5", "--option", "op-timeout=2",
+    )  # fmt: skip
+    result = json.loads(completed.stdout)
+    assert result["verdict"] == "valid", result["summary"]
+
+
 def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
     def all_faults(*args: str) -> Any:
         result = invoke(
@@ -64,18 +131,20 @@ def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
         spec = json.loads(result.stdout)
         return sorted(spec.get("nemesis", [])), spec.get("options", {}).get("targets")
 
-    assert all_faults("--nodes", "3") == (["kill", "pause"], "follower")
-    assert all_faults("--nodes", "3", "--option", "targets=leader") == ([], "leader")
-    assert all_faults("--nodes", "1") == (["pause"], None)
+    routines = ["rewrite-aof", "transfer"]
+    assert all_faults("--nodes", "3") == (["kill", "pause", *routines], "follower")
+    assert all_faults("--nodes", "3", "--option", "targets=leader") == (routines, "leader")
+    assert all_faults("--nodes", "1") == (["pause", "rewrite-aof"], None)
     power = ["power"] if why_impossible() is None else []
     durable = all_faults("--nodes", "1", "--option", "appendfsync=always")
-    assert durable == (["kill", "pause", *power], None)
+    assert durable == (["kill", "pause", *power, "rewrite-aof"], None)
 
 
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
         ("--nemesis partition", 4, "Use --on netns"),
+        ("--nemesis transfer --option failover-after-s=1", 4, "needs failover-after-s=2"),
         ("--option min-replicas-to-write=3", 2, "only 2 of the 3 nodes are replicas"),
         ("--option read-from=closest", 2, "Redis supports only the values leader and eventual"),
         ("--endpoints redis://:secret@{}", 2, "contains a password"),

@@ -10,12 +10,14 @@ import pytest
 
 from splitbrain.systems.postgres.failover import (
     Copy,
+    Demote,
     Follow,
     Group,
     Promote,
     ServerStatus,
     Step,
     begin,
+    begin_switchover,
     decide,
 )
 
@@ -50,6 +52,8 @@ class Simulation:
         self.acknowledged: list[int] = []
         self.has_lost_commit = False
         self.fault_free = False
+        self.switchover_share = 0.0
+        self.switchovers = 0
         self.lead, steps = begin(self.group, self.now_s)
         self.give_orders(steps)
 
@@ -98,6 +102,8 @@ class Simulation:
         for step in server.pending:
             if isinstance(step, Promote):
                 server.standby = False
+            elif isinstance(step, Demote):
+                server.standby = True
             elif isinstance(step, Follow):
                 server.follows = step.leader
         server.pending.clear()
@@ -140,7 +146,12 @@ class Simulation:
             if server.up and not server.pending and server.copy >= 0
             if self.happens(0.9)
         }
-        self.lead, steps = decide(self.group, self.lead, statuses, self.now_s)
+        decision = None
+        if self.switchover_share and self.random.random() < self.switchover_share:
+            to = self.random.choice(self.group.nodes)
+            decision = begin_switchover(self.group, self.lead, statuses, to, self.now_s)
+            self.switchovers += decision is not None
+        self.lead, steps = decision or decide(self.group, self.lead, statuses, self.now_s)
         self.give_orders(steps)
 
     def change_faults(self) -> None:
@@ -170,16 +181,19 @@ class Simulation:
         return not leader.standby and streaming == len(self.servers) - 1
 
 
-def run_with_faults(count: int, seed: int, *, synchronous: bool) -> Simulation:
+def run_with_faults(
+    count: int, seed: int, *, synchronous: bool, switchover_share: float = 0.0
+) -> Simulation:
     simulation = Simulation(count, synchronous, seed)
     while not simulation.all_stream():
         simulation.tick()
+    simulation.switchover_share = switchover_share
     for _ in range(150):
         simulation.tick()
         if simulation.random.random() < 0.15:
             simulation.change_faults()
     simulation.heal()
-    simulation.fault_free = True
+    simulation.fault_free, simulation.switchover_share = True, 0.0
     for _ in range(40):
         simulation.tick()
     return simulation
@@ -192,6 +206,45 @@ def test_synchronous_failover_loses_no_commit_and_all_servers_rejoin(count: int)
         assert not simulation.has_lost_commit, seed
         assert simulation.all_stream(), seed
         assert len(simulation.acknowledged) > 20, seed
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+def test_switchovers_under_any_fault_lose_no_synchronous_commit(count: int) -> None:
+    switchovers = 0
+    for seed in range(40):
+        simulation = run_with_faults(count, seed, synchronous=True, switchover_share=0.3)
+        assert not simulation.has_lost_commit, seed
+        assert simulation.all_stream(), seed
+        switchovers += simulation.switchovers
+    assert switchovers > 40
+
+
+@pytest.mark.parametrize("count", [2, 3, 5])
+def test_interrupted_asynchronous_switchover_loses_no_commit(count: int) -> None:
+    for seed in range(60):
+        simulation = Simulation(count, False, seed)
+        simulation.fault_free = True
+        while not simulation.all_stream():
+            simulation.tick()
+        simulation.switchover_share = 1.0
+        while simulation.lead.switchover is None:
+            simulation.tick()
+        simulation.fault_free, simulation.switchover_share = False, 0.0
+        for ticks in range(100):
+            if simulation.lead.switchover is None:
+                break
+            if ticks < 30 and simulation.random.random() < 0.4:
+                simulation.change_faults()
+            elif ticks == 30:
+                simulation.heal()
+            simulation.tick()
+            assert sum(not server.standby for server in simulation.servers.values()) <= 1, seed
+        simulation.heal()
+        simulation.fault_free = True
+        for _ in range(20):
+            simulation.tick()
+        assert not simulation.has_lost_commit, seed
+        assert simulation.all_stream(), seed
 
 
 def test_asynchronous_failover_loses_commits() -> None:

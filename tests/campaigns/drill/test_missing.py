@@ -59,6 +59,13 @@ def test_missing_system_is_skipped_and_other_scenarios_decide_the_result(
     assert "store is not installed here" in (directory / "summary.md").read_text()
 
 
+def test_skipped_scenario_shows_its_install_command(invoke: Invoke, tmp_path: Path) -> None:
+    (tmp_path / "some.toml").write_text(HERE + MISSING + 'install = "make store"\n')
+    result = invoke("drill", "some.toml", "--dry-run", "--json")
+    missing = [scenario["missing"] for scenario in json.loads(result.stdout)["scenarios"]]
+    assert missing == ["", f"{HOW}. To install it, run: make store"]
+
+
 def test_unavailable_substrate_counts_as_not_installed(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

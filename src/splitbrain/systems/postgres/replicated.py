@@ -1,8 +1,8 @@
 """Monitors a primary and its standbys, and executes the decisions of ``failover``.
 
-Orders to a running server are SQL statements. Copying another server's data and demoting the primary
-require stopping the server, so those orders are written to a file, which the server's parent (``launch.ManagedServer``)
-reads. A node that is down reads the file when it restarts.
+Orders to a running server are SQL statements. Copying another server's data and demoting the
+primary require stopping the server, so those orders are written to a file, which the server's
+parent (``launch.ManagedServer``) reads. A node that is down reads the file when it restarts.
 """
 
 from __future__ import annotations

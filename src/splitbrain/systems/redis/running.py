@@ -14,6 +14,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import ProgramSystem, Running
@@ -58,6 +59,7 @@ class Started(Running):
         self._password = password
         self._timeout_s = system.op_timeout_s(spec)
         self._reads_replicas = reads_own_node(spec)
+        self._spares_primary = RotationOptions.of(spec).targets == ("follower",)
         self._is_single = len(testbed.nodes) == 1
         self._nodes = {node.address: name for name, node in testbed.nodes.items()}
         self._sentinel_clients = (
@@ -98,7 +100,21 @@ class Started(Running):
         return is_in_sync and bool(await self._query(node, "SENTINEL", "CKQUORUM", PRIMARY))
 
     async def primaries(self) -> Sequence[str]:
-        """Return the servers that accept writes, the most recent primary first."""
+        """Return the servers that accept writes, the most recent primary first.
+
+        If faults must spare the primary, wait for a planned failover that is in progress. A fault
+        would otherwise choose the replica that is about to be promoted.
+        """
+        switchover = self._switchover
+        was_idle = switchover is None or switchover.done()
+        leaders = await self._query_primaries()
+        is_current = was_idle and switchover is self._switchover
+        if is_current or self._switchover is None or not self._spares_primary:
+            return leaders
+        await asyncio.wait([self._switchover], timeout=_SWITCHOVER_TIMEOUT_S)
+        return await self._query_primaries()
+
+    async def _query_primaries(self) -> Sequence[str]:
         names = self._testbed.nodes
         replications = await asyncio.gather(*map(self._replication, names))
         return latest_first(dict(zip(names, replications, strict=True)))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal, cast
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
@@ -137,6 +137,11 @@ class Redis(DatabaseSystem):
             if RedisOptions.of(spec).appendfsync == "always":
                 faults |= crashes | {Fault.POWER, *DISK_FAULTS}
         return dict.fromkeys(faults, Limit())
+
+    def further_faults(self, spec: TestSpec) -> Sequence[str]:
+        """Omit ``upgrade`` with replicas, because a slow restart of the primary causes a failover."""
+        is_single = len(spec.nodes) == 1
+        return [name for name in self.also_withstands if is_single or name != "upgrade"]
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
