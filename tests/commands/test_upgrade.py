@@ -165,6 +165,11 @@ def test_plugin_keeps_its_own_option_named_binaries(tool: Any) -> None:
     [
         ("tiny --option binaries=empty", 4, "empty does not contain the program tiny-server"),
         ("tiny --option binaries=v1 --option upgrade-binaries=v3", 4, "v3 does not exist"),
+        (
+            "tiny --option binaries=v1 --option upgrade-binaries=v1/",
+            2,
+            "two different versions",
+        ),
         ("tiny --option binaries=v1:v2", 2, "expected one directory"),
         ("tiny --option binaries=v1 --nemesis upgrade", 4, "Add --option upgrade-binaries="),
         ("tiny --option binaries=v1 --on docker", 2, "expected an absolute path"),

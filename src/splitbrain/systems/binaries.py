@@ -33,12 +33,18 @@ def binaries_of(spec: TestSpec, system: System) -> Binaries | None:
     name = "binaries" if options.binaries else "upgrade-binaries"
     if reason := why_no_binaries(spec, system):
         raise Unsupported(f"option {name} {reason}")
-    return Binaries(
+    binaries = Binaries(
         directory=_absolute(spec, "binaries", options.binaries),
         upgrade_directory=_absolute(spec, "upgrade-binaries", options.upgrade_binaries),
         programs=tuple(map(os.path.basename, system.needs)),
         successors=tuple(getattr(system, "_successor_programs", ())),
     )
+    if binaries.directory == binaries.upgrade_directory:
+        raise RequestError(
+            f"options binaries and upgrade-binaries are both {binaries.directory}. Choose the "
+            "directories of two different versions"
+        )
+    return binaries
 
 
 def why_no_binaries(spec: TestSpec, system: System) -> str:
@@ -75,7 +81,7 @@ def _absolute(spec: TestSpec, name: str, directory: str) -> str:
             f"invalid value {directory} for option {name}: expected an absolute path, because "
             f"with --on {spec.substrate} the directory is on the nodes"
         )
-    return directory
+    return directory and os.path.normpath(directory)
 
 
 def missing_binaries(spec: TestSpec, binaries: Binaries | None) -> NotInstalled | None:

@@ -27,16 +27,15 @@ _DISTURBED_T: Final = 2.0
 _EXECUTABLES: Final = r"""
 for file in $(grep -lsF "$1" /proc/[0-9]*/environ); do
     process=${file%/environ}
-    for path in "$2"/*; do
-        [ "$process/exe" -ef "$path" ] && echo "new $path" && break
-    done
-    tr '\0' '\n' <"$process/cmdline" | head -n 3 | while read -r path; do
-        [ "${path%/*}" = "$2" ] && echo "new $path"
-    done
+    server=$(tr '\0' '\n' <"$file" | sed -n 's/^SPLITBRAIN_SERVER_PROGRAM=//p')
+    if [ "$process/exe" -ef "$server" ] ||
+        tr '\0' '\n' <"$process/cmdline" | head -n 3 | grep -qxF "$server"; then
+        [ "${server%/*}" = "$2" ] && echo "new $server"
+    fi
     echo "other $(readlink "$process/exe")"
 done 2>/dev/null
 """
-"""Lists what the processes with the variable $1 run. A binary or script in $2 is marked "new"."""
+"""Lists what the processes with the variable $1 run. The server in the directory $2 is "new"."""
 
 
 class Upgrade(FaultInjector):
@@ -186,7 +185,7 @@ class Upgrade(FaultInjector):
             cause = self.down(name) or faults[-1].fault
             observed = f"the server did not report a new version during the {cause} fault"
             return Proof(target=name, masked=cause, observed=observed)
-        observed = f"the server reported no new version, and no process ran from {directory}"
+        observed = f"the server reported no new version, and did not run from {directory}"
         return self.proof(name, False, observed + (others and f" (the node runs {others})"))
 
 

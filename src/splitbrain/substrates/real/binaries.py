@@ -28,6 +28,12 @@ locate() {
     echo "option $option: the directory $directory does not contain the program $1" >&2
     exit 127
 }"""
+_REJECT_INSTALLED = """\
+installed=$(command -v "$server") && [ "${installed%/*}" -ef "$directory" ] && {
+    echo "option upgrade-binaries: $installed is also the first version." \\
+        "Select an older one with --option binaries=DIRECTORY" >&2
+    exit 1
+}"""
 
 
 def with_binaries(program: Program, binaries: Binaries, upgrade_id: str = "") -> Program:
@@ -59,6 +65,8 @@ def with_binaries(program: Program, binaries: Binaries, upgrade_id: str = "") ->
         lines.append(f"export {LAUNCH_ID}={shlex.quote(upgrade_id)}")
     elif binaries.directory:
         lines.append(f"locate binaries {shlex.join((binaries.directory, server))}")
+    else:
+        lines += [f"server={shlex.quote(server)}", _REJECT_INSTALLED]
     if upgrade_id or binaries.directory:
         lines.append('export SPLITBRAIN_SERVER_PROGRAM PATH="$directory:$PATH"')
         lines += ['shift; set -- "$SPLITBRAIN_SERVER_PROGRAM" "$@"'] * is_server
