@@ -86,6 +86,9 @@ class DryNode:
         self._testbed.say(_create(self, program, self._testbed))
         await self.restart()
 
+    def select_upgrade(self) -> tuple[str, str]:
+        raise ConnectionRefusedError("a dry run starts no servers to upgrade")
+
     async def restart(self) -> None:
         if self.status in ("running", "paused"):
             return
