@@ -67,6 +67,8 @@ BETWEEN_NODES = frozenset(
 DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
 """Faults that affect a node's disk. Power loss is excluded: it affects the whole node."""
 
+CLOCK_FAULTS = frozenset({Fault.CLOCK_JUMP, Fault.CLOCK_STROBE, Fault.CLOCK_DRIFT})
+
 DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
 """Faults that corrupt a node's data files."""
 

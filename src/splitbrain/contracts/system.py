@@ -57,7 +57,7 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
 class RunningSystem(Protocol):
     """A system that has been started on a testbed.
 
-    It may have four optional attributes:
+    It may have five optional attributes:
 
     - ``events()`` is called at the end of the run, and returns the system's counters, such as the
       number of requests.
@@ -65,6 +65,7 @@ class RunningSystem(Protocol):
       could explain an anomaly. The result is stored with the run.
     - ``server_versions()`` is also called once, after ``ready``. It returns the name and version of
       each server, such as ``["MariaDB 10.11.6"]``, which the run prints and records.
+    - ``server_time(node)`` returns the time on a node, as ``ProgramSystem.server_time`` does.
     - ``awaited`` describes what ``ready`` is waiting for.
     """
 
@@ -122,8 +123,8 @@ class System:
         asked_who_leads: whether to poll ``RunningSystem.primaries`` a few times per second, so that
             the report can show the leader. Leave it False if the nodes report leader changes as
             events.
-        needs_mounts: whether disk faults require a fault-injecting file system, because the
-            system's programs cannot simulate them.
+        needs_mounts: whether disk faults require a fault-injecting file system, and clock faults a
+            clock agent, because the system's programs cannot simulate them.
         takes_endpoints: whether ``--endpoints`` can be used to test an existing cluster.
         login: the environment variables that a client program needs to authenticate.
         checks: the supported values of ``--check``.

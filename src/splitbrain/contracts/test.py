@@ -8,7 +8,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.binaries import Binaries
-from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
+from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import RunningSystem, System
@@ -144,6 +144,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             events=events,
             power=Fault.POWER in faults,
             disk_faults=not DISK_FAULTS.isdisjoint(faults),
+            clock_faults=not CLOCK_FAULTS.isdisjoint(faults),
             ports=tuple(self.system.ports),
             needs=self.system.needs,
             binaries=self.binaries,

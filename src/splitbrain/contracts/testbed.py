@@ -357,8 +357,36 @@ class Net(Protocol):
         """Time a burst of at least ``size`` bytes from a to b. Return None if any are lost."""
 
 
+class ClockReading(msgspec.Struct, frozen=True, kw_only=True):
+    """One observation of a node's clock.
+
+    Attributes:
+        at_ns: the true time of the observation. Only differences between readings have a meaning.
+        offset_ns: how far the clock was ahead of the true time.
+        error_ns: the largest possible error of ``offset_ns``.
+        started: identifies the incarnation, if a restart resets the clock.
+        bypass: why a process of the node sees the true time, if one is known to.
+    """
+
+    at_ns: int
+    offset_ns: int
+    error_ns: float = 0
+    started: str = ""
+    bypass: str = ""
+
+
+class ClockReader(Protocol):
+    """Observes the clock calls of a program whose clocks are changed from outside.
+
+    ``Testbed.clock.of_program(node)``, where that method exists, returns one or None.
+    """
+
+    async def read(self, *, wall: bool, wait_s: float = ...) -> ClockReading | str:
+        """Wait until the program reads a clock, and return that reading or why there is none."""
+
+
 class ClockFaults(Protocol):
-    """Injects faults into a node's clocks through its control socket."""
+    """Injects faults into a node's clocks."""
 
     async def jump(self, node: str, delta_ms: float) -> None:
         """Add ``delta_ms`` to the wall clock, once."""
@@ -474,6 +502,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         events: called with each event that a node reports ({time_ns, node, kind, ...}).
         power: whether the run may use the ``power`` fault. If so, disks track unsynced data.
         disk_faults: whether the run may use other disk faults.
+        clock_faults: whether the run may use clock faults.
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
         binaries: the directories from which the nodes run their server, if the test selects any.
@@ -488,6 +517,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     events: EventSink
     power: bool = False
     disk_faults: bool = False
+    clock_faults: bool = False
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}
     binaries: Binaries | None = None

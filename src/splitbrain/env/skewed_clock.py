@@ -23,14 +23,67 @@ After ``reset``, the wall clock is correct again.
 
 All arithmetic uses integers, with the rate in parts per billion. This makes the inverse exact:
 ``base_deadline(t)`` is the earliest base time at which ``monotonic_ns`` has reached ``t``.
+
+This file also runs on SSH hosts, so it must work with only the Python 3.9 standard library.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 _BILLION = 1_000_000_000
 
 RATE_MIN = -0.99
 """The lowest drift rate, which is 1% of the true speed. A clock never stops."""
+
+
+class Skew(NamedTuple):
+    """How a node's clocks differ from the base clocks, from ``base_ns`` until the next fault.
+
+    Attributes:
+        wall_offset_ns: how far the wall clock is ahead at ``base_ns``, without the strobe.
+    """
+
+    base_ns: int
+    wall_offset_ns: int
+    monotonic_offset_ns: int
+    rate: float
+    strobe_start_ns: int
+    strobe_delta_ns: int
+    strobe_period_ns: int
+
+    @property
+    def is_zero(self) -> bool:
+        return not (
+            self.wall_offset_ns or self.monotonic_offset_ns or self.rate or self.strobe_delta_ns
+        )
+
+    @property
+    def until_flip_ns(self) -> int:
+        """The time until the strobe switches to its other offset."""
+        period_ns = self.strobe_period_ns
+        return period_ns - (self.base_ns - self.strobe_start_ns) % period_ns
+
+    def wait_ns(self, ahead_ns: int, *, wall: bool) -> int:
+        """Return the time until a clock first reaches its base clock's reading plus ``ahead_ns``.
+
+        >>> Skew(0, 100, 0, 1.0, 0, 0, 1).wait_ns(500, wall=True)
+        200
+        """
+
+        def with_offset(offset_ns: int) -> int:
+            return max(0, -int((offset_ns - ahead_ns) // (1 + self.rate)))
+
+        if not wall:
+            return with_offset(self.monotonic_offset_ns)
+        delta_ns = self.strobe_delta_ns
+        earliest_ns = with_offset(self.wall_offset_ns + max(delta_ns, 0))
+        later = self._replace(base_ns=self.base_ns + earliest_ns)
+        is_shifted = (later.base_ns - self.strobe_start_ns) // self.strobe_period_ns % 2 == 0
+        if not delta_ns or is_shifted == (delta_ns > 0):
+            return earliest_ns
+        latest_ns = with_offset(self.wall_offset_ns + min(delta_ns, 0))
+        return min(earliest_ns + later.until_flip_ns, latest_ns)
 
 
 class SkewedClock:
@@ -89,6 +142,19 @@ class SkewedClock:
         if self._strobe_delta:
             wall += self._strobe(base_ns)
         return wall
+
+    def skew(self, base_ns: int) -> Skew:
+        """Return the state of both clocks at ``base_ns``. A strobe is assumed not to end."""
+        gain_ns = (base_ns - self._anchor_base) * self._ppb // _BILLION
+        return Skew(
+            base_ns,
+            self._jump + self._wall_gain + gain_ns,
+            self.monotonic_ns(base_ns) - base_ns,
+            self.rate,
+            self._strobe_start,
+            self._strobe_delta,
+            self._strobe_period,
+        )
 
     def base_deadline(self, local_ns: int) -> int:
         """Return the earliest base time at which the node's clock has reached ``local_ns``.
@@ -150,6 +216,12 @@ class SkewedClock:
         self._anchor(base_ns)
         self._ppb = self._wall_gain = self._jump = self._strobe_delta = 0
         self.ahead_ns = self._anchor_local - base_ns
+
+    def advance_to(self, base_ns: int, offset_ns: int) -> None:
+        """Move the monotonic clock forward until it is at least ``offset_ns`` ahead."""
+        self._anchor(base_ns)
+        self._anchor_local = max(self._anchor_local, base_ns + offset_ns)
+        self.ahead_ns = None if self._ppb else self._anchor_local - base_ns
 
     def _anchor(self, base_ns: int) -> None:
         """Start a new linear segment of the clocks at ``base_ns``."""

@@ -7,7 +7,13 @@ from functools import partial
 
 import msgspec
 
-from splitbrain.contracts.fault import BETWEEN_NODES, DATA_FAULTS, DISK_FAULTS, Fault
+from splitbrain.contracts.fault import (
+    BETWEEN_NODES,
+    CLOCK_FAULTS,
+    DATA_FAULTS,
+    DISK_FAULTS,
+    Fault,
+)
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
     NO_CHECK,
@@ -40,6 +46,9 @@ from splitbrain.systems.program import reject_missing_methods
 
 _NO_MOUNTS = (
     "this substrate cannot inject disk faults or power loss into this system; use --on local"
+)
+_NO_CLOCKS = dict.fromkeys(
+    CLOCK_FAULTS, "this substrate cannot change the clocks of this system; use --on local"
 )
 
 
@@ -93,7 +102,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     substrate = make_substrate(spec, catalog)
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
-    available, reasons = abilities_of(spec, system, substrate, catalog)
+    named_kinds = wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults)))
+    uses_clocks = not CLOCK_FAULTS.isdisjoint(named_kinds)
+    available, reasons = abilities_of(spec, system, substrate, catalog, clocks=uses_clocks)
     _reject_unsupported(spec, faults, available, reasons)
     requirements.reject_unsupported_targets(spec, available, reasons)
     client_nodes = tuple(system.client_nodes(spec))
@@ -120,7 +131,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         packages=partial(fault_packages, faults=faults, waiting=waiting),
         faults=(available & frozenset(fault_model)) | possible_kinds,
         outside=outside_model,
-        named=wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults))),
+        named=named_kinds,
         serving=client_nodes,
         binaries=binaries,
         served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
@@ -322,14 +333,26 @@ def abilities(
 
 
 def abilities_of(
-    spec: TestSpec, system: System, substrate: Substrate, catalog: Catalog
+    spec: TestSpec,
+    system: System,
+    substrate: Substrate,
+    catalog: Catalog,
+    *,
+    clocks: bool = True,
 ) -> tuple[frozenset[Fault], Mapping[Fault, str]]:
-    """Return the ``abilities`` of a test, minus the faults that its system or settings rule out."""
+    """Return the ``abilities`` of a test, minus the faults that its system or settings rule out.
+
+    Args:
+        clocks: whether to test if a program's clocks can be changed, which starts a process.
+    """
     excluded = {**substrate.impossible(spec), **system.impossible(spec)}
     if system.needs_mounts:
         why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
         if (reason := why_no_mounts(spec)) is not None:
             excluded = {**dict.fromkeys(DISK_FAULTS | {Fault.POWER}, reason), **excluded}
+        if clocks:
+            impossible = getattr(substrate, "impossible_clock_faults", lambda _: _NO_CLOCKS)
+            excluded = {**impossible(spec), **excluded}
     return abilities(catalog, substrate, excluded, fault_model_of(system, spec))
 
 

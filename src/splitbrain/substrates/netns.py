@@ -38,7 +38,7 @@ from splitbrain.substrates.addresses import (
     routes,
 )
 from splitbrain.substrates.heal import end_labelled
-from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, netns_prefix
+from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
 from splitbrain.substrates.packets.testbed import (
     NEW_NETWORK,
     PacketHost,
@@ -48,6 +48,7 @@ from splitbrain.substrates.packets.testbed import (
 from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
+from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.procfs import find_program
 
 _REQUIRED_PROGRAMS: Mapping[str, str] = {

@@ -34,6 +34,16 @@ SUPERVISOR = (
 )
 """The supervisor that runs on each SSH host. It requires only the standard library."""
 
+CLOCK_AGENT = (
+    "env/skewed_clock.py",
+    "substrates/clocks/*.py",
+    "!substrates/clocks/client.py",
+    "substrates/tools/__init__.py",
+    "substrates/tools/keeper.py",
+    "substrates/tools/procfs.py",
+)
+"""The agent that injects clock faults. It requires only the standard library."""
+
 LOSSY_DISK = (
     "substrates/lossy_disk/*.py",
     "substrates/tools/__init__.py",
@@ -54,8 +64,9 @@ NODE = (
     "errors.py",
     "substrates/__init__.py",
     *AGENT,
+    *CLOCK_AGENT,
 )
-"""The code for a minitikv node and its agent. It includes the client, which seeded bugs import."""
+"""The code for a minitikv node and the agents. It includes the client, which seeded bugs import."""
 
 OPERATOR = (
     *NODE,

@@ -198,6 +198,14 @@ class ProgramSystem(System):
         """Return the server's name and version, such as "MyStore 1.2", or "" if unknown."""
         return ""
 
+    async def server_time(self, address: str) -> float | None:
+        """Return the server's wall-clock time in seconds since 1970, or None if it is unknown.
+
+        Clock faults use this time as their proof of effect. Return an ``int`` if the server reports
+        only whole seconds, as in the ``Date`` header of HTTP.
+        """
+        return None
+
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
         """Return the names of the current leaders, the most recent first.
 
@@ -262,18 +270,11 @@ class ProgramSystem(System):
         )
 
     def refuse_control(self, spec: TestSpec) -> None:
-        """Raise Unsupported if the test uses the simulator or clock faults."""
+        """Raise Unsupported if the test uses the simulator."""
         if spec.substrate == "sim":
             raise Unsupported(
                 f"{self.name} runs as real processes and cannot be simulated. Use --on local."
             )
-        for name in fault_names(spec):
-            if name.partition("-")[0] == "clock":
-                raise Unsupported(
-                    f"the fault {name!r} is not supported for {self.name}, because splitbrain "
-                    "cannot change the clocks of this system's nodes. Remove the fault from "
-                    "--nemesis."
-                )
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -484,6 +485,9 @@ class Running:
         if not await self._system.serves(address):
             return None
         return await self._system.server_version(address)
+
+    async def server_time(self, node: str) -> float | None:
+        return await self._system.server_time(self._testbed.client_address(node))
 
     def _server_addresses(self) -> Iterable[str]:
         return map(self._testbed.client_address, self._testbed.nodes)

@@ -78,6 +78,7 @@ class ZooKeeper(ProgramSystem):
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(
         (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), Limit()
     )
+    also_withstands = ("clock",)
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
         return Session(address, self.op_timeout_s(spec), synced=not reads_own_node(spec))

@@ -22,8 +22,9 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
-from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, netns_prefix
+from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
 from splitbrain.substrates.packets.net import PacketNet
+from splitbrain.substrates.tools.agent import Agent
 from tests.runs import run_info
 
 CLONE_NEWNET = 0x40000000

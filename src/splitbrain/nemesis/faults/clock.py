@@ -1,9 +1,7 @@
 """Clock faults: the wall clock jumps or strobes, or both clocks drift.
 
-A jump or a strobe is proven by the difference between a node's wall clock and its monotonic clock.
-Both are read at the same time, so neither a slow response nor drift can be mistaken for a jump.
-Drift is proven by comparing the node's monotonic clock with the harness's, over a period long
-enough to make response times negligible.
+Each fault reads the node's clock before and after the change (see ``nemesis.clock_gauges``). Drift is
+measured over a period long enough to make response times negligible.
 """
 
 from __future__ import annotations
@@ -16,9 +14,10 @@ from typing import Any
 from splitbrain.contracts.fault import Fault, Injection, Limit, Proof
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Observation
+from splitbrain.contracts.testbed import ClockReading
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
+from splitbrain.nemesis.clock_gauges import UNREADABLE, Gauge, Purpose, gauges, program_clocks
 from splitbrain.nemesis.ledger import Harm
 
 _ROLES = ("one", "minority", "majority", "all", "leader")
@@ -28,6 +27,9 @@ _DRIFT_SAMPLES_MAX = 8
 _STROBE_SAMPLES = 16
 _STROBE_PERIODS = 3.0
 _TOLERANCE_MS = 5.0
+_PRECISION = 8
+"""A gauge is used only if the expected change is this many times larger than its error."""
+_READ_ATTEMPTS = 3
 
 
 class DriftOptions(Options, owner="nemesis"):
@@ -38,15 +40,6 @@ class DriftOptions(Options, owner="nemesis"):
         "the system claims to tolerate.",
         between=(0.001, 0.9),
     )
-
-
-def _wall_offset_ms(observation: Observation) -> float | None:
-    """Return the node's wall clock offset from its monotonic clock, relative to the harness."""
-    if observation.wall_ns is None or observation.monotonic_ns is None:
-        return None
-    wall_ns = observation.wall_ns - observation.base_wall_ns
-    monotonic_ns = observation.monotonic_ns - observation.base_ns
-    return (wall_ns - monotonic_ns) / 1e6
 
 
 def beyond_size(
@@ -76,13 +69,16 @@ def beyond_size(
     return frozenset({Fault.CLOCK_DRIFT} if is_beyond else ())
 
 
+def _is_precise(reading: ClockReading | str, expected_ms: float) -> bool:
+    return not isinstance(reading, str) and reading.error_ns / 1e6 * _PRECISION <= expected_ms
+
+
 class _ClockFault(FaultInjector):
     """Changes the targets' clocks, and reads them before and after the change."""
 
     is_instant = True
 
-    _rival_harm = Harm.WALL_CLOCK
-    """The harm of other faults that would produce the same observation."""
+    _purpose: Purpose = "step"
 
     def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
         raise NotImplementedError
@@ -90,7 +86,13 @@ class _ClockFault(FaultInjector):
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
         raise NotImplementedError
 
-    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+    def _expected_ms(self, sizes: Mapping[str, Any]) -> float:
+        """Return the size of the change that the proof must detect."""
+        return abs(float(sizes["delta_ms"]))
+
+    async def _prove(
+        self, sizes: Mapping[str, Any], name: str, gauge: Gauge, before: ClockReading
+    ) -> Proof:
         raise NotImplementedError
 
     def draw(self, stream: Stream) -> Injection:
@@ -98,6 +100,8 @@ class _ClockFault(FaultInjector):
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
         names = await self.resolve_targets(injection)
+        if any(program_clocks(self.run, name) for name in names):
+            injection.parameters["survives_restart"] = True
         if not self.one_shot:
             repeat = partial(self._apply, injection.parameters)
             undo = partial(self._correct_clocks, names)
@@ -105,16 +109,42 @@ class _ClockFault(FaultInjector):
         return await gather_in_order([self._start_on_node(name, injection) for name in names])
 
     async def _start_on_node(self, name: str, injection: Injection) -> Proof:
-        before, _ = await self._read_clocks(name)
-        if before.monotonic_ns is None:
-            return self.proof(name, None, "the node's clock could not be read")
+        sizes = injection.parameters
+        gauge, before = await self._choose_gauge(name, self._expected_ms(sizes))
+        if isinstance(before, str) and program_clocks(self.run, name) is None:
+            return self.proof(name, None, before)
         try:
-            await self._apply(injection.parameters, name)
+            await self._apply(sizes, name)
         except (ConnectionError, TimeoutError) as error:
             return self.proof(name, None, f"the node's clock could not be set: {error}")
-        if masked := self._masked_proof(name, self._rival_harm, injection.id):
+        if isinstance(before, str):
+            return self.proof(name, None, before)
+        if before.bypass:
+            return self.proof(name, False, before.bypass)
+        if masked := self._masked_proof(name, gauge.rivals, injection.id):
             return masked
-        return await self._prove(injection.parameters, name, before)
+        return await self._prove(sizes, name, gauge, before)
+
+    async def _choose_gauge(
+        self, name: str, expected_ms: float
+    ) -> tuple[Gauge, ClockReading | str]:
+        """Return the best gauge that works now, with a reading or the reason why there is none."""
+        *preferred, last = gauges(self.run, name, self._purpose)
+        if preferred and self.down(name):
+            return last, UNREADABLE
+        for gauge in preferred:
+            reading = await gauge.read()
+            if _is_precise(reading, expected_ms):
+                return gauge, reading
+        return last, await last.read()
+
+    async def _read_precisely(self, gauge: Gauge, expected_ms: float) -> ClockReading | str:
+        """Read a gauge, and try again if a slow response makes the reading useless."""
+        for _ in range(_READ_ATTEMPTS):
+            reading = await gauge.read()
+            if isinstance(reading, str) or _is_precise(reading, expected_ms):
+                return reading
+        return "the server responded too slowly to measure its clock"
 
     def _masked_proof(self, name: str, harm: Harm, except_id: str = "") -> Proof | None:
         """Return a masked proof if another fault with this harm affects the node's clock."""
@@ -126,12 +156,6 @@ class _ClockFault(FaultInjector):
             )
         return None
 
-    async def _read_clocks(self, name: str) -> tuple[Observation, float]:
-        """Return an observation and its timing error in ns, which is half of its duration."""
-        began_ns = self.run.testbed.time_ns()
-        observation = await self.run.testbed.node(name).observe()
-        return observation, (self.run.testbed.time_ns() - began_ns) / 2
-
     async def stop(self, injection: Injection) -> Sequence[Proof]:
         """Reset the targets' clocks, and verify that they are correct."""
         await self.undo(injection)
@@ -142,14 +166,13 @@ class _ClockFault(FaultInjector):
     async def _correction_proof(self, name: str) -> Proof:
         if masked := self._masked_proof(name, Harm.WALL_CLOCK | Harm.SPEED):
             return masked
-        observation, error_ns = await self._read_clocks(name)
-        if observation.wall_ns is None:
-            return self.proof(name, None, "the node's clock could not be read")
-        offset_ms = (observation.wall_ns - observation.base_wall_ns) / 1e6
-        is_correct = abs(offset_ms) <= _TOLERANCE_MS + error_ns / 1e6
-        return self.proof(
-            name, is_correct, f"the node's wall clock is off by {offset_ms:.1f} ms"
-        )
+        (gauge,) = gauges(self.run, name, "offset")
+        reading = await gauge.read()
+        if isinstance(reading, str):
+            return self.proof(name, None, reading)
+        offset_ms = reading.offset_ns / 1e6
+        is_correct = abs(offset_ms) <= _TOLERANCE_MS + reading.error_ns / 1e6
+        return self.proof(name, is_correct, f"{gauge.clock} is off by {offset_ms:.1f} ms")
 
     async def _correct_clocks(self, names: tuple[str, ...]) -> None:
         await gather_in_order([self._correct_clock(name) for name in names])
@@ -171,10 +194,9 @@ class _ClockFault(FaultInjector):
 class ClockJump(_ClockFault):
     """Moves the wall clock of each target node forward or backward by ``delta_ms`` milliseconds.
 
-    To confirm that the fault took effect, splitbrain checks that the node's wall clock has moved
-    relative to its monotonic clock. A jump is not undone after a set time. The wall clock stays
-    wrong until the node's clocks are reset, which happens at the latest when all faults are healed
-    near the end of the test.
+    To confirm that the fault took effect, splitbrain reads the node's wall clock before and after
+    the jump. A jump is not undone after a set time. The wall clock stays wrong until the node's
+    clocks are reset, which happens at the latest when all faults are healed near the end of the test.
     """
 
     name = "clock-jump"
@@ -191,16 +213,20 @@ class ClockJump(_ClockFault):
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
         await self.run.testbed.clock.jump(name, float(sizes["delta_ms"]))
 
-    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+    async def _prove(
+        self, sizes: Mapping[str, Any], name: str, gauge: Gauge, before: ClockReading
+    ) -> Proof:
         delta_ms = float(sizes["delta_ms"])
-        after, _ = await self._read_clocks(name)
-        old_offset_ms, new_offset_ms = _wall_offset_ms(before), _wall_offset_ms(after)
-        if old_offset_ms is None or new_offset_ms is None or before.started != after.started:
-            return self.proof(name, None, "the node's clock could not be read")
-        moved_ms = new_offset_ms - old_offset_ms
+        after = await self._read_precisely(gauge, abs(delta_ms))
+        if isinstance(after, str) or before.started != after.started:
+            return self.proof(name, None, after if isinstance(after, str) else UNREADABLE)
+        if after.bypass:
+            return self.proof(name, False, after.bypass)
+        moved_ms = after.offset_ns / 1e6 - before.offset_ns / 1e6
         tolerance_ms = min(max(_TOLERANCE_MS, abs(delta_ms) * 0.2), abs(delta_ms) * 0.5)
-        effective = abs(moved_ms - delta_ms) <= tolerance_ms
-        return self.proof(name, effective, f"the node's wall clock moved by {moved_ms:.1f} ms")
+        error_ms = (before.error_ns + after.error_ns) / 1e6
+        effective = abs(moved_ms - delta_ms) <= max(tolerance_ms, error_ms)
+        return self.proof(name, effective, f"{gauge.clock} moved by {moved_ms:.1f} ms")
 
 
 class ClockStrobe(_ClockFault):
@@ -228,24 +254,32 @@ class ClockStrobe(_ClockFault):
             name, float(sizes["delta_ms"]), float(sizes["period_ms"])
         )
 
-    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+    async def _prove(
+        self, sizes: Mapping[str, Any], name: str, gauge: Gauge, before: ClockReading
+    ) -> Proof:
         """Sample the clock for three periods, or until both offsets have been observed."""
         delta_ms, period_ms = abs(float(sizes["delta_ms"])), float(sizes["period_ms"])
         offsets_ms: list[float] = []
         pause_s = max(_STROBE_PERIODS * period_ms / _STROBE_SAMPLES, 3.0) / 1000
         spread_ms = 0.0
         for _ in range(_STROBE_SAMPLES + 1):
-            observation, _ = await self._read_clocks(name)
-            offset_ms = _wall_offset_ms(observation)
-            if offset_ms is not None:
-                offsets_ms.append(offset_ms)
+            reading = await gauge.read()
+            if isinstance(reading, str) and program_clocks(self.run, name):
+                break  # each further attempt could take seconds
+            if not isinstance(reading, str) and _is_precise(reading, delta_ms):
+                offsets_ms.append(reading.offset_ns / 1e6)
                 spread_ms = max(offsets_ms) - min(offsets_ms)
             if spread_ms >= delta_ms * 0.5 and len(offsets_ms) > 1:
                 break
             await asyncio.sleep(pause_s)
         if len(offsets_ms) < 2:
-            return self.proof(name, None, "the node's clock could not be read")
-        observed_text = f"the wall clock offset varied by {spread_ms:.1f} ms"
+            return self.proof(name, None, UNREADABLE)
+        clock = (
+            f"the offset of {gauge.clock}"
+            if program_clocks(self.run, name)
+            else "the wall clock offset"
+        )
+        observed_text = f"{clock} varied by {spread_ms:.1f} ms"
         if spread_ms >= delta_ms * 0.5:
             return self.proof(name, True, observed_text)
         has_enough_samples = len(offsets_ms) >= _STROBE_SAMPLES // 2
@@ -256,8 +290,8 @@ class ClockDrift(_ClockFault):
     """Makes the clocks of each target node run at (1 + ``rate``) times their normal speed.
 
     The fault affects both the wall clock and the monotonic clock. To confirm that the fault took
-    effect, splitbrain compares the speed of the node's monotonic clock with a clock that the fault
-    does not affect. When the fault ends, the node's clocks are reset.
+    effect, splitbrain compares the speed of the node's clock with a clock that the fault does not
+    affect. When the fault ends, the node's clocks are reset.
     """
 
     name = "clock-drift"
@@ -266,7 +300,8 @@ class ClockDrift(_ClockFault):
     kind = Fault.CLOCK_DRIFT
     required_parameters = ("rate",)
     options_type = DriftOptions
-    harm = _rival_harm = Harm.SPEED
+    harm = Harm.SPEED
+    _purpose = "speed"
 
     options: DriftOptions
 
@@ -279,28 +314,35 @@ class ClockDrift(_ClockFault):
     async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
         await self.run.testbed.clock.drift(name, float(sizes["rate"]))
 
-    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+    def _expected_ms(self, sizes: Mapping[str, Any]) -> float:
+        return abs(float(sizes["rate"])) * _DRIFT_SAMPLE_S * _DRIFT_SAMPLES_MAX / 2 * 1000
+
+    async def _prove(
+        self, sizes: Mapping[str, Any], name: str, gauge: Gauge, before: ClockReading
+    ) -> Proof:
         """Measure the clock's speed for half a second, or longer if the result is uncertain."""
         rate = float(sizes["rate"])
-        first, first_error_ns = await self._read_clocks(name)
+        first = await gauge.read()
         speed, uncertainty = 0.0, 1.0
         for _ in range(_DRIFT_SAMPLES_MAX):
             await asyncio.sleep(_DRIFT_SAMPLE_S)
-            last, last_error_ns = await self._read_clocks(name)
-            if first.monotonic_ns is None or last.monotonic_ns is None:
-                return self.proof(name, None, "the node's clock could not be read")
+            last = await gauge.read()
+            if isinstance(first, str) or isinstance(last, str):
+                return self.proof(name, None, UNREADABLE)
+            if last.bypass:
+                return self.proof(name, False, last.bypass)
             if first.started != last.started:
                 return self.proof(
                     name,
                     None,
                     "the node restarted while the speed of its clock was being measured",
                 )
-            true_ns = max(1, last.base_ns - first.base_ns)
-            speed = (last.monotonic_ns - first.monotonic_ns) / true_ns - 1
-            uncertainty = (first_error_ns + last_error_ns) / true_ns
+            true_ns = max(1, last.at_ns - first.at_ns)
+            speed = (last.offset_ns - first.offset_ns) / true_ns
+            uncertainty = (first.error_ns + last.error_ns) / true_ns
             if uncertainty <= abs(rate) * 0.25:
                 break
-        observed_text = f"the clock ran at {1 + speed:.3f} times the true speed"
+        observed_text = f"{gauge.clock} ran at {1 + speed:.3f} times the true speed"
         if uncertainty > abs(rate) * 0.25:
             return self.proof(name, None, f"{observed_text} (uncertainty {uncertainty:.3f})")
         return self.proof(name, abs(speed - rate) <= abs(rate) * 0.5, observed_text)

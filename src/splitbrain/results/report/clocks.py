@@ -3,12 +3,12 @@
 Clocks are not sampled during a test, and a fault only reads a clock when it sets it. The chart
 therefore shows the intended effect of each fault, unless its probe found no effect:
 
-    jump     a step, until the clock is reset or the node restarts
+    jump     a step, until the clock is reset
     strobe   the range between the clock's two values
     drift    a slope
 
 Stopping any clock fault resets the clocks of its targets, and ``heal-all`` resets the clocks of all
-nodes. A killed node restarts with correct clocks.
+nodes. A killed minitikv node restarts with correct clocks, whereas other programs keep their skew.
 """
 
 from __future__ import annotations
@@ -72,6 +72,8 @@ def _segments(
 ) -> list[Segment]:
     node_faults = [band for band in clock_faults if node in band.targets]
     kills = [b for b in bands if b.fault in ("kill", "power", "oom") and node in b.targets]
+    if any(band.parameters.get("survives_restart") for band in node_faults):
+        kills = []
     ends = [band.end_ns for band in (*node_faults, *kills) if not band.single]
     reset_times = {moment for moment in (*ends, *heal_times) if moment is not None}
     faults_by_start = {_effective_ns(band): band for band in node_faults}

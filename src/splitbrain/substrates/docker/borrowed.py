@@ -16,6 +16,7 @@ records for each container::
     borrow-container   the original state: running, paused or stopped
     kill-container     undone once the container runs again; ``finished`` is its exit time
     start-container    ``started`` is its start time
+    patch-clocks       undone once the clock agent has restored the container's processes
     pause              the same record as for any other node
 
 From these records, ``heal`` can do the same after splitbrain has been killed. It does not touch a
@@ -38,9 +39,15 @@ import msgspec
 from docker import DockerClient
 from splitbrain.contracts.testbed import Program
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
+from splitbrain.substrates.clocks.client import PATCH
 from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
 from splitbrain.substrates.docker.image.engine import engine_errors
-from splitbrain.substrates.docker.node import ContainerHost, ContainerInstance, ContainerTestbed
+from splitbrain.substrates.docker.node import (
+    ContainerHost,
+    ContainerInstance,
+    ContainerTestbed,
+    pid_mismatch,
+)
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import DockerTestbed
 from splitbrain.substrates.journal import Act
@@ -321,6 +328,7 @@ class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
         was_killed: whether the run killed the container without restarting it.
         finished_at: the time of that kill, if known. A later exit was not caused by the run.
         was_paused: whether the run paused the container without resuming it.
+        has_patched_clocks: whether its processes may still have the clock agent's patch.
         start_times: the times at which the run started the container.
         image: the image of the helper containers that cut its links, or empty if the agents ran
             directly on this machine.
@@ -332,6 +340,7 @@ class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
     was_killed: bool = False
     finished_at: str = ""
     was_paused: bool = False
+    has_patched_clocks: bool = False
     start_times: frozenset[str] = frozenset()
     image: str = ""
 
@@ -389,7 +398,7 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
     for act in acts:
         container = str(act.fields.get("container", ""))
         key = (str(act.fields.get("engine", "")), container)
-        if act.name == PAUSE:  # pause records do not include the engine
+        if act.name in (PAUSE, PATCH):  # these records do not include the engine
             key = next((it for it in borrowed_by_key if it[1] == container), key)
         result = act.result or {}
         if act.name == BORROW and not act.undone:
@@ -409,6 +418,10 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
         elif act.name == PAUSE and not act.undone:
             borrowed_by_key[key] = msgspec.structs.replace(
                 borrowed_by_key[key], was_paused=True
+            )
+        elif act.name == PATCH and not act.undone:
+            borrowed_by_key[key] = msgspec.structs.replace(
+                borrowed_by_key[key], has_patched_clocks=True
             )
         elif act.name == START and "started" in result:
             start_times = borrowed_by_key[key].start_times | {str(result["started"])}
@@ -471,6 +484,12 @@ class BorrowedContainer(ContainerHost):
         if not details["State"]["Running"]:
             instance.set_ended(returncode(int(details["State"]["ExitCode"])))
             return instance
+        if (
+            self.clocks is not None
+        ):  # as early as possible, because the program is already running
+            if problem := pid_mismatch(self.container, instance.pid):
+                raise HostError(f"node {self.name}: {problem}")
+            await self.clocks.attach(self.container, existing=True)
         self.set_ip(
             str(details["NetworkSettings"]["Networks"][self.target.network]["IPAddress"])
         )

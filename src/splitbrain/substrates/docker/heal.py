@@ -5,9 +5,10 @@ Created objects are found by the run's label. Borrowed containers are listed in 
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -15,6 +16,7 @@ import docker.errors
 import requests.exceptions
 
 import docker
+from splitbrain.substrates.clocks.client import RELEASE_S
 from splitbrain.substrates.docker.borrowed import (
     Borrowed,
     borrowed_by_engine,
@@ -22,7 +24,7 @@ from splitbrain.substrates.docker.borrowed import (
 )
 from splitbrain.substrates.docker.engine import RUN, labels
 from splitbrain.substrates.docker.image.engine import reason
-from splitbrain.substrates.docker.node import agent_argv, pid_mismatch
+from splitbrain.substrates.docker.node import agent_argv, clock_agent_argv, pid_mismatch
 from splitbrain.substrates.journal import Act
 
 _AGENT_S = 30
@@ -85,7 +87,7 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
 def restore_borrowed(
     label: str, acts: Iterable[Act]
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Restore the state and network links of each container that a run borrowed.
+    """Restore the state, clocks and network links of each container that a run borrowed.
 
     Returns:
         Short descriptions of the steps taken, and of the failures.
@@ -104,8 +106,9 @@ def restore_borrowed(
             continue
         for borrowed in containers:
             try:
-                actions = restore_container(client, borrowed)
-                problem = _remove_stale_rules(client, borrowed, label)
+                actions, problem = _restore_clocks(client, borrowed, label)
+                actions += restore_container(client, borrowed)
+                problem = _remove_stale_rules(client, borrowed, label) or problem
             except _FAILURES as error:
                 actions, problem = (), reason(error)
             if actions:
@@ -134,23 +137,51 @@ def _remove_stale_rules(client: Any, borrowed: Borrowed, label: str) -> str:
         image=borrowed.image,
         container_labels=labels(label),
     )
+    problem = _run_agent(argv, {"verb": "hello"}, _AGENT_S)
+    return problem and f"cannot check for leftover firewall rules: {problem}"
+
+
+def _restore_clocks(client: Any, borrowed: Borrowed, label: str) -> tuple[tuple[str, ...], str]:
+    """Remove the patch of a clock agent that died. Return the steps taken, and an error or ""."""
+    if not borrowed.has_patched_clocks:
+        return (), ""
+    try:
+        state = client.inspect_container(borrowed.container)["State"]
+    except docker.errors.NotFound:
+        return (), ""
+    if not state["Running"]:
+        return (), ""
+    if problem := pid_mismatch(borrowed.container, int(state["Pid"])):
+        return (), problem
+    if state["Paused"]:  # frozen processes cannot be traced
+        client.unpause(borrowed.container)
+    try:
+        argv = clock_agent_argv(image=borrowed.image, container_labels=labels(label))
+        request = {"verb": "restore", "container": borrowed.container}
+        problem = _run_agent(argv, request, RELEASE_S)
+    finally:
+        if state["Paused"]:
+            client.pause(borrowed.container)
+    return (
+        ((), f"cannot restore its clocks: {problem}")
+        if problem
+        else (("clocks corrected",), "")
+    )
+
+
+def _run_agent(argv: Sequence[str], request: Mapping[str, str], timeout_s: float) -> str:
+    """Send one request to a new agent, and return an error message or ""."""
+    line = json.dumps({"n": 1, **request}).encode() + b"\n"
     try:
         result = subprocess.run(
-            argv,
-            input=b'{"n":1,"verb":"hello"}\n',
-            capture_output=True,
-            timeout=_AGENT_S,
-            check=False,
+            argv, input=line, capture_output=True, timeout=timeout_s, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"cannot check for leftover firewall rules: {error}"
+        return str(error)
     if b'"ok"' in result.stdout:
         return ""
     error_lines = (result.stderr or result.stdout).decode(errors="replace").strip().splitlines()
-    return (
-        "cannot check for leftover firewall rules: "
-        f"{error_lines[-1] if error_lines else 'the agent did not start'}"
-    )
+    return error_lines[-1] if error_lines else "the agent did not start"
 
 
 def _connect(url: str) -> Any:

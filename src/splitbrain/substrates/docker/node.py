@@ -34,14 +34,16 @@ import msgspec
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
+from splitbrain.substrates.clocks.client import CLOCK_AGENT_ARGV, MODULE, ProgramClocks
 from splitbrain.substrates.docker.engine import Engine, labels, object_name, returncode
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
-from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, netns_prefix
+from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.packets.testbed import PacketHost
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState, write_files
 from splitbrain.substrates.tools import procfs
+from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, memory_bytes, throttled_ns, used_ns
 from splitbrain.substrates.tools.mounts import is_lossy
 
@@ -154,6 +156,9 @@ class ContainerTestbed(Protocol):
     async def start_agent(self, node: str, container: str, pid: int) -> Agent:
         """Start an agent in the network namespace of a container whose main process is ``pid``."""
 
+    async def start_clock_agent(self, node: str, log: str) -> Agent:
+        """Start an agent that can trace the processes of containers."""
+
 
 class ContainerHost(PacketHost):
     """A container that hosts a node. Each restart gives it a new network namespace and agent.
@@ -198,6 +203,9 @@ class ContainerHost(PacketHost):
     @abc.abstractmethod
     async def _remove(self) -> None:
         """Remove or restore the container."""
+
+    async def start_clock_agent(self, log: str) -> ProgramClocks:
+        return ProgramClocks(await self._testbed.start_clock_agent(self.name, log), self._run)
 
     async def _replace_agent(self, instance: ContainerInstance) -> None:
         await self.end_agent()
@@ -333,6 +341,8 @@ class CreatedContainer(ContainerHost):
                 "namespaces. Run splitbrain directly on the Docker host"
             )
         await self._replace_agent(instance)
+        if self.clocks is not None:
+            await self.clocks.attach(self.container, existing=False)
         self._gate.touch()
         return instance
 
@@ -558,6 +568,22 @@ def agent_argv(
         *("--cap-add=NET_ADMIN", "--cap-add=NET_RAW", "--user=0"),
         *(f"--label={name}={value}" for name, value in container_labels.items()),
         *("--entrypoint=python3", image, "-m", "splitbrain.substrates.agent"),
+    )
+
+
+def clock_agent_argv(*, image: str, container_labels: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the command that runs a clock agent. See ``agent_argv`` for the arguments.
+
+    A helper container uses this machine's PID namespace, because the namespace of the node's
+    container ends with each kill.
+    """
+    if not image:
+        return (*CLOCK_AGENT_ARGV, "vdso")
+    return (
+        *("docker", "run", "--rm", "-i", "--network=none", "--pid=host"),
+        *("--cap-add=SYS_PTRACE", "--user=0"),
+        *(f"--label={name}={value}" for name, value in container_labels.items()),
+        *("--entrypoint=python3", image, "-m", MODULE, "vdso"),
     )
 
 

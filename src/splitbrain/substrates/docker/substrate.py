@@ -11,19 +11,16 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.errors import SplitbrainError
+from splitbrain.substrates.clocks.client import ClockOptions, problems_here
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.testbed import LINK_FAULTS, missing_link_faults
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
 
-_NO_CONTROL_SOCKET = (
-    "this fault requires a control socket, which existing containers do not have. Remove "
-    "the fault from --nemesis"
-)
 _LIMITS_UNCHANGEABLE = (
     "splitbrain does not change the resource limits of existing containers. Remove the "
     "fault from --nemesis"
@@ -41,7 +38,6 @@ _DATA_UNCHANGEABLE = (
     "--nemesis"
 )
 _IMPOSSIBLE_IF_ATTACHED = (
-    ("clock", _NO_CONTROL_SOCKET),
     ("disk", _RELIABLE_DISK),
     ("power", _RELIABLE_DISK),
     ("cpu", _LIMITS_UNCHANGEABLE),
@@ -107,6 +103,16 @@ class DockerSubstrate(RealSubstrate):
     def why_no_mounts(self, spec: TestSpec) -> str | None:
         """Return the reason why containers cannot use lossy disks, or None if they can."""
         return _MOUNTS_NEED_ROOT if os.geteuid() else super().why_no_mounts(spec)
+
+    def impossible_clock_faults(self, spec: TestSpec) -> Mapping[Fault, str]:
+        """Return all clock faults if the processes of containers cannot be patched."""
+        if ClockOptions.of(spec).clock_method == "libfaketime":
+            reason = "containers do not support clock-method=libfaketime. Remove that option"
+        elif problem := problems_here()["vdso"]:
+            reason = f"{problem}. Use --on local or netns, which can use libfaketime instead"
+        else:
+            return {}
+        return dict.fromkeys(CLOCK_FAULTS, reason)
 
     def rehearsal(
         self,

@@ -32,12 +32,13 @@ from splitbrain.substrates.docker.node import (
     CreatedContainer,
     agent_argv,
     agents_on_host,
+    clock_agent_argv,
 )
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import ReservedPort, gather_all
+from splitbrain.substrates.tools.agent import Agent
 
 _SUBNET_ATTEMPTS = 8
 
@@ -100,11 +101,20 @@ class DockerTestbed(PacketTestbed[C]):
         argv = agent_argv(
             container,
             pid,
-            image="" if agents_on_host(self._options.packets) else self._image,
+            image=self._agent_image,
             container_labels=labels(self.run.label, node),
         )
         log = self.files.log("agents")
         return await Agent.start(argv, run=self.run, target=f"agent of {node}", log=log)
+
+    async def start_clock_agent(self, node: str, log: str) -> Agent:
+        container_labels = labels(self.run.label, node)
+        argv = clock_agent_argv(image=self._agent_image, container_labels=container_labels)
+        return await Agent.start(argv, run=self.run, target=f"clock agent of {node}", log=log)
+
+    @property
+    def _agent_image(self) -> str:
+        return "" if agents_on_host(self._options.packets) else self._image
 
     def _subscribe(self, **filters: Sequence[str]) -> None:
         """Subscribe to Docker's events for the containers that match the filters."""

@@ -2,7 +2,12 @@
 
 from splitbrain.contracts import testbed as topology
 from splitbrain.contracts.shared_options import TestbedOptions
+from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.local.testbed import LocalOptions, LocalSubstrate
 
 SUBSTRATES = {"local": LocalSubstrate}
-OPTIONS = {**LocalOptions.declarations(), **TestbedOptions.declarations()}
+OPTIONS = {
+    **ClockOptions.declarations(),
+    **LocalOptions.declarations(),
+    **TestbedOptions.declarations(),
+}

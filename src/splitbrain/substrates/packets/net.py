@@ -50,7 +50,7 @@ from splitbrain.substrates.agent.endpoint import (
     decode,
     encode,
 )
-from splitbrain.substrates.packets.client import Agent, impossible_shape
+from splitbrain.substrates.packets.client import impossible_shape
 from splitbrain.substrates.real.links import (
     CLIENT,
     ECHO_BYTES_MIN,
@@ -60,6 +60,7 @@ from splitbrain.substrates.real.links import (
     link_counts,
     link_name,
 )
+from splitbrain.substrates.tools.agent import Agent
 
 AGENT_PORT = 39_417
 """The default UDP port of the agents."""

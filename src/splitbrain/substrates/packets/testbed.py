@@ -16,10 +16,11 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.substrates.addresses import PORT, split_address
-from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, missing_faults
+from splitbrain.substrates.packets.client import AGENT_ARGV, missing_faults
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.real.node import Host
 from splitbrain.substrates.real.testbed import RealOptions, RealTestbed
+from splitbrain.substrates.tools.agent import Agent
 
 NEW_NETWORK = ("unshare", "--net")
 """The command prefix that creates a new network namespace."""

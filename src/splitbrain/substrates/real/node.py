@@ -33,6 +33,7 @@ from splitbrain.contracts.testbed import (
 )
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
+from splitbrain.substrates.clocks.client import ProgramClocks
 from splitbrain.substrates.real.binaries import with_binaries
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.tools.child import describe_exit
@@ -174,9 +175,11 @@ class Host(abc.ABC):
 
     Attributes:
         disk: the node's lossy disk, if it has one.
+        clocks: the node's clock agent, if it has one.
     """
 
     disk: NodeDisk | None = None
+    clocks: ProgramClocks | None = None
 
     def __init__(self, name: str, paths: Paths) -> None:
         self.name = name
@@ -189,6 +192,10 @@ class Host(abc.ABC):
         Raises:
             HostError: the program cannot be started on this host.
         """
+
+    async def start_clock_agent(self, log: str) -> ProgramClocks:
+        """Start the agent that changes the clocks of the node's program, before its first launch."""
+        raise Unsupported(f"node {self.name}: this substrate cannot change a program's clocks")
 
     async def throttle(self, cores: float | None) -> None:
         """Limit the node's CPU time. Raise Unsupported if the host cannot do this."""
@@ -553,6 +560,7 @@ class RealNode(Generic[H]):
         environment = {
             "SPLITBRAIN_POWER": "1" if self._run.power else "0",
             **program.environment,
+            **await self._clock_environment(program),
             "SPLITBRAIN_NODE": self.name,
             "SPLITBRAIN_CONTROL": self.control_path,
             "SPLITBRAIN_EVENTS": self.host.paths.events_path,
@@ -563,6 +571,19 @@ class RealNode(Generic[H]):
         self._instance, self._status = instance, "running"
         instance.on_end(lambda: self._on_end(instance))
         return instance
+
+    async def _clock_environment(self, program: Program) -> Mapping[str, str]:
+        """Start the clock agent if the program needs one, and return the variables that enable it."""
+        host = self.host
+        if program.control or not self._run.clock_faults:
+            return {}
+        if host.clocks is None:
+            log = Path(host.paths.log).with_name("clocks.log")
+            host.clocks = await host.start_clock_agent(str(log))
+        environment = dict(host.clocks.environment)
+        if "LD_PRELOAD" in environment and "LD_PRELOAD" in program.environment:
+            environment["LD_PRELOAD"] += f":{program.environment['LD_PRELOAD']}"
+        return environment
 
     def _end_torn_line(self) -> None:
         """Terminate a line truncated by a kill, so that the next event starts on a new line."""

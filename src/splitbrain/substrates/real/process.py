@@ -14,9 +14,16 @@ import msgspec
 
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
+from splitbrain.substrates.clocks.client import (
+    CLOCK_AGENT_ARGV,
+    ProgramClocks,
+    choose_method,
+    problems_here,
+)
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState, write_files
 from splitbrain.substrates.tools import procfs
+from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, writable_cgroups
 from splitbrain.substrates.tools.child import Child, spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
@@ -196,6 +203,15 @@ class ProcessHost(Host):
             environment={"PATH": search_path(), **environment},
         )
         return self.instance
+
+    async def start_clock_agent(self, log: str) -> ProgramClocks:
+        argv = (*CLOCK_AGENT_ARGV, choose_method(self._run.spec, problems_here()))
+        target = f"clock agent of {self.name}"
+        clocks = ProgramClocks(
+            await Agent.start(argv, run=self._run, target=target, log=log), self._run
+        )
+        await clocks.listen(self.paths.control_path, self.paths.config_dir)
+        return clocks
 
     def _cgroup(self) -> str:
         """Return the path of the node's cgroup, which is derived from the run and the node name."""

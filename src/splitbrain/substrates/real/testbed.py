@@ -32,6 +32,8 @@ from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
 from splitbrain.errors import HostError, UnknownName
+from splitbrain.substrates.clocks.client import impossible_faults, problems_here
+from splitbrain.substrates.real.clock_faults import RealClocks
 from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
@@ -39,7 +41,6 @@ HOST = "127.0.0.1"
 
 
 _EVENT_POLL_S = 0.08
-_CONTROL_S = 2.0
 _CHUNK = 1 << 18
 _LINE_BYTES_MAX = 1 << 20
 
@@ -251,42 +252,6 @@ class _EventReader:
         self._fds.clear()
 
 
-class RealClocks(Generic[H]):
-    """Injects clock and disk faults through the nodes' control sockets.
-
-    These faults live in the node's process, so a restarted node has correct clocks and a working
-    disk. Methods raise ``ConnectionError`` for a dead node and ``TimeoutError`` for a paused one. A
-    program without a control socket cannot have these faults, so healing them does nothing.
-    """
-
-    def __init__(self, nodes: Mapping[str, RealNode[H]], run: RunInfo) -> None:
-        self._nodes = nodes
-        self._run = run
-
-    async def jump(self, node: str, delta_ms: float) -> None:
-        await self._set(node, {"offset_ns": round(delta_ms * 1e6)})
-
-    async def strobe(self, node: str, delta_ms: float, period_ms: float) -> None:
-        strobe = {"delta_ns": round(delta_ms * 1e6), "period_ns": round(period_ms * 1e6)}
-        await self._set(node, {"strobe": strobe})
-
-    async def drift(self, node: str, rate: float) -> None:
-        await self._set(node, {"rate": rate})
-
-    async def reset(self, node: str) -> None:
-        if self._nodes[node].controllable:
-            await self._set(node, {"reset": True})
-
-    async def _set(self, node: str, arguments: Mapping[str, Any]) -> None:
-        await self.command(node, "clock-set", arguments)
-
-    async def command(self, node: str, verb: str, arguments: Mapping[str, Any]) -> None:
-        # The fault disappears when the node's process exits, so there is nothing to undo.
-        act = self._run.intend(verb, node, arguments=dict(arguments), undo="")
-        await self._nodes[node].control(verb, arguments, timeout_s=_CONTROL_S)
-        self._run.journal.done(act)
-
-
 class RealTestbed(abc.ABC, Generic[H]):
     """The part of ``contracts.testbed.Testbed`` that is common to all substrates with real nodes.
 
@@ -411,6 +376,7 @@ class RealTestbed(abc.ABC, Generic[H]):
         failures: list[Exception] = []
         for step in (
             self._end_nodes,
+            self._end_clock_agents,
             self._end_links,
             self._clean_hosts,
             self._stop_event_reader,
@@ -426,6 +392,10 @@ class RealTestbed(abc.ABC, Generic[H]):
 
     async def _end_nodes(self) -> None:
         await gather_all(node.kill() for node in self.nodes.values())
+
+    async def _end_clock_agents(self) -> None:
+        agents = (node.host.clocks for node in self.nodes.values())
+        await gather_all(clocks.close() for clocks in agents if clocks is not None)
 
     @abc.abstractmethod
     async def _end_links(self) -> None:
@@ -496,6 +466,13 @@ class RealSubstrate(abc.ABC):
         By default this checks the local machine. See ``substrates.lossy_disk``.
         """
         return _why_no_mounts()
+
+    def impossible_clock_faults(self, spec: TestSpec) -> Mapping[Fault, str]:
+        """Return the clock faults that a program without a control socket cannot have, and why.
+
+        By default this checks the local machine. See ``substrates.clocks``.
+        """
+        return impossible_faults(spec, problems_here())
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
         """Run ``main`` to completion on a new asyncio event loop."""

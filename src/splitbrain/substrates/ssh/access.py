@@ -1,6 +1,6 @@
 """Access to an SSH host: gathering facts, installing the helper programs, and cleaning up.
 
-The two helper programs, called *tools* in this module, are stored in the user's cache on the host
+The helper programs, called *tools* in this module, are stored in the user's cache on the host
 (``~/.cache/splitbrain``). They are named by the digest of their contents, so each is uploaded only
 once. Nothing outside that cache remains on the host after a run.
 """
@@ -18,7 +18,8 @@ import msgspec
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.errors import HostError
-from splitbrain.substrates.package_tree import AGENT, SUPERVISOR, zip_application
+from splitbrain.substrates.clocks.client import MODULE, Problems, parse_problems
+from splitbrain.substrates.package_tree import AGENT, CLOCK_AGENT, SUPERVISOR, zip_application
 from splitbrain.substrates.packets.client import missing_faults
 from splitbrain.substrates.packets.testbed import LINK_FAULTS
 from splitbrain.substrates.ssh.connection import Connection, Login, Shells, login_of
@@ -31,6 +32,7 @@ NODE_PYTHON_MIN = (3, 11)
 _SWEEP_S = 30.0
 _TOOLS = {
     "agent": ("splitbrain.substrates.agent.__main__", AGENT),
+    "clocks": (f"{MODULE}.__main__", CLOCK_AGENT),
     "supervisor": ("splitbrain.substrates.ssh.remote.supervisor", SUPERVISOR),
 }
 """The main module and the files of each tool that runs on hosts."""
@@ -128,7 +130,7 @@ class Access:
         return f"/tmp/splitbrain-{self.facts.uid}"  # noqa: S108 - mode 0700, and its owner is checked
 
     async def tool(self, kind: str) -> str:
-        """Return the remote path of ``supervisor`` or ``agent``, uploading it if necessary."""
+        """Return the remote path of a tool, uploading it if necessary."""
         content = zip_application(*_TOOLS[kind])
         digest = hashlib.sha256(content).hexdigest()[:16]
         directory = f"{self.facts.cache}/splitbrain/tools"
@@ -169,6 +171,11 @@ class Access:
                 "or run 'splitbrain heal' on the machine that started it"
             )
         return report.no_mounts
+
+    async def clock_problems(self) -> Problems:
+        """Try both methods of changing a program's clocks on the host."""
+        result = await self.shells.run(await self.command("clocks", ("check",)), timeout_s=30.0)
+        return parse_problems(result.out, result.err)
 
     async def sweep(self, directory: str, label: str) -> SweepReport:
         """Kill a run's processes on the host, and remove its directory and firewall rules.
@@ -328,6 +335,15 @@ async def _limitations_of(entry: Entry) -> Limitations:
             {fault: f"host {entry.destination}: {reason}" for fault, reason in missing},
             no_mounts,
         )
+    finally:
+        await access.close()
+
+
+async def clock_problems(entry: Entry) -> Problems:
+    """Connect to a host, and try both methods of changing a program's clocks there."""
+    access = await Access.open(login_of(entry), python=entry.python, sudo=entry.sudo)
+    try:
+        return await access.clock_problems()
     finally:
         await access.close()
 

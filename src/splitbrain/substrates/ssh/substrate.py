@@ -12,6 +12,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
+from splitbrain.substrates.clocks.client import Problems, impossible_faults
 from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
 from splitbrain.substrates.ssh.hosts import Entry, SshOptions
@@ -80,6 +81,16 @@ class SshSubstrate(RealSubstrate):
             _host_limitations(SshOptions.from_spec(spec).hosts_of(spec.nodes)).no_mounts or None
         )
 
+    def impossible_clock_faults(self, spec: TestSpec) -> Mapping[Fault, str]:
+        """Return the clock faults that are unavailable on at least one of the hosts."""
+        if not self._queries_hosts or not _has_paramiko():
+            return {}
+        return {
+            fault: f"host {host.destination}: {reason}"
+            for host in SshOptions.from_spec(spec).hosts_of(spec.nodes)
+            for fault, reason in impossible_faults(spec, _clock_problems(host)).items()
+        }
+
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
@@ -94,3 +105,10 @@ def _host_limitations(hosts: tuple[Entry, ...]) -> Limitations:
     from splitbrain.substrates.ssh.access import limitations
 
     return asyncio.run(limitations(hosts))
+
+
+@functools.cache
+def _clock_problems(host: Entry) -> Problems:
+    from splitbrain.substrates.ssh.access import clock_problems
+
+    return asyncio.run(clock_problems(host))

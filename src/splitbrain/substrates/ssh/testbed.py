@@ -29,9 +29,9 @@ import msgspec
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
 from splitbrain.substrates.addresses import PORT, additional_ports
+from splitbrain.substrates.clocks.client import ProgramClocks, choose_method
 from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.package_tree import unpack_tar
-from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.testbed import PacketHost, PacketTestbed
 from splitbrain.substrates.real.disk import NodeDisk, needs_disk, synced_directory
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState
@@ -47,6 +47,7 @@ from splitbrain.substrates.ssh.connection import (
 from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 from splitbrain.substrates.ssh.install import Installer
 from splitbrain.substrates.ssh.supervisor import Supervisor, append
+from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.child import Refused
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT
 
@@ -300,7 +301,9 @@ class SshHost(PacketHost):
             on_end=self._on_end,
         )
         await self._supervisor.compare_clocks()
-        await self._start_agent(agent_log)
+        if self.access.facts.sudo is not None:  # link faults require root
+            command = await self.access.command("agent", label=self._run.label, root=True)
+            self._agent = await self._start_agent(command, f"agent of {self.name}", agent_log)
         self._server = await asyncio.start_unix_server(
             self._forward, path=self.paths.control_file, backlog=64
         )
@@ -317,11 +320,15 @@ class SshHost(PacketHost):
                 f"host, run: apt install {packages}"
             )
 
-    async def _start_agent(self, log: str) -> None:
-        """Start the agent that injects link faults, if root is available on the host."""
-        if self.access.facts.sudo is None:
-            return
-        command = await self.access.command("agent", label=self._run.label, root=True)
+    async def start_clock_agent(self, log: str) -> ProgramClocks:
+        method = choose_method(self._run.spec, await self.access.clock_problems())
+        command = await self.access.command("clocks", (method,), label=self._run.label)
+        agent = await self._start_agent(command, f"clock agent of {self.name}", log)
+        clocks = ProgramClocks(agent, self._run)
+        await clocks.listen(self.paths.control_path, self.paths.config_dir)
+        return clocks
+
+    async def _start_agent(self, command: str, name: str, log: str) -> Agent:
         stream = await self.access.connection.session(f"exec {command}")
 
         async def close() -> None:
@@ -331,13 +338,13 @@ class SshHost(PacketHost):
             await asyncio.to_thread(append, log, error_output)
             await stream.close()
 
-        name = f"agent of {self.entry.name}"
-        self._agent = agent = Agent(name, stream.reader, stream.write, close)
+        agent = Agent(name, stream.reader, stream.write, close)
         try:
             await agent.call("hello")
         except OSError as error:
             await agent.close()
             raise HostError(f"host {self.entry.destination}: {error}. See {log}") from error
+        return agent
 
     def _intend(self, act: str, **fields: Any) -> int:
         """Record an action on this host in the journal, with everything needed to undo it."""

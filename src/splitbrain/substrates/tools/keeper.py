@@ -23,12 +23,17 @@ from collections.abc import Callable
 KEEPER_CGROUP = "SPLITBRAIN_KEEPS"
 """An environment variable that is set only for keepers. It holds the program's cgroup, or ""."""
 
+CLOCK_AGENT = "SPLITBRAIN_CLOCK_AGENT"
+"""An environment variable with the socket of the clock agent that must trace the program."""
+
 _PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_PTRACER = 0x59616D61
 
 
 def main() -> None:
     """Run the program given by the arguments."""
     cgroup = os.environ.pop(KEEPER_CGROUP, "")
+    clock_agent = os.environ.pop(CLOCK_AGENT, "")
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
     if cgroup:
@@ -39,6 +44,8 @@ def main() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if cgroup:
             _ignore_errors(_enter, cgroup)
+        if clock_agent:
+            _wait_until_traced(clock_agent)
 
     try:
         program = subprocess.Popen(
@@ -74,6 +81,23 @@ def _enter(cgroup: str) -> None:
     fd = os.open(cgroup + "/cgroup.procs", os.O_WRONLY)
     os.write(fd, b"0")
     os.close(fd)
+
+
+def _wait_until_traced(agent: str) -> None:
+    """Let the clock agent trace this process, so that the program never sees the true time."""
+    import socket
+
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(agent)
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        # With Yama, only an ancestor may trace a process, unless the process names its tracer.
+        agent_pid = int.from_bytes(credentials[:4], sys.byteorder)
+        ctypes.CDLL(None).prctl(_PR_SET_PTRACER, agent_pid, 0, 0, 0)
+        connection.sendall(b"?")
+        response = connection.recv(1024)
+    if response != b"\n":
+        os.write(2, b"the clock agent cannot trace the program: %s\n" % response.strip())
+        raise ConnectionError
 
 
 def _ignore_errors(call: Callable[[str], None], path: str) -> None:

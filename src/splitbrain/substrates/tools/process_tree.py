@@ -99,7 +99,9 @@ class ProcessTree:
             in_cgroup = set(self._cgroup_pids())
 
             def stop(process: procfs.Process, in_cgroup: set[int] = in_cgroup) -> None:
-                if process.pid not in in_cgroup and not _is_stopped(process):
+                # A traced process is also in state t while its tracer handles an event.
+                is_stopped = process.state == "T" or is_frozen(process.pid)
+                if process.pid not in in_cgroup and not is_stopped:
                     self._signal((process,), signal.SIGSTOP)
 
             members = self._members(stop)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 from collections.abc import Mapping, Sequence
+from email.utils import parsedate_to_datetime
 from typing import Final
 
 import msgspec
@@ -16,6 +19,7 @@ from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.etcd.settings import PEER, EtcdOptions, bug_behind, peer_url
 from splitbrain.systems.etcd.upgrade import reject_impossible_upgrade
@@ -51,7 +55,14 @@ class Etcd(DatabaseSystem):
         **DatabaseSystem.fault_model,
         **dict.fromkeys((Fault.POWER, *DISK_FAULTS), Limit()),
     }
-    also_withstands = ("change-members", "transfer", "compact", "defragment", "upgrade")
+    also_withstands = (
+        "clock",
+        "change-members",
+        "transfer",
+        "compact",
+        "defragment",
+        "upgrade",
+    )
 
     def level(self, spec: TestSpec) -> str:
         """Return the guarantee of transactions, which is weaker if reads may be stale."""
@@ -128,6 +139,16 @@ class Etcd(DatabaseSystem):
             argv=("etcd", "--config-file", f"{node.config_dir}/{_SETTINGS}"),
             files={_SETTINGS: encoded(settings)},
         )
+
+    async def server_time(self, address: str) -> int | None:
+        """Return the ``Date`` header of an HTTP response."""
+        reader, writer = await asyncio.open_connection(*split_address(address))
+        writer.write(b"GET /version HTTP/1.0\r\n\r\n")
+        try:
+            date = re.search(rb"\nDate: (.*)\r", await reader.read())
+        finally:
+            writer.close()
+        return int(parsedate_to_datetime(date[1].decode()).timestamp()) if date else None
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer

@@ -126,6 +126,7 @@ DIALECT: Final = Dialect(
     append="INSERT INTO KV (k, v) VALUES (%s, %s) ON DUPLICATE KEY UPDATE "
     "v = CONCAT(SUBSTRING(v, 1, LENGTH(v) - 1), %s)",
     server_name=_server_name,
+    time="SELECT UNIX_TIMESTAMP(NOW(6))",
     settings="SHOW VARIABLES WHERE variable_name IN ('version', 'innodb_flush_log_at_trx_commit', "
     "'innodb_snapshot_isolation', 'log_bin', 'read_only', 'sync_binlog', 'wsrep_on', "
     "'wsrep_sync_wait')",

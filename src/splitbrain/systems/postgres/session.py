@@ -65,6 +65,7 @@ DIALECT: Final = Dialect(
     append="INSERT INTO KV AS list (k, v) VALUES (%s, %s) ON CONFLICT (k) DO UPDATE "
     "SET v = substr(list.v, 1, length(list.v) - 1) || %s",
     server_name=lambda version: version.partition(" on ")[0].partition(" (")[0],
+    time="SELECT extract(epoch FROM clock_timestamp())",
     settings="SELECT name, setting FROM pg_settings WHERE name IN ('server_version', 'fsync', "
     "'in_hot_standby', 'synchronous_commit', 'synchronous_standby_names')",
 )

@@ -93,7 +93,7 @@ class Postgres(DatabaseSystem):
     data_files = ("database/pg_wal/0*", "database/base/*/16*")  # the WAL and user tables
     election_s = 1.0  # enough for a killed server to restart, even on a busy disk
     fault_model = FAULT_MODEL
-    also_withstands = ("checkpoint", "vacuum", "transfer", "upgrade")
+    also_withstands = ("clock", "checkpoint", "vacuum", "transfer", "upgrade")
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)

@@ -130,6 +130,10 @@ class Started(Running):
         reply = await self._query(node, "INFO", "server")
         return None if reply is None else server_name(reply)
 
+    async def server_time(self, node: str) -> float | None:
+        reply = await self._query(node, "TIME")
+        return int(reply[0]) + int(reply[1]) / 1e6 if reply else None
+
     async def settings(self) -> Mapping[str, str]:
         """Return the settings of the primary."""
         leader, *_ = await self.primaries() or self._testbed.nodes

@@ -137,6 +137,13 @@ class _Running(program.Running):
             return dialect.server_name(text)
         return f"{dialect.system} {text}" if text[:1].isdigit() else text
 
+    async def server_time(self, node: str) -> float | None:
+        """Run the dialect's query for the time, or else ask the system class."""
+        if not self._table.dialect.time:
+            return await super().server_time(node)
+        async with closing(await self._connect_to_node(node)) as connection:
+            return float((await connection.ask(self._table.dialect.time)).rows[0][0])
+
     async def primaries(self) -> Sequence[str]:
         """Return the only server, or nothing if there are several and the primary is unknown."""
         return list(self._addresses) if len(self._addresses) == 1 else []

@@ -52,6 +52,8 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
         settings: an optional query for the names and values of server settings that can explain an
             anomaly.
         version: a query that returns the server's version as one string.
+        time: an optional query for the server's current time in seconds since 1970, with a
+            fraction. Clock faults use it as their proof of effect.
         server_name: an optional function that converts that string to the server's name and
             version. By default, the name is ``system``, unless the string begins with a name.
     """
@@ -66,6 +68,7 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     append: str
     settings: str = ""
     version: str = "SELECT version()"
+    time: str = ""
     server_name: Callable[[str], str] | None = None
 
 
