@@ -465,7 +465,6 @@ def test_missing_driver_error_names_its_extra(
         (("--endpoints", "postgresql://h/db"), 2, "mysql://USER@HOST:3306"),
         (("--endpoints", "mysql://u@h/db", "--nemesis", "kill"), 4, "does not control servers"),
         (("--nodes", "1", "--on", "sim"), 4, "Use --on local"),
-        (("--nodes", "1", "--nemesis", "clock"), 4, "cannot change the clocks"),
         (
             ("--nodes", "1", "--option", "isolation=snapshot"),
             2,

@@ -381,7 +381,6 @@ def test_missing_driver_error_names_its_extra(
             "PostgreSQL supports only the values leader and eventual",
         ),
         (("--nodes", "1", "--on", "sim"), 4, "Use --on local"),
-        (("--nodes", "1", "--nemesis", "clock"), 4, "cannot change the clocks"),
         (
             ("--nodes", "1", "--option", "isolation=snapshot"),
             2,

@@ -129,3 +129,20 @@ def test_wall_and_monotonic_clocks_drift_equally(faults) -> None:
             apply(clock, now, fault)
     gain = clock.monotonic_ns(now + 12_345) - (now + 12_345)
     assert clock.wall_ns(now + 12_345, WALL) - WALL == gain
+
+
+@given(
+    jump=st.integers(-300, 300),
+    rate=st.sampled_from((0.0, 0.5, -0.5)),
+    strobe=st.tuples(st.integers(-200, 200), st.integers(1, 40)),
+    now=st.integers(0, 50).map(lambda half: 2 * half),
+    ahead=st.integers(-400, 400),
+)
+def test_a_wait_ends_when_the_clock_first_reaches_its_deadline(jump, rate, strobe, now, ahead):
+    clock = SkewedClock()
+    clock.jump(jump)
+    clock.drift(0, rate)
+    clock.strobe(0, *strobe)
+    for wall, read in ((True, lambda at: clock.wall_ns(at, at)), (False, clock.monotonic_ns)):
+        first = next(wait for wait in range(10_000) if read(now + wait) >= now + ahead)
+        assert clock.skew(now).wait_ns(ahead, wall=wall) == first

@@ -64,7 +64,7 @@ class Case:
         self.label = f"test-{os.getpid()}-{directory.parent.name}-{directory.name}"
         self.journal: Journal = NullJournal()
         self.events: list[Mapping[str, Any]] = []
-        self.power = self.disk_faults = False
+        self.power = self.disk_faults = self.clock_faults = False
 
     @property
     def real(self) -> bool:
@@ -88,6 +88,7 @@ class Case:
             events=self.events.append,
             power=self.power,
             disk_faults=self.disk_faults,
+            clock_faults=self.clock_faults,
         )
 
     def program(self, testbed: Testbed, name: str, **config: Any) -> Program:

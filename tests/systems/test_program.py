@@ -26,7 +26,6 @@ from splitbrain import (
     kv_ops,
 )
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.env.random import Random
 from splitbrain.errors import NodeFailed, RequestError, Unsupported
 from splitbrain.harness.workers import ClientWorker
@@ -358,20 +357,10 @@ def test_links_that_no_program_has_used_are_reported(tmp_path: Path) -> None:
     run(Store(), tmp_path / "run", body)
 
 
-def test_clock_faults_are_rejected_before_the_run() -> None:
+def test_all_faults_exclude_clocks_unless_the_system_withstands_them() -> None:
     names = catalog.builtin()
     tables = {**names.systems, "store": Store}
     names = splitbrain.runner.catalog.msgspec.structs.replace(names, systems=tables)
-    spec = TestSpec(workload="register", system="store", nemesis=("partition", "clock"))
-    with pytest.raises(
-        Unsupported,
-        match=r"'clock' is not supported for store.*Remove the fault from --nemesis",
-    ):
-        resolve(spec, names)
-    scheduled = ScheduledFault(time_ns=1, f="start-clock-jump", targets=("n1",))
-    spec = TestSpec(workload="register", system="store", schedule=(scheduled,))
-    with pytest.raises(Unsupported, match="'clock-jump' is not supported for store"):
-        resolve(spec, names)
     faults = inside_model(TestSpec(workload="register", system="store"), names)
     assert faults == ("partition", "kill", "pause", "network")
     one_node = TestSpec(workload="register", system="store", nodes=("n1",))

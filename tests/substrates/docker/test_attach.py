@@ -3,10 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 import re
+import signal
+import time
 from collections.abc import Awaitable, Callable, Mapping
+from email.utils import parsedate_to_datetime
+from http.client import HTTPConnection
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +21,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import HostError, RequestError, SplitbrainError, UnknownName, Unsupported
+from splitbrain.substrates.clocks.vdso import find_vdso, mappings, own_vdso
 from splitbrain.substrates.docker.borrowed import make_targets
 from splitbrain.substrates.docker.node import pid_mismatch
 from splitbrain.substrates.docker.substrate import DockerSubstrate, node_names
@@ -189,6 +196,60 @@ def test_heal_restores_containers_after_splitbrain_is_killed(
 
 
 @pytest.mark.processes
+@pytest.mark.parametrize(
+    ("packets", "ending"), [("container", "run"), ("host", "splitbrain"), ("host", "agent")]
+)
+def test_skewed_clocks_are_restored_however_the_run_ends(
+    packets: str, ending: str, project: Project, tool: DockerTool, host: Any
+) -> None:
+    def hours_ahead(node: str) -> int:
+        ip = project.inspect()[node]["NetworkSettings"]["Networks"][project.network.name]
+        with contextlib.closing(HTTPConnection(ip["IPAddress"], PORT)) as connection:
+            connection.request("GET", "/x", "null")
+            date = parsedate_to_datetime(connection.getresponse().headers["Date"])
+        return round((date.timestamp() - time.clock_gettime(time.CLOCK_REALTIME)) / 3600)
+
+    def tracer_and_vdso() -> tuple[int, bytes]:
+        pid = project.inspect()["n1"]["State"]["Pid"]
+        status = Path(f"/proc/{pid}/status").read_text()
+        start, end, _, _ = find_vdso(mappings(pid))
+        with open(f"/proc/{pid}/mem", "rb") as memory:
+            image = os.pread(memory.fileno(), end - start, start)
+        return int(re.search(r"TracerPid:\t(\d+)", status)[1]), image
+
+    path = faults_file(
+        tool.directory / "faults.jsonl",
+        (0.1, "clock-jump", ("n1",), {"delta_ms": 3_600_000}),
+        (0.2, "clock-drift", ("n1",), {"rate": 0.3}),
+    )
+    child = tool.start(
+        *("run", "own-kv", "--system", "own-service", "--load", OWN_SERVICE / "own_service.py"),
+        *("--on", "docker", "--compose", project.name, "--option", f"packets={packets}"),
+        *("--faults", path, "--time-limit", "4" if ending == "run" else "60"),
+    )
+    store = tool.run_directory()
+    wait_for(lambda: "clock-drift" in active_faults(store), "the faults to be active")
+    assert [hours_ahead(node) for node in NODES] == [1, 0, 0]
+    if ending == "run":
+        assert child.wait() == 0, child.communicate()
+    elif ending == "splitbrain":
+        child.kill()
+        wait_for(lambda: not tracer_and_vdso()[0], "the agent to release the container")
+    else:
+        child.send_signal(signal.SIGSTOP)
+        os.kill(tracer_and_vdso()[0], signal.SIGKILL)
+        child.kill()
+        child.wait()
+        assert hours_ahead("n1") == 1
+        assert "_n1_1: clocks corrected" in tool.call("heal").stdout
+    child.communicate()
+    assert hours_ahead("n1") == 0
+    assert tracer_and_vdso() == (0, own_vdso().image)
+    assert tool.call("heal").returncode == 0
+    project.assert_as_before()
+
+
+@pytest.mark.processes
 def test_heal_does_not_touch_containers_that_the_user_has_since_stopped(
     project: Project, tool: DockerTool
 ) -> None:
@@ -254,7 +315,7 @@ def test_container_names_are_resolved_and_invalid_ones_rejected(project: Project
 def test_faults_that_would_modify_existing_containers_are_rejected() -> None:
     spec = TestSpec(workload="", substrate="docker", options={"compose": "x"})
     impossible = DockerSubstrate().impossible(spec)
-    assert {Fault.CLOCK_JUMP, Fault.DISK_SLOW, Fault.POWER} <= impossible.keys()
+    assert {Fault.DISK_SLOW, Fault.POWER} <= impossible.keys()
     assert not impossible.keys() & {Fault.KILL, Fault.PAUSE, Fault.PARTITION, Fault.DELAY}
     assert DockerSubstrate().impossible(TestSpec(workload="", substrate="docker")) == {}
 

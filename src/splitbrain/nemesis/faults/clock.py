@@ -274,12 +274,11 @@ class ClockStrobe(_ClockFault):
             await asyncio.sleep(pause_s)
         if len(offsets_ms) < 2:
             return self.proof(name, None, UNREADABLE)
-        clock = (
-            f"the offset of {gauge.clock}"
+        observed_text = (
+            f"{gauge.clock} jumped back and forth by {spread_ms:.1f} ms"
             if program_clocks(self.run, name)
-            else "the wall clock offset"
+            else f"the wall clock offset varied by {spread_ms:.1f} ms"
         )
-        observed_text = f"{clock} varied by {spread_ms:.1f} ms"
         if spread_ms >= delta_ms * 0.5:
             return self.proof(name, True, observed_text)
         has_enough_samples = len(offsets_ms) >= _STROBE_SAMPLES // 2

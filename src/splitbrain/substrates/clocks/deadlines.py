@@ -26,6 +26,8 @@ _ABSOLUTE_FUTEXES = (_FUTEX_LOCK_PI, 9, 11, 13)
 """``LOCK_PI``, ``WAIT_BITSET``, ``WAIT_REQUEUE_PI`` and ``LOCK_PI2``."""
 _DIRECT_CLOCKS = (0, 1, 4, 5, 6, 7)
 """The clocks that the vDSO provides without a system call."""
+_RESTART, _RESTART_WITH_OLD_DEADLINE = -514, -516
+"""The kernel's ``ERESTARTNOHAND`` and ``ERESTART_RESTARTBLOCK``."""
 _BILLION = 10**9
 _NEVER_S = 1 << 33
 _SCRATCH = 128 + 64
@@ -92,6 +94,20 @@ def convert(tid: int, call: ptrace.SystemCall, deadline: Deadline, skew: Skew) -
     registers = ptrace.get_registers(tid)
     setattr(registers, ptrace.ARGUMENTS[deadline.argument], address)
     ptrace.set_registers(tid, registers)
+
+
+def restart_if_interrupted(tid: int) -> None:
+    """Make an interrupted futex wait start over, so that its deadline is converted again.
+
+    The kernel would otherwise resume the wait with the deadline that it has stored.
+    """
+    registers = ptrace.get_registers(tid)
+    is_absolute = (
+        registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES
+    )
+    if is_absolute and registers.rax == _RESTART_WITH_OLD_DEADLINE:
+        registers.rax = _RESTART
+        ptrace.set_registers(tid, registers)
 
 
 def seccomp_filter(*, clock_reads: bool) -> bytes:

@@ -28,8 +28,6 @@ _STOP_S = 10.0
 _BYPASS_NS = 2 * 10**9
 """How long a direct read of a clock counts as evidence that the program bypasses the stub."""
 _PAGES_MIN = 32
-_RESTART, _RESTART_WITH_OLD_DEADLINE = -514, -516
-"""The kernel's ``ERESTARTNOHAND`` and ``ERESTART_RESTARTBLOCK``."""
 _STOP_SIGNALS = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 _VDSO_CLOCK_SOURCES = ("tsc", "kvm-clock", "hyperv_clocksource_tsc_page")
 
@@ -163,10 +161,13 @@ class Tracer:
                         with contextlib.suppress(OSError):  # it may never have been patched
                             patch.remove(tids[0])
                     for each in tids:
+                        deadlines.restart_if_interrupted(each)
                         ptrace.call(ptrace.DETACH, each)
                         self._forget(each)
                 if not tids:
                     self._forget(tid)
+        while self._pages:
+            self._pages.pop().close()
 
     def _seize(self, tid: int) -> None:
         options = ptrace.FOLLOW | (ptrace.EXIT_KILL if self.owns_processes else 0)
@@ -279,6 +280,8 @@ class Tracer:
                 self._on_system_call(tid)
             elif event == ptrace.EVENT_STOP and tid in self._unpatched:
                 self._patch_new_program(tid)
+            elif event == ptrace.EVENT_STOP:
+                deadlines.restart_if_interrupted(tid)
             if event == ptrace.EVENT_STOP and stop_signal in _STOP_SIGNALS:
                 ptrace.call(ptrace.LISTEN, tid)  # it stays paused until SIGCONT
                 return
@@ -338,9 +341,8 @@ class Tracer:
                 deadlines.convert(tid, call, deadline, skew)
 
     def _end_wait(self, tid: int) -> None:
-        """Restore the argument. An interrupted call starts over, so its deadline is converted again."""
+        """Restore the argument that pointed to the deadline."""
         registers = ptrace.get_registers(tid)
         setattr(registers, *self._waits.pop(tid))
-        if registers.rax == _RESTART_WITH_OLD_DEADLINE:
-            registers.rax = _RESTART
         ptrace.set_registers(tid, registers)
+        deadlines.restart_if_interrupted(tid)

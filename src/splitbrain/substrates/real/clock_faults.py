@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Generic, TypeVar
 
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.errors import Unsupported
 from splitbrain.substrates.clocks.client import ProgramClocks
 from splitbrain.substrates.real.node import Host, RealNode
 
@@ -51,6 +52,11 @@ class RealClocks(Generic[H]):
 
     async def _set(self, node: str, arguments: Mapping[str, Any]) -> None:
         clocks = self.of_program(node)
+        if clocks is None and not self._nodes[node].controllable:
+            raise Unsupported(
+                f"cannot change the clock of node {node}, because the test names no clock "
+                "fault. If a custom fault changes clocks, set its kind to Fault.CLOCK_JUMP"
+            )
         if clocks is None:
             await self.command(node, "clock-set", arguments)
             return
