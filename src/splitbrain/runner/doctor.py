@@ -22,6 +22,10 @@ Row = tuple[str, str, str]
 _WIDTH = 80
 _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
 _LOSES_POWER = "power loss and slow, failing or full disks work with any program"
+_CLOCK_METHODS = {
+    "vdso": "clock faults work with any program",
+    "libfaketime": "without the vdso method, clocks of dynamically linked programs can still jump and strobe",
+}
 
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
@@ -118,14 +122,17 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         (reason,) = reasons  # every fault has the same reason, so report it once
         return [(f"--on {name}", "no", reason)]
     rows = [(f"--on {name}", "yes", "")]
+    spec = TestSpec(workload="register", substrate=substrate.name)
     if name == "docker":
         rows += _docker_rows()
     elif name == "local":
         rows += _local_rows()
     try:
-        impossible = substrate.impossible(
-            TestSpec(workload="register", substrate=substrate.name)
-        )
+        impossible = substrate.impossible(spec)
+        impossible = {
+            **getattr(substrate, "impossible_clock_faults", lambda _: {})(spec),
+            **impossible,
+        }
     except RequestError:
         impossible = {}  # the hosts' capabilities are unknown until a test names them
     available, why_not = abilities(catalog, substrate, impossible)
@@ -157,11 +164,16 @@ def _docker_rows() -> list[Row]:
 
 
 def _local_rows() -> list[Row]:
-    """Report on cgroups, which pause and kill nodes, and on FUSE, which simulates power loss."""
+    """Report on the means to pause and kill nodes, simulate power loss, and change clocks."""
+    from splitbrain.substrates.clocks.client import problems_here
     from splitbrain.substrates.lossy_disk.client import why_impossible
 
     problem = why_impossible()
-    return [_cgroup_row(), ("local: FUSE", "no" if problem else "yes", problem or _LOSES_POWER)]
+    rows = [_cgroup_row(), ("local: FUSE", "no" if problem else "yes", problem or _LOSES_POWER)]
+    for method, problem in problems_here().items():
+        note = problem or _CLOCK_METHODS[method]
+        rows.append((f"local: {method}", "no" if problem else "yes", note))
+    return rows
 
 
 def _cgroup_row() -> Row:

@@ -80,16 +80,14 @@ def torment(program: Path, *, owns_processes: bool) -> None:
             os.kill(busy.pid, signal.SIGCONT)
             while ask(b"?")[1] < 3:
                 pass
-            # As with a real clock, a wait that began before a backward jump ends only after the
-            # next forward jump.
             while (
                 not owns_processes and clock.skew(time.monotonic_ns()).monotonic_offset_ns > 0
             ):
                 ask(b"?")
+            # As with a real clock, this delays a wait on the wall clock until the next jump.
             change(clock.reset, time.monotonic_ns())
             if not owns_processes:
                 tracer.detach()
-                clock.advance_to(time.monotonic_ns(), 0)
                 assert "TracerPid:\t0\n" in Path(f"/proc/{busy.pid}/status").read_text()
             assert ask(b"?")[0] == 0
     finally:

@@ -121,6 +121,9 @@ class Agent:
 
     def _set(self, request: Request) -> Request:
         """Change the clocks. The arguments are those of ``clock-set`` in ``env.control``."""
+        if request.get("search"):  # for processes that ``docker exec`` has started
+            with contextlib.suppress(OSError):
+                self._attach_container()
         clock, now_ns = self._clock, time.monotonic_ns()
         if request.get("reset"):
             clock.reset(now_ns)
@@ -134,9 +137,6 @@ class Agent:
         for method in (self._tracer, self._faketime):
             if method is not None:
                 method.publish()
-        if request.get("search"):  # for processes that ``docker exec`` has started
-            with contextlib.suppress(OSError):
-                self._attach_container()
         return {}
 
     def _read(self, request: Request) -> Request:

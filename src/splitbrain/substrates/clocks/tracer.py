@@ -145,9 +145,11 @@ class Tracer:
             with self._stopped(pid, timeout_s) as tids:
                 if not tids:
                     return False
-                if (page := patch.installed_page(tids[0])) is not None:
-                    # An earlier agent died. The monotonic clock must continue where it is.
-                    self._clock.advance_to(time.monotonic_ns(), stub.monotonic_offset_ns(page))
+                # The process has seen the true time, or that of an earlier agent that died. Its
+                # monotonic clock must not go back from there.
+                page = patch.installed_page(tids[0])
+                offset_ns = 0 if page is None else stub.monotonic_offset_ns(page)
+                self._clock.advance_to(time.monotonic_ns(), offset_ns)
                 self._install(tids, with_filter=self.owns_processes)
         return True
 
