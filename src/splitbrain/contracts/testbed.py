@@ -381,6 +381,10 @@ class ClockReader(Protocol):
     ``Testbed.clock.of_program(node)``, where that method exists, returns one or None.
     """
 
+    @property
+    def is_observable(self) -> bool:
+        """Whether ``read`` can ever return a reading."""
+
     async def read(self, *, wall: bool, wait_s: float = ...) -> ClockReading | str:
         """Wait until the program reads a clock, and return that reading or why there is none."""
 

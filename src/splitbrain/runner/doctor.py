@@ -24,7 +24,7 @@ _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
 _LOSES_POWER = "power loss and slow, failing or full disks work with any program"
 _CLOCK_METHODS = {
     "vdso": "clock faults work with any program",
-    "libfaketime": "without the vdso method, clocks of dynamically linked programs can still jump and strobe",
+    "libfaketime": "clocks can jump and strobe in dynamically linked programs",
 }
 
 

@@ -7,6 +7,7 @@ measured over a period long enough to make response times negligible.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -30,6 +31,8 @@ _TOLERANCE_MS = 5.0
 _PRECISION = 8
 """A gauge is used only if the expected change is this many times larger than its error."""
 _READ_ATTEMPTS = 3
+_SERVER_DELTA_MS = 10_000.0
+"""The smallest random change if only the time that a server reports can confirm it."""
 
 
 class DriftOptions(Options, owner="nemesis"):
@@ -96,7 +99,11 @@ class _ClockFault(FaultInjector):
         raise NotImplementedError
 
     def draw(self, stream: Stream) -> Injection:
-        return Injection(self.name, (stream.choice(_ROLES),), self._draw_sizes(stream))
+        role, sizes = stream.choice(_ROLES), self._draw_sizes(stream)
+        readers = (program_clocks(self.run, name) for name in self.run.spec.nodes)
+        if "delta_ms" in sizes and any(each and not each.is_observable for each in readers):
+            sizes["delta_ms"] += math.copysign(_SERVER_DELTA_MS, sizes["delta_ms"])
+        return Injection(self.name, (role,), sizes)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
         names = await self.resolve_targets(injection)

@@ -141,8 +141,7 @@ class Agent:
 
     def _read(self, request: Request) -> Request:
         """Return the latest time that the node's processes read from a clock."""
-        if self._tracer is None:
-            return {"unobservable": True}
+        assert self._tracer is not None
         wall = request["wall"]
         return {
             "now_ns": time.monotonic_ns(),

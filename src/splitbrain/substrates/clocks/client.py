@@ -100,6 +100,10 @@ class ProgramClocks:
         self._run = run
         self._patch_act: int | None = None
 
+    @property
+    def is_observable(self) -> bool:
+        return "LD_PRELOAD" not in self.environment
+
     async def listen(self, control_path: str, config_dir: str) -> None:
         """Prepare for programs that a keeper launches. The arguments are the node's paths."""
         socket, file = f"{control_path}.clock", f"{config_dir}/.clock-offset"
@@ -120,12 +124,14 @@ class ProgramClocks:
 
     async def read(self, *, wall: bool, wait_s: float = _READING_S) -> ClockReading | str:
         """Wait until the program reads a clock, and return that reading or why there is none."""
+        if not self.is_observable:
+            return (
+                "with libfaketime, only the system's server_time method can confirm the effect"
+            )
         name = "wall clock" if wall else "monotonic clock"
         deadline, since_ns = time.monotonic() + wait_s, 0
         while True:
             response = await self._call("clock-read", wall=wall)
-            if "unobservable" in response:
-                return "with libfaketime, only a system's server_time method can show the time"
             since_ns = since_ns or response["now_ns"]
             if response["bypass"]:
                 return ClockReading(

@@ -39,6 +39,7 @@ class Faketime:
             "FAKETIME_TIMESTAMP_FILE": path,
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with this workaround, the JVM's waits spin
             "NO_FAKE_STAT": "1",
         }
         self.publish()

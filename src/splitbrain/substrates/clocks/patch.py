@@ -27,6 +27,7 @@ Wait = Callable[[int], int]
 
 _MMAP, _CLOSE, _PRCTL, _SECCOMP, _MEMFD_CREATE = 9, 3, 157, 317, 319
 _MAP_FIXED, _MAP_FIXED_NOREPLACE = 0x10, 0x100000
+_MFD_CLOEXEC = 1
 _PR_SET_NO_NEW_PRIVS = 38
 _SET_FILTER = 1
 _FILTER_FLAGS = 1 | 4
@@ -181,7 +182,7 @@ def _free_address(maps: list[Mapping], near: int) -> int:
 def _share_page(caller: _Caller, tid: int, code: int) -> Page:
     """Map a memory file after the code. This works with any user and in any mount namespace."""
     ptrace.write(tid, code + _NAME_OFFSET, _PAGE_NAME)
-    fd = caller.call(_MEMFD_CREATE, code + _NAME_OFFSET, os.MFD_CLOEXEC)
+    fd = caller.call(_MEMFD_CREATE, code + _NAME_OFFSET, _MFD_CLOEXEC)
     try:
         page = Page(f"/proc/{tid}/fd/{fd}")
         access, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED | _MAP_FIXED
