@@ -341,6 +341,7 @@ def drawing(nemeses: Mapping[str, type[FaultInjector]]) -> dict[str, FaultInject
     """Create injectors without a testbed. Only their ``draw`` method works."""
     spec = TestSpec(workload="register", nodes=NODES)
     run: Any = SimpleNamespace(spec=spec, faults=frozenset(Fault), limits={}, election_s=1.0)
+    run.testbed = SimpleNamespace(clock=None)
     context = FaultContext(run, MINITIKV.system)
     return {name: context.instance(nemesis) for name, nemesis in nemeses.items()}
 

@@ -367,5 +367,5 @@ class Clock(FaultInjector):
     members = (ClockJump, ClockStrobe, ClockDrift)
 
 
-NEMESES = {"clock": Clock}
+NEMESES = {fault.name: fault for fault in (Clock, *Clock.members)}
 OPTIONS = DriftOptions.declarations()
