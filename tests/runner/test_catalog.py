@@ -14,6 +14,7 @@ from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.evaluation import expectation
+from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.plugins import FIRST
 from splitbrain.runner.resolve import resolve
 
@@ -81,7 +82,9 @@ def test_workload_cannot_use_a_reserved_checker_name(name: str) -> None:
         resolve(spec(workload="mine"), catalog)
 
 
-@pytest.mark.parametrize("name", sorted(CATALOG.nemeses))
+@pytest.mark.parametrize(
+    "name", sorted(bundled_faults().nemeses)
+)  # without maintenance actions
 def test_every_fault_is_supported_on_some_substrate(name: str) -> None:
     kinds = CATALOG.nemeses[name]
     if not kinds:  # an admin action of the system
