@@ -12,7 +12,14 @@ from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import RunningSystem, System
-from splitbrain.contracts.testbed import EventSink, Journal, RunInfo, Substrate, Testbed
+from splitbrain.contracts.testbed import (
+    EventSink,
+    Journal,
+    NullJournal,
+    RunInfo,
+    Substrate,
+    Testbed,
+)
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
 from splitbrain.history.op import Op
@@ -72,6 +79,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
         limits: the system's fault model.
         interval_s: the mean time between the operations of a fault package, in seconds.
         election_s: the system's election timeout.
+        journal: the run's journal, for changes that do not go through the testbed.
     """
 
     spec: TestSpec
@@ -84,6 +92,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     election_s: float
     serving: tuple[str, ...] = ()
     data_files: tuple[str, ...] = ()
+    journal: Journal = msgspec.field(default_factory=NullJournal)
 
     @property
     def client_nodes(self) -> tuple[str, ...]:

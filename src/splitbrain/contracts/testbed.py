@@ -210,6 +210,10 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     image: str = ""
 
 
+IDLE_ARGV = ("sleep", "86400")
+"""A command that keeps a node's container running in place of its server."""
+
+
 class Node(Protocol):
     """One node of a testbed."""
 

@@ -238,6 +238,7 @@ class Setup:
             election_s=self._election_s,
             serving=test.serving,
             data_files=tuple(getattr(test.system, "data_files", ())),
+            journal=self.run.journal,
         )
         self.packages = tuple(test.packages(run_context))
         self.nemesis = ComposedNemesis([package.nemesis for package in self.packages])

@@ -32,7 +32,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, ClassVar
 
-from splitbrain.contracts.fault import RESERVED_NAMES, Injection, Proof
+from splitbrain.contracts.fault import RESERVED_NAMES, Fault, Injection, Proof
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import is_permanent, short_repr
@@ -50,6 +50,7 @@ def fault(
     heal: Action | None = None,
     probe: Observe | None = None,
     *,
+    kind: Fault | None = None,
     hurt: Action | None = None,
     mend: Action | None = None,
     seen: Observe | None = None,
@@ -70,6 +71,8 @@ def fault(
         probe: returns whether the fault is present on the node, based on an observation that is
             independent of ``inject``. The fault is proven effective if ``probe`` returns False
             before ``inject`` and True after it.
+        kind: the kind of fault that the substrate must support and prepare for. For example, use
+            ``Fault.CLOCK_JUMP`` to change the clocks of real programs.
 
     Raises:
         ValueError: the name is malformed, or is reserved for a built-in fault.
@@ -107,6 +110,7 @@ def fault(
     attributes = {
         "name": name,
         "description": "A custom fault that is defined by a plugin.",
+        "kind": kind,
         "functions": functions,
         "inner": staticmethod(functions["inject"]),
     }

@@ -77,6 +77,14 @@ class RoutineFault(FaultInjector):
             text = "the call timed out" if limit.expired() else one_line(error)
             return Reply(error=text, rejected=isinstance(error, Definite))
 
+    async def _perform(self, name: str, node: str, *arguments: str) -> Reply:
+        """Call an operation that changes the cluster, and record it in the journal."""
+        journal = self.run.journal
+        act = journal.intent(name, target=node, arguments=list(arguments), undo="")
+        reply = await self._call(self.routines[name].method, node, *arguments)
+        journal.done(act, error=reply.error)
+        return reply
+
     def _other_fault(
         self, since_event: int | None = None, *, except_id: str = ""
     ) -> str | None:

@@ -13,7 +13,7 @@ from splitbrain.checkers.node_crash import EXPECTED_EXITS
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.contracts.testbed import Node, Program, Testbed
+from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program, Testbed
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, HostError, NodeFailed
 from splitbrain.nemesis.base import FaultContext
@@ -277,7 +277,7 @@ class ChangeMembers(RoutineFault):
         if not via or not self._may_retry(change):
             return False
         member = change.stream.choice(via)
-        reply = await self._call(self.routines[method].method, change.node.name, member)
+        reply = await self._perform(method, change.node.name, member)
         change.obstacle = obstacle + (
             f" ({method} failed: {reply.error})" if reply.error else ""
         )
@@ -326,7 +326,7 @@ class ChangeMembers(RoutineFault):
 
     def _idle_program(self, change: _Replacement) -> Program:
         image = self._program(change).image
-        return Program(name="idle", argv=("sleep", "86400"), image=image)
+        return Program(name="idle", argv=IDLE_ARGV, image=image)
 
 
 def _describe(lists: Mapping[str, Collection[str]]) -> str:

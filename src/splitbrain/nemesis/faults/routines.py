@@ -74,7 +74,7 @@ class Transfer(_BriefFault):
         injection.targets = (leader,)
         injection.parameters |= {"from": leader, "to": to}
         self.ledger.mark_ended(self.record(injection, nodes=(leader, to)))
-        reply = await self._call(self.routines["transfer_leader"].method, leader, to)
+        reply = await self._perform("transfer_leader", leader, to)
         is_brief = reply.rejected or self._other_fault()
         new_leader = await self._wait_for_leader(_RETRY_T if is_brief else _EFFECT_T, leader)
         if new_leader is None:
@@ -141,7 +141,7 @@ class Maintenance(_BriefFault):
         before = await self._read(routine, node)
         if before.error:
             return self._failure(node, f"cannot read {quantity}: {before.error}", since_event)
-        reply = await self._call(routine.method, node)
+        reply = await self._perform(self.methods[0], node)
         deadline = self._deadline(
             _RETRY_T if reply.rejected or self._other_fault() else _EFFECT_T
         )

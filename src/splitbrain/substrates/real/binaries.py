@@ -14,7 +14,7 @@ import shlex
 import msgspec
 
 from splitbrain.contracts.binaries import LAUNCH_ID, Binaries
-from splitbrain.contracts.testbed import Program
+from splitbrain.contracts.testbed import IDLE_ARGV, Program
 from splitbrain.errors import Unsupported
 
 _LOCATE = """\
@@ -47,6 +47,8 @@ def with_binaries(program: Program, binaries: Binaries, upgrade_id: str = "") ->
     Raises:
         Unsupported: the directory cannot affect which server the program runs.
     """
+    if program.argv == IDLE_ARGV:
+        return program
     if not program.argv:
         raise Unsupported(
             f"cannot select the binaries of {program.name}, because it runs its image's "

@@ -44,6 +44,8 @@ PASSWORD = "SPLITBRAIN_POSTGRES_PASSWORD"  # noqa: S105  # this is the name of a
 log in and run programs as the server.
 """
 
+FAST_SHUTDOWN = "SPLITBRAIN_POSTGRES_FAST_SHUTDOWN"
+"""If this variable is set, SIGTERM disconnects the clients instead of waiting for them."""
 UPGRADE = "SPLITBRAIN_POSTGRES_UPGRADE"
 """The environment variable with the directory of the version that the test upgrades to."""
 _SELECTED = "SPLITBRAIN_SERVER_PROGRAM"
@@ -107,7 +109,7 @@ def main() -> None:
         ctypes.CDLL(None).syncfs(data_fd)  # otherwise the first restart would be slow
         sync_files(data_path)
     command = server(binaries, data_path, address, settings)
-    if upgrade:  # SIGTERM alone would wait for all clients to disconnect
+    if os.environ.get(FAST_SHUTDOWN):
         process = subprocess.Popen(command, close_fds=False)
         signal.signal(signal.SIGTERM, lambda *_: process.send_signal(signal.SIGINT))
         raise SystemExit(abs(process.wait()))

@@ -43,6 +43,7 @@ from splitbrain.systems.postgres.failover import Group, settings_of
 from splitbrain.systems.postgres.launch import PASSWORD, USER
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
+    fault_names,
     need_driver,
     reject_existing_containers,
 )
@@ -174,7 +175,13 @@ class Postgres(DatabaseSystem):
         return Program(
             name="postgres",
             argv=(*argv, node.data_dir, node.address, *settings),
-            environment={PASSWORD: self._password, launch.UPGRADE: _upgrade_directory(spec)},
+            environment={
+                PASSWORD: self._password,
+                launch.UPGRADE: _upgrade_directory(spec),
+                launch.FAST_SHUTDOWN: "1"
+                if {"restart", "upgrade"} & {*fault_names(spec)}
+                else "",
+            },
             files={"launch.py": Path(launch.__file__).read_bytes()},
         )
 
