@@ -22,7 +22,7 @@ from splitbrain.checkers.linearizable.sequential_object import SequentialObject
 from splitbrain.checkers.lock import HoldersChecker
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Context, Generator
-from splitbrain.contracts.option import option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Txn, Workload
 from splitbrain.env.random import Stream
@@ -41,6 +41,15 @@ from splitbrain.workloads.txn_client import (
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
 
+class LeaseOptions(Options, owner="locks"):
+    lease_s: int = option(
+        5,
+        "Time to live, in seconds, of a lock that its holder no longer renews. Applies only "
+        "with locks=service.",
+        between=(2, 3600),  # etcd's minimum is 2 s
+    )
+
+
 class LockOptions(TxnWorkloadOptions, TxnWindow):
     keys = 3
     key_life = 60
@@ -51,7 +60,7 @@ class LockOptions(TxnWorkloadOptions, TxnWindow):
     )
 
 
-OPTIONS = LockOptions.declarations()
+OPTIONS = {**LockOptions.declarations(), **LeaseOptions.declarations()}
 _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
 

@@ -139,6 +139,10 @@ class ReconnectingConnection:
         self._holds = holds
         self._connection: Connection | None = None
 
+    def another(self) -> ReconnectingConnection:
+        """Return a separate connection to the same server. It connects on first use."""
+        return ReconnectingConnection(self._connect, self._timeout_s, self._holds)
+
     async def open(self) -> Connection:
         """Return the underlying connection, connecting first if necessary.
 

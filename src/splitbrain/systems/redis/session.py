@@ -1,7 +1,10 @@
-"""The ``kv`` and ``txn`` sessions for Redis."""
+"""The ``kv``, ``txn`` and ``lock`` sessions for Redis."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import secrets
 from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
@@ -10,6 +13,7 @@ from redis.exceptions import ResponseError
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
+from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.redis.connection import Command, ReconnectingConnection, outcome
 from splitbrain.systems.sessions import (
@@ -39,6 +43,16 @@ return redis.pcall('SET', KEYS[1], ARGV[2])
 WATCH, GET, MULTI and EXEC would need two round trips, and would fail after any concurrent write,
 even one of the same value.
 """
+_RELEASE: Final = """
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+return redis.pcall('DEL', KEYS[1])
+"""
+_EXTEND: Final = """
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end
+return redis.pcall('PEXPIRE', KEYS[1], ARGV[2])
+"""
+_RENEWALS_PER_LEASE: Final = 3
+"""How many times a lock is extended within its time to live."""
 
 
 class KvSession:
@@ -73,6 +87,71 @@ class KvSession:
     async def close(self) -> None:
         await self._primary.close()
         await self._reads.close()
+
+
+class LockSession:
+    """Implements ``contracts.workload.Locks`` with the single-instance lock that Redis documents.
+
+    ``SET name token NX PX`` acquires a lock, and a script deletes the key only if it still contains
+    the token. The session extends the time to live while it holds the lock, so the lock does not
+    expire merely because its release is issued late.
+
+    Args:
+        connection: the connection to the primary.
+        renewals: a second connection to the primary, on which locks are extended.
+        lease_s: how long a lock outlives its last renewal.
+        prefix: prepended to every key.
+    """
+
+    def __init__(
+        self,
+        connection: ReconnectingConnection,
+        renewals: ReconnectingConnection,
+        *,
+        lease_s: int,
+        prefix: str = "",
+    ) -> None:
+        self._connection = connection
+        self._renewals = renewals
+        self._lease_s = lease_s
+        self._lease_ms = str(1000 * lease_s)
+        self._prefix = prefix
+        self._tokens: dict[str, str] = {}
+        self._renewer: asyncio.Task[None] | None = None
+
+    async def acquire(self, name: str) -> None:
+        key, token = self._prefix + name, secrets.token_hex(16)
+        if await self._connection.ask("SET", key, token, "NX", "PX", self._lease_ms) is None:
+            raise Definite("lock-held")
+        self._tokens[key] = token
+        self._renewer = self._renewer or asyncio.create_task(self._renew())
+
+    async def release(self, name: str) -> None:
+        """Release the lock. After an error, the session still holds the lock and extends it."""
+        key = self._prefix + name
+        if key not in self._tokens:
+            raise Definite("not-held")
+        deleted = await self._connection.ask("EVAL", _RELEASE, "1", key, self._tokens[key])
+        del self._tokens[key]
+        if not deleted:
+            raise Definite(
+                "not-held", "cannot release the lock, because it has already expired"
+            )
+
+    async def _renew(self) -> None:
+        while True:
+            await asyncio.sleep(self._lease_s / _RENEWALS_PER_LEASE)
+            for key, token in list(self._tokens.items()):
+                with contextlib.suppress(
+                    Definite, Undetermined
+                ):  # the next renewal may succeed
+                    await self._renewals.ask("EVAL", _EXTEND, "1", key, token, self._lease_ms)
+
+    async def close(self) -> None:
+        """Abandon the locks until they expire, like a client that crashes."""
+        await end_tasks([self._renewer] if self._renewer else [])
+        await self._connection.close()
+        await self._renewals.close()
 
 
 class TxnSession(WithoutTimestamps):
