@@ -4,23 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node
 from splitbrain.systems.existing_system import may_have_failed
+from splitbrain.workloads.lock import LeaseOptions
 
 PEER: Final = "peer"
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """For each minor version, the release that fixed stale reads after a pause."""
 
 
-class EtcdOptions(Options, owner="etcd"):
-    lease_s: int = option(
-        5,
-        "Time to live, in seconds, of the etcd lease that holds a lock. Applies only with "
-        "locks=service.",
-        between=(2, 3600),  # etcd's minimum is 2 s
-    )
+class EtcdOptions(LeaseOptions, owner="etcd"):
     unsafe_no_fsync: bool = option(
         False,
         "Start the etcd members with fsync disabled. A power loss may then lose acknowledged "

@@ -11,7 +11,7 @@ from redis.asyncio import Connection
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
-from splitbrain.contracts.workload import Kv, Transactions
+from splitbrain.contracts.workload import Kv, Locks, Transactions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.nemesis.rotation import RotationOptions
@@ -27,9 +27,10 @@ from splitbrain.systems.redis.connection import (
     settings_of,
 )
 from splitbrain.systems.redis.node import PRIMARY
-from splitbrain.systems.redis.session import KvSession, TxnSession
+from splitbrain.systems.redis.session import KvSession, LockSession, TxnSession
 from splitbrain.systems.redis.switchover import Switchover
 from splitbrain.systems.sessions import closing
+from splitbrain.workloads.lock import LeaseOptions
 
 _QUERY_TIMEOUT_S: Final = 0.5
 _SWITCHOVER_TIMEOUT_S: Final = 5.0
@@ -202,6 +203,11 @@ class Started(Running):
     async def txn(self, node: str) -> Transactions:
         return TxnSession(*await self._connections(node))
 
+    async def lock(self, node: str) -> Locks:
+        connection, _ = await self._connections(node)
+        lease_s = LeaseOptions.of(self._spec).lease_s
+        return LockSession(connection, connection.another(), lease_s=lease_s)
+
     async def _connections(
         self, node: str
     ) -> tuple[ReconnectingConnection, ReconnectingConnection | None]:
@@ -276,6 +282,7 @@ class Servers(ExistingSystem):
     def __init__(self, spec: TestSpec, timeout_s: float) -> None:
         super().__init__(spec, servers_of(spec), self._open_session, self._remove)
         self._timeout_s = timeout_s
+        self._lease_s = LeaseOptions.of(spec).lease_s
 
     async def ready(self) -> None:
         """Check that the servers share one database, by writing to each and reading from the first.
@@ -329,6 +336,12 @@ class Servers(ExistingSystem):
 
     async def txn(self, node: str) -> Transactions:
         return TxnSession(self._connection_to(self.endpoints[node]), prefix=self.prefix)
+
+    async def lock(self, node: str) -> Locks:
+        connection = self._connection_to(self.endpoints[node])
+        return LockSession(
+            connection, connection.another(), lease_s=self._lease_s, prefix=self.prefix
+        )
 
     async def _open_session(self, endpoint: Endpoint) -> KvSession:
         connection = self._connection_to(endpoint)

@@ -35,6 +35,7 @@ from splitbrain.systems.existing_system import (
 )
 from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
 from splitbrain.systems.redis import node as nodes
+from splitbrain.workloads.lock import LeaseOptions, LockOptions
 
 if TYPE_CHECKING:
     from splitbrain.systems.redis.running import Started
@@ -103,6 +104,7 @@ class Redis(DatabaseSystem):
     """Redis servers that splitbrain starts (with Sentinel), or an existing one (--endpoints)."""
 
     name = "redis"
+    vocabularies = frozenset({"kv", "txn", "lock"})
     isolation = ("serializable",)
     ports = ("sentinel",)
     same_addresses = True
@@ -153,7 +155,14 @@ class Redis(DatabaseSystem):
             return "read-from=eventual reads from replicas, which lag behind the primary"
         if settings is None:  # old runs did not record the settings
             settings = {} if has_endpoints(spec) else _initial_settings(spec)
-        return explanation(settings, killed=may_have_failed(spec, "kill", "oom", "power"))
+        loss = explanation(settings, killed=may_have_failed(spec, "kill", "oom", "power"))
+        if kind == "two-holders" and LockOptions.of(spec).locks != "transactions":
+            expiry = (
+                f"a Redis lock expires {LeaseOptions.of(spec).lease_s} s after its last renewal, "
+                "as measured by the server's wall clock, and its holder is not notified"
+            )
+            return f"{expiry}; also, {loss}" if loss else expiry
+        return loss
 
     def level(self, spec: TestSpec) -> str:
         """Return the guarantee of transactions. Replicas apply writes late, but in order."""
