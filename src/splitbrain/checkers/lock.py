@@ -9,7 +9,7 @@ anomaly is ``two-holders``.  Indeterminate acquires are ignored.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
@@ -22,6 +22,9 @@ from splitbrain.checkers.result_text import (
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+
+PAUSED_S: Final = "paused_s"
+"""The ``ext`` key of a successful ``acquire`` whose process then pauses for that many seconds."""
 
 
 class HoldersChecker:
@@ -42,7 +45,7 @@ class HoldersChecker:
             for begin, release, end in key_spans:
                 if begin < last_release:
                     steps = [
-                        step(last, f"process {last.process} acquired the lock"),
+                        step(last, _acquisition_text(last)),
                         step(
                             end,
                             f"process {end.process} acquired the lock while process "
@@ -60,6 +63,12 @@ class HoldersChecker:
         stats = {"locks": len(spans), "acquired": count}
         summary = f"no lock had two holders at the same time; {counted(count, 'acquisition')}"
         return result("holders", anomalies, stats, summary)
+
+
+def _acquisition_text(completion: Op) -> str:
+    text = f"process {completion.process} acquired the lock"
+    paused_s = (completion.ext or {}).get(PAUSED_S)
+    return f"{text}, and was then paused for {paused_s} s" if paused_s else text
 
 
 CHECKERS = {"lock": HoldersChecker}

@@ -15,10 +15,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.clients import ROUTE, ClientProxy
 from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.workload import Client
 from splitbrain.errors import NOT_REPORTED, Definite, HarnessError, Undecodable, Undetermined
@@ -195,7 +197,11 @@ class NemesisWorker(Worker):
 
 
 class ClientWorker(Worker):
-    """Executes operations through a client, and replaces the client after each ``info``."""
+    """Executes operations through a client, and replaces the client after each ``info``.
+
+    Args:
+        proxy: the proxies through which the client connects, if the run has client faults.
+    """
 
     def __init__(
         self,
@@ -204,17 +210,28 @@ class ClientWorker(Worker):
         on_failure: OnFailure,
         factory: Client,
         node: str,
+        proxy: ClientProxy | None = None,
     ) -> None:
         super().__init__(thread, on_finished, on_failure)
         self.node = node
         self.client: Client | None = None
         self._factory = factory
+        self._proxy = proxy
+        self._route = None if proxy is None else proxy.route(thread)
+
+    async def _run(self) -> None:
+        ROUTE.set(self._route)  # for this task, and for those that the client starts
+        await super()._run()
 
     async def open(self) -> Client:
         if self.client is None:
-            opened_client = await check_awaitable(
-                self._factory.open(self.node), self._factory, "open"
-            )
+            token = ROUTE.set(self._route)  # the first client is opened by another task
+            try:
+                opened_client = await check_awaitable(
+                    self._factory.open(self.node), self._factory, "open"
+                )
+            finally:
+                ROUTE.reset(token)
             self.client = check_client(opened_client, self._factory, self.node)
         return self.client
 
@@ -238,6 +255,11 @@ class ClientWorker(Worker):
                 # Without a pause, a node that refuses connections would be retried in a busy loop.
                 await asyncio.sleep(_REOPEN_PAUSE_S)
                 return _completion(op, "fail", f"no-client: {one_line(exc)}", mistake_ext(exc))
+        if self._proxy is None:
+            return await self._call(client, op)
+        return await self._proxy.execute(self.thread, op, partial(self._call, client, op))
+
+    async def _call(self, client: Client, op: Op) -> Op:
         try:
             pending = check_awaitable(client.invoke(op), client, "invoke")
             return check_client_answer(op, _with_writable_ext(await pending), client)

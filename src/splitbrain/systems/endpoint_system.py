@@ -6,6 +6,7 @@ import functools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
@@ -15,7 +16,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems import endpoints
 from splitbrain.systems.endpoints import Endpoint
-from splitbrain.systems.existing_system import ExistingSystem, reject_faults
+from splitbrain.systems.existing_system import ExistingSystem, reject_faults, reject_unproxied
 from splitbrain.systems.program import Prefixed, ProgramSystem, server_versions_at, session_of
 from splitbrain.systems.sessions import WholeTransactions
 
@@ -58,8 +59,10 @@ class EndpointSystem(ProgramSystem):
     the test, it calls the client's ``delete`` method for each key that the test wrote. Queues are
     not removed.
 
-    splitbrain does not control the servers, so it cannot inject faults. You can cause faults
-    yourself while the test runs.
+    splitbrain does not control the servers, so it can inject only the faults of its own clients:
+    ``lost-reply``, ``late-request`` and ``client-pause``. With these, the ``HOST:PORT`` in each
+    address is replaced by that of a local proxy. You can cause other faults yourself while the test
+    runs.
     """
 
     takes_endpoints = True
@@ -72,21 +75,22 @@ class EndpointSystem(ProgramSystem):
         Raises:
             RequestError: the class has no ``client``, no address was given, or an address contains
                 a password.
-            Unsupported: the test requests faults.
+            Unsupported: the test requests a fault of the servers.
         """
         if not hasattr(type(self), "client"):
             raise RequestError(
                 f"system {self.name!r} must define the class attribute client. See "
                 "docs/guides/add-a-database.md."
             )
-        addresses_of(spec)
+        reject_unproxied(spec, addresses_of(spec))
         reject_faults(spec)
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        def connect(address: str) -> Awaitable[Any]:
-            return session_of(functools.partial(self.open_client, spec, address))
+        async def connect(address: str) -> Any:
+            address = await proxied(address)
+            return await session_of(functools.partial(self.open_client, spec, address))
 
         return TrackedSystem(spec, connect, self)
 

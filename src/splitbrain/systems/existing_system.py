@@ -5,11 +5,13 @@ A system that supports ``--endpoints`` sets ``takes_endpoints = True``.
 
 from __future__ import annotations
 
+import re
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import cycle
 from typing import Any, Final, Literal
 
+from splitbrain.contracts.clients import SERVER_ADDRESS
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
@@ -28,6 +30,11 @@ from splitbrain.systems.sessions import closing
 
 READ_FROM: Final = ("leader", "eventual")
 _TIMEOUT_S: Final = 5.0
+_CLIENT_FAULTS: Final = ("lost-reply", "late-request", "client-pause")
+"""The faults that affect only splitbrain's own connections, and so need no control of a server."""
+_VERIFIED_TLS: Final = re.compile(
+    r"^(https|wss|rediss|amqps|grpcs|tls)://|=verify[-_](full|identity)", re.IGNORECASE
+)
 
 
 class FailoverOptions(Options, owner="postgres, redis"):
@@ -49,12 +56,35 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
     )
 
 
+def client_faults_of(spec: TestSpec) -> list[str]:
+    """Return the test's faults that act between its clients and the servers."""
+    return [name for name in fault_names(spec) if name in _CLIENT_FAULTS]
+
+
+def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
+    """Raise Unsupported if a client fault cannot replace an address that a custom client receives."""
+    for fault in client_faults_of(spec)[:1]:
+        for address in addresses:
+            hosts = {match["host"] for match in SERVER_ADDRESS.finditer(address)}
+            if not hosts:
+                raise Unsupported(
+                    f"the fault {fault!r} needs the host and port of each server, but {address} "
+                    "in --endpoints does not contain them. Write them as HOST:PORT"
+                )
+            if _VERIFIED_TLS.search(address) and not hosts <= {"localhost", "127.0.0.1"}:
+                raise Unsupported(
+                    f"the fault {fault!r} replaces the host in {address} with 127.0.0.1, which "
+                    "the server's TLS certificate would not match. Pass the address as "
+                    "HOST:PORT, and set the certificate's host name in your client"
+                )
+
+
 def reject_faults(spec: TestSpec) -> None:
-    """Reject faults, which require control of the nodes, and substrates other than ``local``.
+    """Reject faults that require control of the nodes, and substrates other than ``local``.
 
     Raises:
         RequestError: the substrate is not ``local``.
-        Unsupported: the test requests faults.
+        Unsupported: the test requests a fault of the servers.
     """
     if spec.substrate != "local":
         raise RequestError(
@@ -62,11 +92,11 @@ def reject_faults(spec: TestSpec) -> None:
             "starts no nodes for an existing cluster and only runs clients on this machine. "
             "Use --on local."
         )
-    if faults := fault_names(spec):
+    if faults := [name for name in fault_names(spec) if name not in _CLIENT_FAULTS]:
         raise Unsupported(
             f"cannot inject the fault {faults[0]!r}, because splitbrain does not control "
             "servers given with --endpoints. Use --nemesis none, and cause faults yourself "
-            "while the test runs."
+            f"while the test runs, or use a fault of the clients: {', '.join(_CLIENT_FAULTS)}."
         )
 
 

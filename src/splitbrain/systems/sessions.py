@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn, Protocol, TypeVar
 import msgspec
 
 from splitbrain.env.nesting import decode_json
-from splitbrain.errors import Definite, HarnessError, Undecodable
+from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 
 OTHER_VERSION: Final = "other-version"
 _TRIES: Final = 10
@@ -49,6 +49,17 @@ def decoded(data: Any, key: str) -> Any:
         return None if data is None else decode_json(data)
     except msgspec.DecodeError:
         raise Undecodable(data, key=key) from None
+
+
+def after_retry(failure: Definite) -> Undetermined:
+    """Return the outcome of an operation whose last attempt failed after an earlier one was sent.
+
+    The earlier attempt may have taken effect, and may even be the reason for the failure.
+
+    >>> after_retry(Definite("lock-held"))
+    Undetermined('retried: a later attempt failed with lock-held')
+    """
+    return Undetermined("retried", f"a later attempt failed with {failure}")
 
 
 class Versioned:

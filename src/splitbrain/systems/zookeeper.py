@@ -6,9 +6,10 @@ import asyncio
 import contextlib
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from splitbrain.contracts.clients import ClientOptions
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
@@ -16,7 +17,7 @@ from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem, outcome
-from splitbrain.systems.sessions import OTHER_VERSION, Versioned, decoded, encoded
+from splitbrain.systems.sessions import OTHER_VERSION, Versioned, after_retry, decoded, encoded
 
 _LAUNCH: Final = """echo "$1" >"$2/myid"
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
@@ -33,14 +34,28 @@ class Session(Versioned):
     """Stores each key in a znode.
 
     Deleting a key empties its znode, because a new znode would restart its version numbers. The
-    session uses kazoo's asynchronous requests, which kazoo does not retry.
+    session uses kazoo's asynchronous requests, which kazoo does not retry. With ``retries``, it
+    passes them to kazoo's retry helper, as applications do with ``KazooClient.retry``.
     """
 
-    def __init__(self, address: str, timeout_s: float, *, synced: bool = True) -> None:
+    def __init__(
+        self, address: str, timeout_s: float, *, synced: bool = True, retries: bool = False
+    ) -> None:
         from kazoo.client import KazooClient
 
-        self._timeout_s, self._synced = timeout_s, synced
-        self._zk = KazooClient(address, timeout=timeout_s, connection_retry={"max_tries": 1})
+        self._timeout_s, self._synced, self._retries = timeout_s, synced, retries
+        self._zk = KazooClient(
+            address,
+            timeout=timeout_s,
+            connection_retry={"max_tries": -1 if retries else 1},
+            command_retry={"max_tries": -1, "deadline": 2 * timeout_s},
+        )
+
+    def _call(self, send: Callable[..., Any], *arguments: Any) -> Any:
+        def attempt() -> Any:
+            return send(*arguments).get(timeout=self._timeout_s)
+
+        return self._zk.retry(attempt) if self._retries else attempt()
 
     def read(self, key: str) -> tuple[Any, int]:
         from kazoo.exceptions import NoNodeError
@@ -48,20 +63,31 @@ class Session(Versioned):
         with outcome(Definite):
             self._zk.start(self._timeout_s)  # reconnects if necessary
             if self._synced:
-                self._zk.sync_async(key).get(timeout=self._timeout_s)
+                self._call(self._zk.sync_async, key)
             with contextlib.suppress(NoNodeError):
-                data, stat = self._zk.get_async(key).get(timeout=self._timeout_s)
+                data, stat = self._call(self._zk.get_async, key)
                 return decoded(data or None, key), stat.version
         return None, 0  # the same as a new, empty znode
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
         with outcome(Definite):
             self._zk.start(self._timeout_s)
-            self._zk.ensure_path_async(key).get(timeout=self._timeout_s)
+            self._call(self._zk.ensure_path_async, key)
         data = b"" if value is None else encoded(value)
-        with outcome(Undetermined, refusals={"BadVersionError": OTHER_VERSION}):
-            request = self._zk.set_async(key, data, -1 if version is None else version)
-            request.get(timeout=self._timeout_s)
+        attempt_count = 0
+
+        def send() -> Any:
+            nonlocal attempt_count
+            attempt_count += 1
+            return self._zk.set_async(key, data, -1 if version is None else version)
+
+        try:
+            with outcome(Undetermined, refusals={"BadVersionError": OTHER_VERSION}):
+                self._call(send)
+        except Definite as failure:
+            if attempt_count > 1:
+                raise after_retry(failure) from failure
+            raise
 
     def close(self) -> None:
         self._zk.stop()
@@ -75,13 +101,15 @@ class ZooKeeper(ProgramSystem):
     ports, same_addresses, data_files = ("quorum", "election"), True, ("**/log.*",)
     needs: Mapping[str, str] = {"/usr/share/zookeeper/bin/zkServer.sh": "zookeeper"}
     drivers: Mapping[str, str] = {"kazoo": "splitbrain[zookeeper]"}
+    retried_vocabularies = frozenset({"kv"})
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(
         (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), Limit()
     )
     also_withstands = ("clock",)
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        return Session(address, self.op_timeout_s(spec), synced=not reads_own_node(spec))
+        synced, retries = not reads_own_node(spec), ClientOptions.of(spec).driver_retries
+        return Session(address, self.op_timeout_s(spec), synced=synced, retries=retries)
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None

@@ -19,10 +19,10 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.locks import Lock
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject
-from splitbrain.checkers.lock import HoldersChecker
+from splitbrain.checkers.lock import PAUSED_S, HoldersChecker
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Context, Generator
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Txn, Workload
 from splitbrain.env.random import Stream
@@ -41,15 +41,6 @@ from splitbrain.workloads.txn_client import (
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
 
-class LeaseOptions(Options, owner="locks"):
-    lease_s: int = option(
-        5,
-        "Time to live, in seconds, of a lock that its holder no longer renews. Applies only "
-        "with locks=service.",
-        between=(2, 3600),  # etcd's minimum is 2 s
-    )
-
-
 class LockOptions(TxnWorkloadOptions, TxnWindow):
     keys = 3
     key_life = 60
@@ -60,9 +51,14 @@ class LockOptions(TxnWorkloadOptions, TxnWindow):
     )
 
 
-OPTIONS = {**LockOptions.declarations(), **LeaseOptions.declarations()}
+OPTIONS = LockOptions.declarations()
 _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
+_CONTENTION: Final = 4
+"""While a holder is paused, one in this many acquisitions requests its lock."""
+
+_Paused = Mapping[int, tuple[int, float]]
+"""For each paused process, its lock and the seconds for which it has yet to sleep."""
 
 
 def release_held_locks(generator: Generator) -> Generator:
@@ -93,6 +89,44 @@ def _update_holders(
             process: lock for process, lock in held_locks.items() if process != event.process
         }
     return held_locks
+
+
+def _with_pauses(acquisitions: Generator) -> Generator:
+    """Extend ``release_held_locks`` for holders that the ``client-pause`` fault has paused.
+
+    Such a process sleeps before its release. Other processes keep requesting its lock, which would
+    otherwise be retired before its lease expires.
+    """
+
+    def contend(op: Op, paused: _Paused, ctx: Context) -> Op:
+        if not paused or op.value % _CONTENTION:
+            return op
+        locks = [key for key, _ in paused.values()]
+        return msgspec.structs.replace(op, key=locks[op.value // _CONTENTION % len(locks)])
+
+    def sleep(op: Op, paused: _Paused, ctx: Context) -> Op:
+        _, seconds = paused.get(op.process, (None, 0.0))
+        return (
+            msgspec.structs.replace(op, f="sleep", key=None, value=seconds) if seconds else op
+        )
+
+    # The sleep replaces a release, which is offered again until it has been invoked.
+    contending = AdaptiveGenerator(
+        generator=acquisitions, alter=contend, learn=_update_paused, memory={}
+    )
+    return AdaptiveGenerator(
+        generator=release_held_locks(contending), alter=sleep, learn=_update_paused, memory={}
+    )
+
+
+def _update_paused(paused: _Paused, event: Op) -> _Paused:
+    if event.ext and PAUSED_S in event.ext:
+        return {**paused, event.process: (event.key, event.ext[PAUSED_S])}
+    if event.process not in paused:
+        return paused
+    if event.f == "sleep":
+        return {**paused, event.process: (paused[event.process][0], 0.0)}
+    return {process: pause for process, pause in paused.items() if process != event.process}
 
 
 class LockClient(SessionClient):
@@ -143,13 +177,13 @@ def lock(spec: TestSpec) -> Workload:
     transactions.
     """
     options, guarantee = LockOptions.of(spec), Guarantee.of(spec)
-    generator = release_held_locks(sliding_txns(_draw, options))
+    acquisitions = sliding_txns(_draw, options)
     default_locks = "service" if spec.vocabulary == "lock" else "transactions"
     if (options.locks or default_locks) == "service":
         return Workload(
             name="lock",
             vocabulary="lock",
-            generator=generator,
+            generator=_with_pauses(acquisitions),
             client=LockClient,
             checkers={"lock": HoldersChecker()},
             functions=_FUNCTIONS,
@@ -180,7 +214,7 @@ def lock(spec: TestSpec) -> Workload:
         "lock",
         steps(options, acquire=acquire, release=release, read=read_holder),
         spec=spec,
-        generator=generator,
+        generator=release_held_locks(acquisitions),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=_FUNCTIONS,
         checkers=checkers,

@@ -1,7 +1,10 @@
-"""TCP proxies for link faults. One child process runs all the proxies of a run.
+"""TCP proxies for link faults. One child process runs a whole set of proxies.
 
-``__main__`` is that process, ``relay`` handles its connections, and ``client`` controls it from the
-substrate. This module defines the protocol between them, which uses one JSON object per line::
+``__main__`` is that process, ``relay`` handles its connections, and ``client`` controls it. The
+``local`` substrate uses one process for the links between nodes. For faults between clients and
+servers, ``routes`` uses another one, and ``traps`` holds single requests and replies in it.
+
+This module defines the protocol of the process, which uses one JSON object per line::
 
     -> {"id":1,"op":"open","seed":7,"links":[{"name":"n1->n2","port":4001}]}
     <- {"id":1,"ports":{"n1->n2":4102}}
@@ -12,6 +15,8 @@ substrate. This module defines the protocol between them, which uses one JSON ob
 """
 
 from __future__ import annotations
+
+from typing import Literal
 
 import msgspec
 
@@ -55,14 +60,51 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
 
 
+class TrapSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a trap does. See ``traps``.
+
+    Attributes:
+        holds: the part of an exchange to hold, or None to only count exchanges.
+        skip: the number of exchanges that pass before one is caught.
+        after_ms: the delay before a connection is reset, or before a request is delivered.
+        stalls: whether a connection whose reply is lost stays open until the operation ends.
+    """
+
+    holds: Literal["request", "reply"] | None = None
+    skip: int = 0
+    after_ms: float = 0.0
+    stalls: bool = False
+
+
+class TrapReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a trap has observed. This is supporting evidence, not proof of effect.
+
+    Attributes:
+        exchanges: the number of exchanges that began while the trap was armed.
+        caught: whether a request or a reply was held.
+        answered: whether the server sent data after the caught request had been forwarded.
+        rejected: whether the server closed the connection before the request was delivered.
+        is_over: whether the trap no longer affects any connection.
+    """
+
+    exchanges: int = 0
+    caught: bool = False
+    answered: bool = False
+    rejected: bool = False
+    is_over: bool = False
+
+
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A request to the proxy process.
 
     Attributes:
-        op: ``open``, ``set``, ``counts`` or ``ping``.
+        op: ``open``, ``set``, ``arm``, ``disarm``, ``counts`` or ``ping``.
         links: the links to create, for ``open``.
         seed: the seed for jitter, for ``open``.
         states: the new link states, for ``set``.
+        trap_id: identifies a trap, for ``arm`` and ``disarm``.
+        trap: what the trap does, for ``arm``.
+        names: the links that the trap observes, for ``arm``.
     """
 
     id: int
@@ -70,6 +112,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     links: tuple[LinkSpec, ...] = ()
     seed: int = 0
     states: dict[str, LinkState] = {}
+    trap_id: int = 0
+    trap: TrapSpec = TrapSpec()
+    names: tuple[str, ...] = ()
 
 
 class Counts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -99,3 +144,4 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     ports: dict[str, int] = {}
     counts: dict[str, Counts] = {}
+    report: TrapReport = TrapReport()

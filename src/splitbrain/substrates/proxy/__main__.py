@@ -15,8 +15,9 @@ import sys
 import msgspec
 
 from splitbrain.env.real import reuse_large_blocks
-from splitbrain.substrates.proxy import Reply, Request
+from splitbrain.substrates.proxy import Reply, Request, TrapReport
 from splitbrain.substrates.proxy.relay import Link
+from splitbrain.substrates.proxy.traps import Trap
 
 
 class _Server:
@@ -24,6 +25,7 @@ class _Server:
 
     def __init__(self) -> None:
         self._links: dict[str, Link] = {}
+        self._traps: dict[int, tuple[Trap, list[Link]]] = {}
 
     async def handle(self, line: bytes) -> Reply:
         request = msgspec.json.decode(line, type=Request)
@@ -46,6 +48,10 @@ class _Server:
             }  # look up all names before changing any link
             for name, link in links.items():
                 link.set(request.states[name])
+        elif request.op == "arm":
+            self._arm(request)
+        elif request.op == "disarm":
+            return Reply(id=request.id, report=self._disarm(request.trap_id))
         elif request.op == "counts":
             return Reply(
                 id=request.id,
@@ -54,6 +60,22 @@ class _Server:
         elif request.op != "ping":
             raise ValueError(f"unknown operation {request.op!r}")
         return Reply(id=request.id)
+
+    def _arm(self, request: Request) -> None:
+        trap, links = Trap(request.trap), [self._links[name] for name in request.names]
+        self._traps[request.trap_id] = trap, links
+        for link in links:
+            link.traps.append(trap)
+
+    def _disarm(self, trap_id: int) -> TrapReport:
+        """Disarm a trap, and forget it if it is over."""
+        trap, links = self._traps[trap_id]
+        while links:
+            links.pop().traps.remove(trap)
+        trap.disarm()
+        if trap.report.is_over:
+            del self._traps[trap_id]
+        return trap.report
 
 
 async def _serve() -> None:

@@ -11,7 +11,15 @@ import msgspec
 
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HarnessError, HostError
-from splitbrain.substrates.proxy import Counts, LinkSpec, LinkState, Reply, Request
+from splitbrain.substrates.proxy import (
+    Counts,
+    LinkSpec,
+    LinkState,
+    Reply,
+    Request,
+    TrapReport,
+    TrapSpec,
+)
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
 _TIMEOUT_S = 10.0
@@ -47,6 +55,16 @@ class Proxies:
         if states:
             await self._request(Request(id=0, op="set", states=dict(states)))
 
+    async def arm(self, trap_id: int, names: Sequence[str], trap: TrapSpec) -> None:
+        """Arm a trap on these links."""
+        await self._request(
+            Request(id=0, op="arm", trap_id=trap_id, trap=trap, names=tuple(names))
+        )
+
+    async def disarm(self, trap_id: int) -> TrapReport:
+        """Disarm a trap, and return its report. A trap that is over is forgotten."""
+        return (await self._request(Request(id=0, op="disarm", trap_id=trap_id))).report
+
     async def counts(self) -> Mapping[str, Counts]:
         """Return the proxies' counts. They are supporting evidence, not proof of effect."""
         return (await self._request(Request(id=0, op="counts"))).counts
@@ -55,6 +73,10 @@ class Proxies:
         await self._process.close(1.0)
 
     async def _request(self, request: Request) -> Reply:
+        # A cancelled caller must not leave its reply for the next request to read.
+        return await asyncio.shield(self._exchange(request))
+
+    async def _exchange(self, request: Request) -> Reply:
         async with self._lock:
             self._last_id += 1
             line = msgspec.json.encode(msgspec.structs.replace(request, id=self._last_id))

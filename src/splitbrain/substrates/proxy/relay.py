@@ -19,11 +19,14 @@ from collections.abc import Callable
 
 from splitbrain.env.random import Random, Stream
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy.traps import Trap
 
 _CHUNK_S = 0.02
 _CHUNK_BYTES_MIN = 256
 BUFFER_BYTES_MAX = 1 << 20
 """How many bytes one direction of a connection buffers before the proxy stops reading."""
+_BURST_S = 0.1
+_REPLAY_GAP_S = 0.25
 _NO_LINGER = struct.pack("ii", 1, 0)
 
 
@@ -147,6 +150,21 @@ class Pipe:
             return None
         return max(self._queue[0][0], now)
 
+    def replay(self, now: float) -> None:
+        """Make the first burst of queued data due now, and the rest a little later.
+
+        The rest is what a client sent when it gave up, such as a cancellation. If it arrived
+        together with the request, the server might never execute the request.
+        """
+        if not self._queue:
+            return
+        burst_end = self._queue[0][0] + _BURST_S
+        self._queue = deque(
+            (now if due <= burst_end else now + _REPLAY_GAP_S, item)
+            for due, item in self._queue
+        )
+        self._last_due = self._queue[-1][0]
+
     def drop(self) -> None:
         """Drop everything, because the receiver is gone."""
         self._queue.clear()
@@ -173,18 +191,21 @@ class _End(asyncio.Protocol):
         self._relay.on_connected(self)
 
     def data_received(self, data: bytes) -> None:
+        self._relay.on_data(self)
         if self.feeds is not None:
             self.feeds.feed(data)
 
     def eof_received(self) -> bool:
         if self._relay.closed_early(self):
             return False
+        self._relay.on_closing(self)
         if self.feeds is not None:
             self.feeds.feed(END)
         return True  # keep the other direction open
 
     def connection_lost(self, error: Exception | None) -> None:
         self.is_closed = True
+        self._relay.on_closing(self)
         self._relay.on_lost(self)
 
     def pause_writing(self) -> None:
@@ -216,6 +237,7 @@ class _Direction:
         self.pipe = pipe
         self.passed_bytes = 0
         self.ended = False
+        self.is_trapped = False
         self._relay = relay
         self._loop = relay.loop
         self._timer: asyncio.TimerHandle | None = None
@@ -240,7 +262,8 @@ class _Direction:
             self._timer.cancel()
             self._timer = None
         transport = self.target.transport
-        if transport is not None and not self.target.is_closed and not self.target.is_full:
+        is_blocked = self.is_trapped or self.target.is_closed or self.target.is_full
+        if transport is not None and not is_blocked:
             now = self._loop.time()
             for item in self.pipe.take(now):
                 self._deliver(item, transport)
@@ -294,10 +317,11 @@ class _Direction:
 
 
 class _Relay:
-    """One connection through a link."""
+    """One connection through a link. Implements ``traps.Connection``."""
 
     def __init__(self, link: Link) -> None:
         self.loop = asyncio.get_running_loop()
+        self.trap: Trap | None = None
         self._link = link
         self._connecting: asyncio.Task[None] | None = None
         self._client_end = _End(self)
@@ -321,6 +345,30 @@ class _Relay:
         else:
             self.forward.pump()
             self.backward.pump()
+
+    def on_data(self, end: _End) -> None:
+        """Report data to the armed traps, and to the trap that has caught this connection."""
+        for trap in self._link.traps:
+            if end is self._client_end:
+                trap.on_request(self)
+            elif trap is not self.trap:
+                trap.on_reply(self)
+        if self.trap is not None and end is self._server_end:
+            self.trap.on_reply(self)
+
+    def on_closing(self, end: _End) -> None:
+        if self.trap is not None and end is self._server_end:
+            self.trap.on_server_closed()
+
+    def hold(self, *, forward: bool) -> None:
+        (self.forward if forward else self.backward).is_trapped = True
+
+    def release(self) -> None:
+        for direction in (self.forward, self.backward):
+            if direction.is_trapped:
+                direction.is_trapped = False
+                direction.pipe.replay(self.loop.time())
+                direction.pump()
 
     def closed_early(self, end: _End) -> bool:
         """Return whether the client closed its socket before the proxy connected to the server."""
@@ -390,6 +438,7 @@ class Link:
     def __init__(self, spec: LinkSpec, seed: int) -> None:
         self.spec = spec
         self.state = LinkState()
+        self.traps: list[Trap] = []
         self.jitter_stream = Random(seed).stream("jitter", spec.name)
         self.forward_wire, self.backward_wire = Wire(), Wire()
         self._relays: dict[_Relay, None] = {}

@@ -22,7 +22,7 @@ from splitbrain.systems.client_program.process import (
 )
 from splitbrain.systems.endpoint_system import EndpointSystem, TrackedSystem, addresses_of
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import reject_faults
+from splitbrain.systems.existing_system import reject_faults, reject_unproxied
 from splitbrain.systems.jsonlines import Ask
 
 _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
@@ -38,7 +38,7 @@ class ClientProgramOptions(Options, owner="client-program"):
 
 
 class ClientProgramSystem(EndpointSystem):
-    """Any existing cluster (--endpoints), tested through your --client-program, without faults."""
+    """Any existing cluster (--endpoints), tested through your --client-program."""
 
     name = "client-program"
 
@@ -47,7 +47,7 @@ class ClientProgramSystem(EndpointSystem):
 
         Raises:
             RequestError: the address or the program is missing, or an address contains a password.
-            Unsupported: the test requests faults.
+            Unsupported: the test requests a fault of the servers.
         """
         if not has_endpoints(spec) or ClientProgramOptions.of(spec).client_program is None:
             raise RequestError(
@@ -102,6 +102,8 @@ class _Adapter:
     timestamps = False
     bound = False  # a program receives the addresses of all nodes
     checks = ()
+    proxied_clients = True
+    retried_vocabularies = frozenset[str]()  # the program configures its own driver
 
     def __init__(self, inner: System) -> None:
         self.inner = inner
@@ -137,6 +139,8 @@ class _Adapter:
                 f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
             )
         self.inner.validate(spec)
+        if has_endpoints(spec):
+            reject_unproxied(spec, addresses_of(spec))
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer

@@ -20,6 +20,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.contracts.clients import proxied
 from splitbrain.errors import HarnessError, HostError, Undetermined
 from splitbrain.systems.jsonlines import (
     Ask,
@@ -210,6 +211,7 @@ class Clients:
             Definite, Undetermined: the program cannot connect to the node.
             HarnessError: the program violated the protocol.
         """
+        addresses = {each: await proxied(address) for each, address in addresses.items()}
         name = f"c{next(self._client_numbers)}"
         process = await ClientProcess.start(self._argv, name, self._login)
 

@@ -29,7 +29,7 @@ _RENEWALS_PER_LEASE: Final = 3
 
 
 class KvSession:
-    """Implements ``contracts.workload.Kv``. Each operation is one request and is never retried.
+    """Implements ``contracts.workload.Kv``. Each operation is one request.
 
     Args:
         serializable: let the member serve reads from its local state, without contacting the

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import re
+import socket
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
@@ -13,6 +14,7 @@ import msgspec
 import pymysql
 from pymysql.constants import CLIENT
 
+from splitbrain.contracts.clients import proxied_host
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.sql.session import Answer
@@ -163,8 +165,9 @@ class Connection:
         Raises:
             Definite: the server does not respond, or rejects the login.
         """
+        address = await proxied_host(server.host, server.port)
         thread = ThreadPoolExecutor(1, "mysql")
-        connect = functools.partial(
+        create = functools.partial(
             pymysql.connect,
             host=server.host,
             port=server.port,
@@ -180,6 +183,16 @@ class Connection:
             read_timeout=timeout_s,
             write_timeout=timeout_s,
         )
+
+        def connect() -> pymysql.Connection[Any]:
+            if address == (server.host, server.port):
+                return create()
+            inner = create(defer_connect=True)  # TLS still verifies the name of the server
+            proxy_socket = socket.create_connection(address, timeout_s)
+            proxy_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            inner.connect(proxy_socket)
+            return inner
+
         try:
             return await _run(thread, lambda: cls(connect(), thread)._prepare())
         except BaseException as error:

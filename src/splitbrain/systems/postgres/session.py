@@ -11,11 +11,13 @@ from typing import Any, Final
 
 import psycopg
 from psycopg import ProgrammingError, sql
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from splitbrain.contracts.clients import ROUTE, proxied_host
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import Definite, HostError, RequestError, Undetermined
+from splitbrain.errors import Definite, HostError, RequestError, Undetermined, Unsupported
 from splitbrain.systems.endpoints import addresses_of, password_error
+from splitbrain.systems.existing_system import client_faults_of
 from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
@@ -132,6 +134,8 @@ class Connection:
             Definite: the server does not respond, or rejects the login.
             HostError: the server is too old.
         """
+        if ROUTE.get() is not None:
+            server = await _proxied(server)
         try:
             async with asyncio.timeout(timeout_s):
                 # Most connection poolers do not support named prepared statements.
@@ -223,6 +227,30 @@ class Connection:
         await self._inner.close()
 
 
+def _tcp_servers(parts: Mapping[str, object]) -> list[tuple[str, int]]:
+    """Return the hosts and ports of a parsed connection string, or nothing if any is not TCP.
+
+    >>> _tcp_servers({"host": "a,b", "port": "5433"}), _tcp_servers({"host": "/run/postgresql"})
+    ([('a', 5433), ('b', 5433)], [])
+    """
+    hosts = str(parts.get("hostaddr") or parts.get("host") or "").split(",")
+    ports = str(parts.get("port") or os.environ.get("PGPORT", "")).split(",")
+    ports *= len(hosts) if len(ports) == 1 else 1
+    is_tcp = all(host and host[0] not in "/@" for host in hosts)
+    has_ports = len(ports) == len(hosts) and all((port or "0").isdecimal() for port in ports)
+    if not is_tcp or not has_ports or ("service" in parts and "port" not in parts):
+        return []
+    return [(host, int(port or 5432)) for host, port in zip(hosts, ports, strict=True)]
+
+
+async def _proxied(server: str) -> str:
+    """Point a connection string at the client's proxies. TLS still verifies the name in ``host``."""
+    ports = [(await proxied_host(*each))[1] for each in _tcp_servers(conninfo_to_dict(server))]
+    return make_conninfo(
+        server, hostaddr=",".join("127.0.0.1" for _ in ports), port=",".join(map(str, ports))
+    )
+
+
 def _connection_error(error: psycopg.OperationalError) -> Definite:
     message = " ".join(str(error).split())
     wants_password = error.pgconn is not None and error.pgconn.needs_password
@@ -240,10 +268,18 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
 
     Raises:
         RequestError: an address is not a PostgreSQL URL, or contains a password.
+        Unsupported: the test has client faults, but a URL does not name a TCP server.
     """
     urls = addresses_of(spec, *_PASSWORD_ERROR)
     if any({"password", "sslpassword"} & _parse_url(url).keys() for url in urls):
         raise password_error(*_PASSWORD_ERROR)
+    if (faults := client_faults_of(spec)) and not all(
+        _tcp_servers(_parse_url(u)) for u in urls
+    ):
+        raise Unsupported(
+            f"the fault {faults[0]!r} needs the TCP address of each server. Put the host and "
+            "port in every URL of --endpoints, instead of a socket directory or a service"
+        )
     return urls
 
 

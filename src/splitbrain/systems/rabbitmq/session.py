@@ -23,6 +23,7 @@ from aiormq.exceptions import (
 )
 from yarl import URL
 
+from splitbrain.contracts.clients import proxied_host
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
@@ -137,8 +138,9 @@ class _Transport(TransportFactory):
         self, url: URL, **kwargs: Any
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         broker = self._broker
+        host, port = await proxied_host(broker.host, broker.port)
         reader, self._writer = await asyncio.open_connection(
-            broker.host, broker.port, ssl=broker.tls
+            host, port, ssl=broker.tls, server_hostname=broker.host if broker.tls else None
         )
         return reader, self._writer
 

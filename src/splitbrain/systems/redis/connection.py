@@ -1,23 +1,27 @@
 """Connections to Redis: sending commands, finding the primary, and querying a server's settings.
 
-Commands are never retried. A failure is definite only if the command was certainly not executed.
+Commands are retried only with the option ``driver-retries``. A failure is definite only if no
+attempt was executed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from redis.asyncio import Connection, SSLConnection
+from redis.asyncio import Connection, Redis, SSLConnection
 from redis.asyncio.sentinel import Sentinel
 from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
+from splitbrain.contracts.clients import proxied_host
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.redis.node import PRIMARY
+from splitbrain.systems.sessions import after_retry
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "READONLY": "read-only",  # the server is a replica
@@ -48,6 +52,12 @@ _SCRIPT_POSITION: Final = re.compile(r"^@user_script: \d+: -")
 
 Command = tuple[str | bytes, ...]
 _RECONNECT_PAUSE_S: Final = 0.1
+_RETRIED: Final = frozenset({"no-connection", "connection-lost", "timeout", "loading"})
+"""The failures that redis-py raises as ConnectionError or TimeoutError, and therefore retries."""
+_RETRY_TIMEOUTS: Final = 3
+"""The time limit for all attempts of a command, as a multiple of the timeout for one."""
+Check = Callable[[Any], None]
+"""Raises ``Definite`` if a reply means that a conditional command changed nothing."""
 Open = Callable[[], Awaitable[Connection]]
 """Connects to whichever server should currently be used."""
 
@@ -90,6 +100,24 @@ def outcome(error: RedisError) -> Definite | Undetermined:
     return Undetermined("connection-lost" if connection_lost else "unknown-error", message)
 
 
+class _Routed(Connection):
+    """A connection whose socket goes to ``via``, while ``host`` remains the name of the server."""
+
+    via: tuple[str, int]
+
+    def _connection_arguments(self) -> Mapping[str, Any]:
+        arguments = {
+            **super()._connection_arguments(),
+            "host": self.via[0],
+            "port": self.via[1],
+        }
+        return {**arguments, "server_hostname": self.host} if "ssl" in arguments else arguments
+
+
+class _RoutedTls(_Routed, SSLConnection):
+    """A routed connection with TLS."""
+
+
 async def connected(
     address: str,
     *,
@@ -104,8 +132,8 @@ async def connected(
         RedisError: the server does not respond, or rejects the login.
     """
     host, port = split_address(address)
-    connection_class: Any = Connection if tls is None else SSLConnection
-    connection: Connection = connection_class(
+    connection_class: Any = _Routed if tls is None else _RoutedTls
+    connection: _Routed = connection_class(
         host=host.strip("[]"),
         port=port,
         username=username or None,
@@ -116,6 +144,7 @@ async def connected(
         socket_connect_timeout=None,
         **(tls or {}),
     )
+    connection.via = await proxied_host(connection.host, port)
     await connection.connect()  # type: ignore[no-untyped-call]
     return connection
 
@@ -129,11 +158,18 @@ class ReconnectingConnection:
         timeout_s: the timeout for connecting, and for each batch of commands.
         holds: returns whether a connection still leads to the right server. None means that it
             always does.
+        retries: whether ``ask`` uses the default retry policy of redis-py's client.
     """
 
     def __init__(
-        self, connect: Open, timeout_s: float, holds: Callable[[Connection], bool] | None = None
+        self,
+        connect: Open,
+        timeout_s: float,
+        holds: Callable[[Connection], bool] | None = None,
+        *,
+        retries: bool = False,
     ) -> None:
+        self.retries = retries
         self._connect = connect
         self._timeout_s = timeout_s
         self._holds = holds
@@ -141,7 +177,9 @@ class ReconnectingConnection:
 
     def another(self) -> ReconnectingConnection:
         """Return a separate connection to the same server. It connects on first use."""
-        return ReconnectingConnection(self._connect, self._timeout_s, self._holds)
+        return ReconnectingConnection(
+            self._connect, self._timeout_s, self._holds, retries=self.retries
+        )
 
     async def open(self) -> Connection:
         """Return the underlying connection, connecting first if necessary.
@@ -168,18 +206,50 @@ class ReconnectingConnection:
             raise Definite(code, failure.detail) from None
         return self._connection
 
-    async def ask(self, *arguments: str | bytes) -> Any:
+    async def ask(self, *arguments: str | bytes, check: Check | None = None) -> Any:
         """Send one command, and return the reply.
 
         Raises:
-            Definite: the command was not executed.
+            Definite: the command was not executed, or ``check`` shows that it changed nothing.
             Undetermined: the outcome is unknown.
         """
-        (reply,) = await self.ask_all([arguments])
+        if self.retries:
+            return await self._ask_with_retries(arguments, check)
+        return await self._ask_once(arguments, check)
+
+    async def _ask_once(self, command: Command, check: Check | None) -> Any:
+        (reply,) = await self.ask_all([command])
         if isinstance(reply, ResponseError):
             await self.close()
             raise outcome(reply)
+        if check is not None:
+            check(reply)
         return reply
+
+    async def _ask_with_retries(self, command: Command, check: Check | None) -> Any:
+        """Send a command as ``Redis.execute_command`` does, and track the outcome of each attempt."""
+        failures: list[Definite | Undetermined] = []
+
+        async def attempt() -> Any:
+            try:
+                return await self._ask_once(command, check)
+            except (Definite, Undetermined) as failure:
+                failures.append(failure)
+                if failure.code in _RETRIED:
+                    raise NoConnection from failure
+                raise
+
+        limit_s = _RETRY_TIMEOUTS * self._timeout_s
+        try:
+            async with asyncio.timeout(limit_s):
+                return await _default_retry().call_with_retry(attempt, lambda _: self.close())
+        except TimeoutError:
+            raise Undetermined("timeout", f"no response within {limit_s:g} s") from None
+        except (NoConnection, Definite):
+            last = failures[-1]
+            if isinstance(last, Undetermined) or all(isinstance(f, Definite) for f in failures):
+                raise last from None
+            raise after_retry(last) from None
 
     async def ask_all(
         self, commands: Sequence[Command], *, on: Connection | None = None
@@ -216,6 +286,12 @@ class ReconnectingConnection:
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.disconnect(nowait=True)
+
+
+@functools.cache
+def _default_retry() -> Any:
+    """Return the retry policy that applications get from ``Redis()``. This does not connect."""
+    return Redis().get_retry()
 
 
 async def _next_reply(connection: Connection) -> Any:

@@ -80,9 +80,12 @@ class KvSession:
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
         arguments = (_ABSENT if value is None else encoded(value) for value in (old, new))
-        reply = await self._primary.ask("EVAL", _CAS, "1", key, *arguments)
-        if isinstance(reply, list):
-            raise Definite("cas-mismatch", observed=decoded(reply[0], key))
+
+        def check(reply: Any) -> None:
+            if isinstance(reply, list):
+                raise Definite("cas-mismatch", observed=decoded(reply[0], key))
+
+        await self._primary.ask("EVAL", _CAS, "1", key, *arguments, check=check)
 
     async def close(self) -> None:
         await self._primary.close()
@@ -121,8 +124,12 @@ class LockSession:
 
     async def acquire(self, name: str) -> None:
         key, token = self._prefix + name, secrets.token_hex(16)
-        if await self._connection.ask("SET", key, token, "NX", "PX", self._lease_ms) is None:
-            raise Definite("lock-held")
+
+        def check(reply: Any) -> None:
+            if reply is None:
+                raise Definite("lock-held")
+
+        await self._connection.ask("SET", key, token, "NX", "PX", self._lease_ms, check=check)
         self._tokens[key] = token
         self._renewer = self._renewer or asyncio.create_task(self._renew())
 
@@ -131,12 +138,16 @@ class LockSession:
         key = self._prefix + name
         if key not in self._tokens:
             raise Definite("not-held")
-        deleted = await self._connection.ask("EVAL", _RELEASE, "1", key, self._tokens[key])
-        del self._tokens[key]
-        if not deleted:
-            raise Definite(
-                "not-held", "cannot release the lock, because it has already expired"
-            )
+        token = self._tokens[key]
+
+        def check(deleted_count: int) -> None:
+            del self._tokens[key]
+            if not deleted_count:
+                raise Definite(
+                    "not-held", "cannot release the lock, because it has already expired"
+                )
+
+        await self._connection.ask("EVAL", _RELEASE, "1", key, token, check=check)
 
     async def _renew(self) -> None:
         while True:

@@ -121,12 +121,13 @@ class ClientPause(_ClientFault):
     locks, so other transactions can roll the paused transaction back before it resumes. To confirm
     that the fault took effect, splitbrain counts the paused transactions. After the fault ends, no
     further transactions are paused.
+
+    On other systems, this fault pauses a client of the ``lock`` workload for longer than the lease
+    of its lock. See docs/guides/client-faults.md.
     """
 
     name = "client-pause"
-    description = (
-        "Pauses clients in the middle of a transaction, usually for longer than the lock TTL."
-    )
+    description = "Pauses clients that hold locks, usually for longer than the lock TTL."
     legend = "clients paused in transactions"
 
     _do, _counter = "pause", "paused"

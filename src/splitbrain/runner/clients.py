@@ -1,0 +1,74 @@
+"""Prepares the clients' proxies, validates the option ``driver-retries`` and explains its effect."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final
+
+from splitbrain.contracts.clients import ClientOptions, ClientProxy
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.workload import Workload
+from splitbrain.errors import RequestError
+from splitbrain.nemesis.base import FaultSet
+from splitbrain.substrates.proxy.routes import ClientRoutes
+from splitbrain.systems.client_program.client_adapter import ClientProgramOptions
+from splitbrain.systems.existing_system import client_faults_of
+from splitbrain.systems.program import fault_names
+
+_NOT_CAUSED_BY_RETRIES: Final = frozenset(
+    {"garbage-read", "node-crash", "phantom-element", "two-holders", "undecodable"}
+)
+_RETRIES: Final = (
+    "with driver-retries=true, the driver resends a request that got no response, so a write "
+    "can be applied twice"
+)
+
+
+def prepare(
+    spec: TestSpec, system: System, workload: Workload, faults: FaultSet
+) -> Callable[[RunInfo], Awaitable[ClientProxy]] | None:
+    """Return the function that starts the clients' proxies, or None if no fault needs them.
+
+    Raises:
+        RequestError: the option ``driver-retries`` is set, but would have no effect.
+    """
+    has_retries = ClientOptions.of(spec).driver_retries
+    if has_retries and workload.vocabulary not in system.retried_vocabularies:
+        raise RequestError(
+            f"option driver-retries has no effect {_why_no_retries(spec, system)}"
+        )
+    named = (
+        faults.nemeses.get(name) or faults.injectors.get(name) for name in fault_names(spec)
+    )
+    injectors = [each for fault in named if fault for each in (fault, *fault.members)]
+    if not any(injector.needs_client_proxy for injector in injectors):
+        return None
+    return partial(ClientRoutes.start, answers=workload.answers, has_retries=has_retries)
+
+
+def _why_no_retries(spec: TestSpec, system: System) -> str:
+    if ClientProgramOptions.of(spec).client_program is not None:
+        return "on a client program. Remove the option, and enable retries in the program"
+    if system.retried_vocabularies:
+        retried = " and ".join(sorted(system.retried_vocabularies))
+        return (
+            f"on the workload {spec.workload}, because the driver for {spec.system} retries "
+            f"only {retried} operations. Remove the option, or use another workload"
+        )
+    return (
+        f"on {spec.system}, whose driver does not resend requests. Remove the option. A plugin "
+        "can support it by setting retried_vocabularies; see docs/guides/client-faults.md"
+    )
+
+
+def with_retries(explanation: str, spec: TestSpec, kind: str) -> str:
+    """Add the driver's retries to a system's explanation of an anomaly, if they could cause it."""
+    if not ClientOptions.of(spec).driver_retries or kind in _NOT_CAUSED_BY_RETRIES:
+        return explanation
+    has_other_faults = len(client_faults_of(spec)) < len(fault_names(spec))
+    if explanation and (has_other_faults or not client_faults_of(spec)):
+        return f"{explanation}; also, {_RETRIES}"
+    return f"the driver's retries are the likely cause: {_RETRIES}"
