@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
     from splitbrain.checkers.verdict import Anomaly, Checker, Result, Step
+    from splitbrain.contracts.clients import ClientOptions, proxied
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.routine import maintenance, operation
@@ -65,6 +66,7 @@ __all__ = [
     "Budget",
     "CannotError",
     "Checker",
+    "ClientOptions",
     "CoveragePoint",
     "Definite",
     "Dialect",
@@ -108,6 +110,7 @@ __all__ = [
     "operation",
     "option",
     "outcome",
+    "proxied",
     "run",
     "stand_in",
 ]
@@ -119,6 +122,7 @@ _HOMES = {
     "Budget": "splitbrain.checkers.budget",
     "CannotError": "splitbrain.errors",
     "Checker": "splitbrain.checkers.verdict",
+    "ClientOptions": "splitbrain.contracts.clients",
     "Definite": "splitbrain.errors",
     "Dialect": "splitbrain.systems.sql.table",
     "EndpointSystem": "splitbrain.systems.endpoint_system",
@@ -161,6 +165,7 @@ _HOMES = {
     "operation": "splitbrain.contracts.routine",
     "option": "splitbrain.contracts.option",
     "outcome": "splitbrain.systems.program",
+    "proxied": "splitbrain.contracts.clients",
     "run": "splitbrain.runner.request",
     "stand_in": "splitbrain.skeletons",
 }

@@ -126,6 +126,10 @@ class System:
         needs_mounts: whether disk faults require a fault-injecting file system, and clock faults a
             clock agent, because the system's programs cannot simulate them.
         takes_endpoints: whether ``--endpoints`` can be used to test an existing cluster.
+        proxied_clients: whether each client has its own connections, and passes the addresses of
+            the servers through ``proxied``. The faults between clients and servers require this.
+        retried_vocabularies: the vocabularies whose clients enable their driver's retries if the
+            option ``driver-retries`` is set. The option is rejected for all others.
         login: the environment variables that a client program needs to authenticate.
         checks: the supported values of ``--check``.
         admin_actions: the actions that ``RunningSystem.admin`` supports.
@@ -152,6 +156,8 @@ class System:
     asked_who_leads: bool = False
     needs_mounts: bool = False
     takes_endpoints: bool = False
+    proxied_clients: bool = False
+    retried_vocabularies: frozenset[str] = frozenset()
     login: Mapping[str, str] = {}
     checks: Collection[str] = frozenset()
     bugs: Mapping[str, Bug] = {}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
 
 from splitbrain.contracts.binaries import Binaries
+from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
@@ -80,6 +81,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
         interval_s: the mean time between the operations of a fault package, in seconds.
         election_s: the system's election timeout.
         journal: the run's journal, for changes that do not go through the testbed.
+        client_proxy: the proxies through which clients connect, if a fault of the test needs them.
     """
 
     spec: TestSpec
@@ -93,6 +95,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     serving: tuple[str, ...] = ()
     data_files: tuple[str, ...] = ()
     journal: Journal = msgspec.field(default_factory=NullJournal)
+    client_proxy: ClientProxy | None = None
 
     @property
     def client_nodes(self) -> tuple[str, ...]:
@@ -116,6 +119,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
+        start_client_proxy: starts the clients' proxies, or None if clients connect directly.
     """
 
     spec: TestSpec
@@ -129,6 +133,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     served_rest: bool = False
     named: frozenset[Fault] = frozenset()
     binaries: Binaries | None = None
+    start_client_proxy: Callable[[RunInfo], Awaitable[ClientProxy]] | None = None
 
     @property
     def client_nodes(self) -> tuple[str, ...]:

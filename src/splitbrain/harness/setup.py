@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
@@ -117,6 +118,7 @@ class Setup:
         self.recovery_s = RunOptions.of(spec).recovery_seconds
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._clients: list[ClientWorker] = []
+        self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
 
     def seconds(self) -> float:
@@ -193,10 +195,14 @@ class Setup:
                 f"client interface, which system {test.system.name!r} does not provide"
             )
         factory = test.workload.client(opener)
+        if test.start_client_proxy is not None:
+            self._client_proxy = await test.start_client_proxy(self.run)
         workers: dict[int, Worker] = {}
         for thread in range(test.spec.concurrency):
             node = nodes[thread % len(nodes)]
-            worker = ClientWorker(thread, on_finished, on_failure, factory, node)
+            worker = ClientWorker(
+                thread, on_finished, on_failure, factory, node, self._client_proxy
+            )
             self._clients.append(worker)
             workers[thread] = worker
             await self._open_client(worker)
@@ -239,6 +245,7 @@ class Setup:
             serving=test.serving,
             data_files=tuple(getattr(test.system, "data_files", ())),
             journal=self.run.journal,
+            client_proxy=self._client_proxy,
         )
         self.packages = tuple(test.packages(run_context))
         self.nemesis = ComposedNemesis([package.nemesis for package in self.packages])
@@ -327,6 +334,8 @@ class Setup:
             return
         if self._nemesis_ready and not failed:
             await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
+        if self._client_proxy is not None:
+            await self._try_step("stopping the client proxies", self._client_proxy.close)
         if self._leader_watcher is not None:
             await self._try_step(
                 "polling for the leader", partial(_end_task, self._leader_watcher)

@@ -59,6 +59,7 @@ class FaultInjector:
         kind: the kind of fault that the substrate must support.
         admin_action: the admin action that the system must support. Override ``missing`` to add
             other requirements.
+        needs_client_proxy: whether the fault acts on the proxies between clients and servers.
         required_parameters: the numeric parameters that a schedule must specify.
         options_type: the class that declares the fault's options. The fault's module must also list
             them in ``OPTIONS``.
@@ -91,6 +92,7 @@ class FaultInjector:
     # Requirements and options
     kind: ClassVar[Fault | None] = None
     admin_action: ClassVar[str] = ""
+    needs_client_proxy: ClassVar[bool] = False
     required_parameters: ClassVar[tuple[str, ...]] = ()
     options_type: ClassVar[type[Options]] = Options
 

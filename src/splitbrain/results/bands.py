@@ -235,6 +235,11 @@ CONSEQUENCES: Final = {
 }
 """The effect of each fault on its targets, worded to follow "n1 was"."""
 
+_CLIENT_EFFECTS: Final = {
+    "lost-reply": "some responses to clients were dropped",
+    "late-request": "some requests were delivered after their clients had given up",
+}
+
 
 def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     """Describe a fault in the past tense, such as ``n2 was partitioned from n1 and n3``.
@@ -248,7 +253,7 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     targets = and_list(band.targets)
     if band.fault in CONSEQUENCES and targets:
         return f"{targets} {'was' if len(band.targets) == 1 else 'were'} {CONSEQUENCES[band.fault]}"
-    name = band.fault.replace("-", " ")
+    name = _CLIENT_EFFECTS.get(band.fault) or band.fault.replace("-", " ")
     return f"{name} on {targets}" if targets else name
 
 

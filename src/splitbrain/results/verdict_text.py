@@ -596,7 +596,7 @@ _FAULT_NOUNS: Final = {
 def _fault_count_text(name: str, number: int) -> str:
     noun = _FAULT_NOUNS.get(name, name.replace("-", " "))
     nouns = f"{noun}es" if noun.endswith("ss") else noun if noun.endswith("s") else None
-    return plural(number, noun, nouns)
+    return plural(number, noun, "lost replies" if name == "lost-reply" else nouns)
 
 
 # --- unknown verdicts -----------------------------------------------------------------------------

@@ -21,6 +21,7 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.clients import with_retries
 from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import rerun_command
@@ -33,7 +34,9 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
         return ""
     settings_events = (event for event in run.events if event.get("kind") == "settings")
     settings = next((event["values"] for event in settings_events), None)
-    explanation = explanation_of(parts.system, run.spec, anomalies[0].anomaly.kind, settings)
+    kind = anomalies[0].anomaly.kind
+    explanation = explanation_of(parts.system, run.spec, kind, settings)
+    explanation = with_retries(explanation, parts.catalog.spec_for_builtins(run.spec), kind)
     if not explanation:
         return ""
     times = [op.time_ns for op in pick(run.history, anomalies[0].anomaly.ops).values()]

@@ -37,6 +37,7 @@ from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
+from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
@@ -109,6 +110,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     requirements.reject_unsupported_targets(spec, available, reasons)
     client_nodes = tuple(system.client_nodes(spec))
     requirements.reject_unsupported_faults(spec, system, faults)
+    start_client_proxy = clients.prepare(
+        catalog.spec_for_builtins(spec), system, workload, faults
+    )
     waiting = requirements.trigger_options(catalog.spec_for_builtins(spec), system, substrate)
     possible_kinds = wanted_kinds & available
     promised_kinds = {
@@ -135,6 +139,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         serving=client_nodes,
         binaries=binaries,
         served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
+        start_client_proxy=start_client_proxy,
     )
 
 

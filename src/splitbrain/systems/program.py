@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
@@ -152,6 +153,7 @@ class ProgramSystem(System):
     needs_mounts = True
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(_TOLERATED_FAULTS, Limit())
     asked_who_leads = True
+    proxied_clients = True
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the ``Program`` (command, environment and files) that ``node`` runs.
@@ -507,7 +509,7 @@ class Running:
 
     async def _session_at(self, vocabulary: str, node: str) -> Any:
         spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
-        address = self._testbed.client_address(node)
+        address = await proxied(self._testbed.client_address(node))
         session = await session_of(functools.partial(self._system.open_client, spec, address))
         if isinstance(self._testbed, Inhabited):
             return Prefixed(session, self._testbed.key_prefix)

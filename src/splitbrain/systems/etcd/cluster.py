@@ -10,6 +10,7 @@ from typing import Any, Final
 import grpc
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
+from splitbrain.contracts.clients import ClientOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.contracts.workload import Transactions
@@ -72,7 +73,10 @@ class Sessions:
         return [status.version for status in statuses]
 
     async def kv(self, node: str) -> Any:
-        session = KvSession(self.member(node), serializable=reads_own_node(self.test))
+        member = self.member(node)
+        if ClientOptions.of(self.test).driver_retries:
+            member.enable_retries()
+        session = KvSession(member, serializable=reads_own_node(self.test))
         return Prefixed(session, self.prefix)
 
     async def txn(self, node: str) -> Transactions:

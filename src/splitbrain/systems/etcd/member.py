@@ -1,4 +1,4 @@
-"""A connection to one etcd member. Requests are never retried, and errors are classified strictly."""
+"""A connection to one etcd member. Errors are classified strictly."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import grpc.aio
 import msgspec
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
+from splitbrain.contracts.clients import proxied
 from splitbrain.env.grpc_channels import FOREIGN_CHANNEL, wait_connected
 from splitbrain.errors import Definite, Undetermined
 
@@ -67,6 +68,25 @@ _METHODS: Final[Mapping[type, tuple[str, Any]]] = {
     pb.MemberRemoveRequest: ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse),
 }
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
+_RETRY_POLICY: Final = {
+    "name": [
+        {"service": "etcdserverpb.KV", "method": name}
+        for name in ("Range", "Put", "DeleteRange")
+    ],
+    "waitForReady": True,
+    "retryPolicy": {
+        "maxAttempts": 5,
+        "initialBackoff": "0.1s",
+        "maxBackoff": "1s",
+        "backoffMultiplier": 2,
+        "retryableStatusCodes": ["UNAVAILABLE"],
+    },
+}
+"""Transactions are not retried, because a failed comparison would not show which attempt failed."""
+_RETRY_OPTIONS: Final = {
+    "grpc.enable_retries": 1,
+    "grpc.service_config": msgspec.json.encode({"methodConfig": [_RETRY_POLICY]}).decode(),
+}
 _Metadata = tuple[tuple[str, str], ...]
 _NEEDS_LEADER: Final[_Metadata] = (("hasleader", "true"),)
 """Makes a leaderless member reject a request instead of waiting, which could leave it undecided."""
@@ -129,16 +149,30 @@ class Member:
         self._address = address
         self._access = access
         self._token = ""
-        # Connecting can be slow (TLS to a busy member), so gRPC must wait for the full timeout.
-        reconnect = {"grpc.min_reconnect_backoff_ms": round(1000 * access.timeout_s)}
-        options = tuple({**dict(FOREIGN_CHANNEL), **reconnect}.items())
-        self._channel: Any
-        if access.credentials is None:
-            self._channel = grpc.aio.insecure_channel(address, options=options)
-        else:
-            self._channel = grpc.aio.secure_channel(
-                address, access.credentials, options=options
+        self._channel: Any = None
+        self._retries = False
+
+    def enable_retries(self) -> None:
+        """Let gRPC resend reads, puts and deletes. Call this before the first request."""
+        self._retries = True
+
+    async def _open_channel(self) -> Any:
+        """Return the channel. It is created on first use, so that it follows the caller's route."""
+        if self._channel is None:
+            target, access = await proxied(self._address), self._access
+            options: dict[str, Any] = {
+                **dict(FOREIGN_CHANNEL),
+                # Connecting can be slow (TLS to a busy member), so gRPC must wait for the timeout.
+                "grpc.min_reconnect_backoff_ms": round(1000 * access.timeout_s),
+                "grpc.default_authority": self._address,  # the name in the certificate
+                **(_RETRY_OPTIONS if self._retries else {}),
+            }
+            self._channel = self._channel or (
+                grpc.aio.insecure_channel(target, tuple(options.items()))
+                if access.credentials is None
+                else grpc.aio.secure_channel(target, access.credentials, tuple(options.items()))
             )
+        return self._channel
 
     async def ask(
         self, request: Any, *, leaderless: bool = False, timeout_s: float | None = None
@@ -174,7 +208,7 @@ class Member:
 
     async def renew(self, lease: int, *, timeout_s: float) -> None:
         """Send one keep-alive for a lease, ignoring errors."""
-        call = self._channel.stream_stream(
+        call = (await self._open_channel()).stream_stream(
             _KEEP_ALIVE,
             request_serializer=pb.LeaseKeepAliveRequest.SerializeToString,
             response_deserializer=pb.LeaseKeepAliveResponse.FromString,
@@ -189,12 +223,13 @@ class Member:
     async def _send(self, request: Any, metadata: _Metadata, timeout_s: float) -> Any:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
+        channel = await self._open_channel()
         try:
-            await wait_connected(self._channel, f"cannot connect to {self._address}", timeout_s)
+            await wait_connected(channel, f"cannot connect to {self._address}", timeout_s)
         except ConnectionError as error:
             raise Definite("no-connection", str(error)) from None
         path, response_type = _METHODS[type(request)]
-        method = self._channel.unary_unary(
+        method = channel.unary_unary(
             path,
             request_serializer=type(request).SerializeToString,
             response_deserializer=response_type.FromString,
@@ -204,10 +239,15 @@ class Member:
                 request, timeout=deadline - loop.time(), metadata=(*metadata, *self._login())
             )
         except grpc.aio.AioRpcError as error:
-            raise outcome(error.code(), error.details() or "") from None
+            failure = outcome(error.code(), error.details() or "")
+            if self._retries and isinstance(request, pb.PutRequest | pb.DeleteRangeRequest):
+                # gRPC does not report whether an earlier attempt was sent.
+                failure = Undetermined(failure.code, failure.detail)
+            raise failure from None
 
     def _login(self) -> _Metadata:
         return (("token", self._token),) if self._token else ()
 
     async def close(self) -> None:
-        await self._channel.close()
+        if self._channel is not None:
+            await self._channel.close()

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from splitbrain.contracts.clients import LeaseOptions
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node
 from splitbrain.systems.existing_system import may_have_failed
-from splitbrain.workloads.lock import LeaseOptions
 
 PEER: Final = "peer"
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}

@@ -45,6 +45,7 @@ class Etcd(DatabaseSystem):
 
     name = "etcd"
     vocabularies = frozenset({"kv", "txn", "lock"})
+    retried_vocabularies = frozenset({"kv"})
     isolation = ("serializable",)
     ports = (PEER,)
     same_addresses = True

@@ -69,6 +69,7 @@ class Maelstrom(ProgramSystem):
     vocabularies = frozenset({"kv", "txn", "rpc"})
     isolation = ("serializable",)
     timestamps = False
+    proxied_clients = False  # all sessions share one switchboard
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(
         (*BETWEEN_NODES, Fault.CLIENT_LINKS, Fault.PAUSE), Limit()
     )

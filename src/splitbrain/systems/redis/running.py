@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from redis.asyncio import Connection
 
+from splitbrain.contracts.clients import ClientOptions, LeaseOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Kv, Locks, Transactions
@@ -30,7 +31,6 @@ from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession, LockSession, TxnSession
 from splitbrain.systems.redis.switchover import Switchover
 from splitbrain.systems.sessions import closing
-from splitbrain.workloads.lock import LeaseOptions
 
 _QUERY_TIMEOUT_S: Final = 0.5
 _SWITCHOVER_TIMEOUT_S: Final = 5.0
@@ -219,6 +219,8 @@ class Started(Running):
             primary_connection = ReconnectingConnection(
                 sentinel_client.open, self._timeout_s, sentinel_client.holds
             )
+        retries = ClientOptions.of(self._spec).driver_retries
+        primary_connection.retries = node_connection.retries = retries
         await primary_connection.open()
         return primary_connection, node_connection if self._reads_replicas else None
 
@@ -283,6 +285,7 @@ class Servers(ExistingSystem):
         super().__init__(spec, servers_of(spec), self._open_session, self._remove)
         self._timeout_s = timeout_s
         self._lease_s = LeaseOptions.of(spec).lease_s
+        self._retries = ClientOptions.of(spec).driver_retries
 
     async def ready(self) -> None:
         """Check that the servers share one database, by writing to each and reading from the first.
@@ -373,4 +376,4 @@ class Servers(ExistingSystem):
             database=int(endpoint.path or 0),
             tls=tls if endpoint.scheme == "rediss" else None,
         )
-        return ReconnectingConnection(connect, self._timeout_s)
+        return ReconnectingConnection(connect, self._timeout_s, retries=self._retries)

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, Literal, cast
 
+from splitbrain.contracts.clients import LeaseOptions
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.routine import Unless, maintenance, operation
@@ -35,7 +36,7 @@ from splitbrain.systems.existing_system import (
 )
 from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
 from splitbrain.systems.redis import node as nodes
-from splitbrain.workloads.lock import LeaseOptions, LockOptions
+from splitbrain.workloads.lock import LockOptions
 
 if TYPE_CHECKING:
     from splitbrain.systems.redis.running import Started
@@ -105,6 +106,7 @@ class Redis(DatabaseSystem):
 
     name = "redis"
     vocabularies = frozenset({"kv", "txn", "lock"})
+    retried_vocabularies = frozenset({"kv", "lock"})  # redis-py does not retry after WATCH
     isolation = ("serializable",)
     ports = ("sentinel",)
     same_addresses = True

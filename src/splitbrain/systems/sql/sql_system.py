@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
@@ -21,7 +22,7 @@ from splitbrain.errors import Definite, RequestError, Undetermined, mistake_in
 from splitbrain.systems import program
 from splitbrain.systems.endpoint_system import addresses_of
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import reject_faults
+from splitbrain.systems.existing_system import reject_faults, reject_unproxied
 from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.session import Answer
@@ -138,7 +139,7 @@ class SqlSystem(ProgramSystem):
                 "docs/guides/add-a-database.md."
             )
         if has_endpoints(spec) or own_class.program is ProgramSystem.program:
-            addresses_of(spec)
+            reject_unproxied(spec, addresses_of(spec))
             reject_faults(spec)
         else:
             self.refuse_control(spec)
@@ -228,6 +229,7 @@ class _Connection:
         Raises:
             Definite: the connection failed.
         """
+        address = await proxied(address)
         connect = functools.partial(_BlockingConnection, system, address, timeout_s)
         try:
             return cls(system, await session_of(connect), timeout_s)
