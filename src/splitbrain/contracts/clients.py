@@ -31,10 +31,10 @@ SERVER_ADDRESS: Final = re.compile(
 """Matches ``host:port``, alone, in a comma-separated list or in a URL."""
 
 
-class ClientOptions(Options, owner="clients"):
-    """The options that configure the clients of any system.
+class DriverOptions(Options, owner="clients"):
+    """The options that configure the database driver of any system.
 
-    If your system sets ``retried_vocabularies``, read ``ClientOptions.of(spec).driver_retries`` in
+    If your system sets ``retried_vocabularies``, read ``DriverOptions.of(spec).driver_retries`` in
     its ``open_client`` method, and enable the driver's retries if it is true.
     """
 
@@ -56,7 +56,7 @@ class LeaseOptions(Options, owner="locks"):
     )
 
 
-OPTIONS = {**ClientOptions.declarations(), **LeaseOptions.declarations()}
+OPTIONS = {**DriverOptions.declarations(), **LeaseOptions.declarations()}
 
 
 class ClientProxy(Protocol):

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from splitbrain.contracts.clients import ClientOptions, ClientProxy
+from splitbrain.contracts.clients import ClientProxy, DriverOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.contracts.testbed import RunInfo
@@ -35,7 +35,7 @@ def prepare(
     Raises:
         RequestError: the option ``driver-retries`` is set, but would have no effect.
     """
-    has_retries = ClientOptions.of(spec).driver_retries
+    has_retries = DriverOptions.of(spec).driver_retries
     if has_retries and workload.vocabulary not in system.retried_vocabularies:
         raise RequestError(
             f"option driver-retries has no effect {_why_no_retries(spec, system)}"
@@ -66,7 +66,7 @@ def _why_no_retries(spec: TestSpec, system: System) -> str:
 
 def with_retries(explanation: str, spec: TestSpec, kind: str) -> str:
     """Add the driver's retries to a system's explanation of an anomaly, if they could cause it."""
-    if not ClientOptions.of(spec).driver_retries or kind in _NOT_CAUSED_BY_RETRIES:
+    if not DriverOptions.of(spec).driver_retries or kind in _NOT_CAUSED_BY_RETRIES:
         return explanation
     has_other_faults = len(client_faults_of(spec)) < len(fault_names(spec))
     if explanation and (has_other_faults or not client_faults_of(spec)):

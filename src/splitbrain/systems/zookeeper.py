@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from splitbrain.contracts.clients import ClientOptions
+from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
@@ -108,7 +108,7 @@ class ZooKeeper(ProgramSystem):
     also_withstands = ("clock",)
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        synced, retries = not reads_own_node(spec), ClientOptions.of(spec).driver_retries
+        synced, retries = not reads_own_node(spec), DriverOptions.of(spec).driver_retries
         return Session(address, self.op_timeout_s(spec), synced=synced, retries=retries)
 
     def explain(

@@ -8,8 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState, TrapSpec
 from splitbrain.substrates.proxy.relay import BUFFER_BYTES_MAX, Link
+from splitbrain.substrates.proxy.traps import Trap
 
 pytestmark = pytest.mark.processes
 
@@ -305,5 +306,57 @@ def test_a_slow_reader_applies_backpressure_to_the_writer() -> None:
             assert echoed == data
             assert b.link.counts().held == 0
             writer.close()
+
+    asyncio.run(main())
+
+
+# --- traps ----------------------------------------------------------------------------------------
+
+
+async def trapped(
+    bench: Bench, **spec
+) -> tuple[Trap, asyncio.StreamReader, asyncio.StreamWriter]:
+    """Arm a trap for the second exchange, and complete the first one."""
+    trap = Trap(TrapSpec(skip=1, after_ms=20, **spec))
+    bench.link.traps.append(trap)
+    reader, writer = await bench.dial()
+    writer.write(b"begin ")
+    assert await reader.readexactly(6) == b"begin "
+    writer.write(b"commit")
+    await wait_until(lambda: trap.report.caught)
+    return trap, reader, writer
+
+
+@pytest.mark.parametrize("stalls", [False, True])
+def test_lost_reply_ends_the_connection_without_a_gap_in_the_stream(stalls: bool) -> None:
+    async def main() -> None:
+        async with bench() as each:
+            trap, reader, writer = await trapped(each, holds="reply", stalls=stalls)
+            await wait_until(lambda: trap.report.answered)
+            assert each.far.received == [b"begin commit"]
+            if stalls:
+                writer.write(b" more")
+                await assert_nothing_arrives(reader)
+                trap.disarm()
+            with pytest.raises(ConnectionResetError):
+                await reader.read(1)
+            writer.close()
+
+    asyncio.run(main())
+
+
+def test_late_request_is_delivered_only_after_the_client_has_gone() -> None:
+    async def main() -> None:
+        async with bench() as each:
+            trap, reader, writer = await trapped(each, holds="request")
+            await assert_nothing_arrives(reader, 0.2)
+            writer.write(b" cancel")
+            writer.close()
+            await asyncio.sleep(0.1)
+            assert each.far.received == [b"begin "]
+            trap.disarm()
+            await wait_until(lambda: each.far.ended_count == 1)
+            assert each.far.received == [b"begin commit cancel"]
+            assert (trap.report.answered, trap.report.is_over) == (True, True)
 
     asyncio.run(main())
