@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
     from splitbrain.checkers.verdict import Anomaly, Checker, Result, Step
-    from splitbrain.contracts.clients import ClientOptions, proxied
+    from splitbrain.contracts.clients import DriverOptions, proxied
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.routine import maintenance, operation
@@ -66,10 +66,10 @@ __all__ = [
     "Budget",
     "CannotError",
     "Checker",
-    "ClientOptions",
     "CoveragePoint",
     "Definite",
     "Dialect",
+    "DriverOptions",
     "EndpointSystem",
     "Fault",
     "FaultInjector",
@@ -122,7 +122,7 @@ _HOMES = {
     "Budget": "splitbrain.checkers.budget",
     "CannotError": "splitbrain.errors",
     "Checker": "splitbrain.checkers.verdict",
-    "ClientOptions": "splitbrain.contracts.clients",
+    "DriverOptions": "splitbrain.contracts.clients",
     "Definite": "splitbrain.errors",
     "Dialect": "splitbrain.systems.sql.table",
     "EndpointSystem": "splitbrain.systems.endpoint_system",

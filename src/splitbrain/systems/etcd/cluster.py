@@ -10,7 +10,7 @@ from typing import Any, Final
 import grpc
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.contracts.clients import ClientOptions
+from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.contracts.workload import Transactions
@@ -74,7 +74,7 @@ class Sessions:
 
     async def kv(self, node: str) -> Any:
         member = self.member(node)
-        if ClientOptions.of(self.test).driver_retries:
+        if DriverOptions.of(self.test).driver_retries:
             member.enable_retries()
         session = KvSession(member, serializable=reads_own_node(self.test))
         return Prefixed(session, self.prefix)

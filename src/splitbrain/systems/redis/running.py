@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from redis.asyncio import Connection
 
-from splitbrain.contracts.clients import ClientOptions, LeaseOptions
+from splitbrain.contracts.clients import DriverOptions, LeaseOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Kv, Locks, Transactions
@@ -219,7 +219,7 @@ class Started(Running):
             primary_connection = ReconnectingConnection(
                 sentinel_client.open, self._timeout_s, sentinel_client.holds
             )
-        retries = ClientOptions.of(self._spec).driver_retries
+        retries = DriverOptions.of(self._spec).driver_retries
         primary_connection.retries = node_connection.retries = retries
         await primary_connection.open()
         return primary_connection, node_connection if self._reads_replicas else None
@@ -285,7 +285,7 @@ class Servers(ExistingSystem):
         super().__init__(spec, servers_of(spec), self._open_session, self._remove)
         self._timeout_s = timeout_s
         self._lease_s = LeaseOptions.of(spec).lease_s
-        self._retries = ClientOptions.of(spec).driver_retries
+        self._retries = DriverOptions.of(spec).driver_retries
 
     async def ready(self) -> None:
         """Check that the servers share one database, by writing to each and reading from the first.
