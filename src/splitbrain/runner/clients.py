@@ -15,11 +15,10 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.substrates.proxy.routes import ClientRoutes
 from splitbrain.systems.client_program.client_adapter import ClientProgramOptions
-from splitbrain.systems.existing_system import client_faults_of
 from splitbrain.systems.program import fault_names
 
 _NOT_CAUSED_BY_RETRIES: Final = frozenset(
-    {"garbage-read", "node-crash", "phantom-element", "two-holders", "undecodable"}
+    {"garbage-read", "node-crash", "phantom-element", "undecodable"}
 )
 _RETRIES: Final = (
     "with driver-retries=true, the driver resends a request that got no response, so a write "
@@ -68,7 +67,7 @@ def with_retries(explanation: str, spec: TestSpec, kind: str) -> str:
     """Add the driver's retries to a system's explanation of an anomaly, if they could cause it."""
     if not DriverOptions.of(spec).driver_retries or kind in _NOT_CAUSED_BY_RETRIES:
         return explanation
-    has_other_faults = len(client_faults_of(spec)) < len(fault_names(spec))
-    if explanation and (has_other_faults or not client_faults_of(spec)):
+    faults = set(fault_names(spec))
+    if explanation and not (faults and faults <= {"lost-reply", "late-request"}):
         return f"{explanation}; also, {_RETRIES}"
     return f"the driver's retries are the likely cause: {_RETRIES}"
