@@ -23,7 +23,7 @@ TOPICS = {
     "Errors": "RequestError CannotError Unsupported HarnessError",
     "Systems": "ProgramSystem Program EndpointSystem SqlSystem Dialect System Fault Limit stand_in",
     "Routine operations": "operation maintenance",
-    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned",
+    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
     "Checkers": "Checker History Op Result Anomaly Step Budget",
     "Models": "SequentialObject ANY LinearizableChecker",
