@@ -123,7 +123,7 @@ def test_retries_apply_a_write_twice_after_a_lost_reply(run: Any) -> None:
         after_ms=100,
     )
     assert result["verdict"] == "invalid", result["summary"]
-    assert "retries are the likely cause" in Path(result["run"], "report.html").read_text()
+    assert "retries probably applied a write" in Path(result["run"], "report.html").read_text()
 
 
 def test_mismatch_after_a_retry_is_not_a_failure(run: Any) -> None:

@@ -20,10 +20,7 @@ from splitbrain.systems.program import fault_names
 _NOT_CAUSED_BY_RETRIES: Final = frozenset(
     {"garbage-read", "node-crash", "phantom-element", "undecodable"}
 )
-_RETRIES: Final = (
-    "with driver-retries=true, the driver resends a request that got no response, so a write "
-    "can be applied twice"
-)
+_RETRIES: Final = "with driver-retries=true, a request that got no response is sent again"
 
 
 def prepare(
@@ -69,5 +66,5 @@ def with_retries(explanation: str, spec: TestSpec, kind: str) -> str:
         return explanation
     faults = set(fault_names(spec))
     if explanation and not (faults and faults <= {"lost-reply", "late-request"}):
-        return f"{explanation}; also, {_RETRIES}"
-    return f"the driver's retries are the likely cause: {_RETRIES}"
+        return f"{explanation}; also, {_RETRIES}, so a write can be applied twice"
+    return f"the driver's retries probably applied a write twice: {_RETRIES}"
