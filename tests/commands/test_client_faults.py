@@ -27,7 +27,10 @@ if shutil.which("redis-server") is None:
 pytestmark = pytest.mark.processes
 
 REDIS = "--system redis --nodes 1"
-BUSY_KEY = "--option keys=1 --option ops-per-key-min=5000 --option ops-per-key-max=5000 --rate 300 --concurrency 20"
+BUSY_KEY = (
+    "--option keys=1 --option ops-per-key-min=5000 --option ops-per-key-max=5000 "
+    "--rate 300 --concurrency 20"
+)
 PLUGIN = '''
 import redis
 import splitbrain as sb
