@@ -25,6 +25,8 @@ _JVM_FLAGS: Final = "-Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xbootcla
 _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simple.jar"
 _TIMES: Final = "tickTime=500\ninitLimit=20\nsyncLimit=4\ncnxTimeout=1000"
 _OTHER_SETTINGS: Final = "maxClientCnxns=0\npreAllocSize=1024\nadmin.enableServer=false"
+_STATUS_TIMEOUT_S: Final = 3.0
+"""A server that is still starting may never close the connection of a status request."""
 
 # Silence the driver's log, because failed operations already record the reason.
 logging.getLogger("kazoo").addHandler(logging.NullHandler())
@@ -158,7 +160,8 @@ async def _server_status(address: str) -> bytes:
     reader, writer = await asyncio.open_connection(*split_address(address))
     writer.write(b"srvr")
     try:
-        return await reader.read()
+        async with asyncio.timeout(_STATUS_TIMEOUT_S):
+            return await reader.read()
     finally:
         writer.close()
 
