@@ -2,7 +2,8 @@
 
 A simulated run must reproduce its history byte for byte, except for messages that another release
 worded differently. Runs on real nodes are never identical, so the replay issues the recorded faults
-and operations at their original times and compares only the verdicts.
+and operations at their original times and compares only the verdicts. A fault that an
+event triggered waits for the same event again.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ import msgspec
 
 import splitbrain
 from splitbrain.campaigns.shrink.spec import repeated_spec
-from splitbrain.checkers.bands import phase_marks
+from splitbrain.checkers.bands import fault_bands, phase_marks
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
@@ -171,7 +173,8 @@ def _line(history: History, index: int) -> str | None:
 
 def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> ReplayResult:
     result = stored_verdict(original, catalog)
-    finished = run(repeated_spec(original.spec, original.history), catalog, store=store)
+    spec = _at_recorded_events(repeated_spec(original.spec, original.history), original.history)
+    finished = run(spec, catalog, store=store)
     before = _verdict_text(result.verdict, [anomaly.kind for anomaly in result.evidence])
     now = _verdict_text(finished.verdict, finished.kinds_in_order)
     return ReplayResult(
@@ -181,6 +184,29 @@ def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> Repl
         run=str(finished.directory),
         finished=finished,
     )
+
+
+def _at_recorded_events(spec: TestSpec, history: History) -> TestSpec:
+    """Make each triggered fault wait for the event that triggered it, and drop those that missed.
+
+    For example, a fault that waited for any disk call now waits for one call on one node.
+    """
+    bands = fault_bands(history)
+    recorded = {band.id: band.value.get("parameters") or {} for band in bands}
+    events = {
+        id_: {name: values[name] for name in ("at", "node", "any_node") if name in values}
+        for id_, values in recorded.items()
+        if "event" in values and "struck_ns" in values
+    }
+    missed_ids = {band.id for band in bands if band.missed and events}
+    schedule = tuple(
+        msgspec.structs.replace(fault, parameters={**fault.parameters, **events[fault.id]})
+        if fault.id in events and fault.f.startswith("start-")
+        else fault
+        for fault in spec.schedule
+        if fault.id not in missed_ids
+    )
+    return msgspec.structs.replace(spec, schedule=schedule)
 
 
 def _verdict_text(verdict: str, kinds: Sequence[str]) -> str:

@@ -198,7 +198,10 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         tables = Table[str]("FAILPOINTS", "nemesis.faults").by_module().values()
         return [row for table in tables for row in table.items()]
     if kind in ("coverage-points", "trigger-points"):
-        return [
+        from splitbrain.nemesis.events import EVENTS
+
+        events = EVENTS if kind == "trigger-points" else {}
+        return [(name, f"on real nodes: {text}") for name, text in events.items()] + [
             (point.name, _description(point))
             for make in catalog.systems.values()
             for point in with_defaults(make()).places.values()

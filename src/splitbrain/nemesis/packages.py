@@ -23,6 +23,7 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
+from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
 from splitbrain.nemesis.rotation import (
     Overrides,
     RotationOptions,
@@ -30,13 +31,15 @@ from splitbrain.nemesis.rotation import (
     random_schedule,
 )
 from splitbrain.nemesis.targets import follow_leader
-from splitbrain.nemesis.trigger_points import WaitingFaults, missed
+from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, WaitingFaults, missed
 
 _WITHIN_T = 4.0
 """The longest wait of a random fault for its trigger point, in election timeouts.
 
 Most trigger points are reached during the election that follows the previous fault, or not at all.
 """
+_EVENT_WITHIN_I = 3.0
+"""The wait for an event, in nemesis intervals. It covers another fault that causes the event."""
 
 
 class FaultNemesis:
@@ -48,8 +51,13 @@ class FaultNemesis:
     """
 
     def __init__(
-        self, context: FaultContext, injectors: Mapping[str, type[FaultInjector]]
+        self,
+        context: FaultContext,
+        injectors: Mapping[str, type[FaultInjector]],
+        *,
+        counts_disk_calls: bool = False,
     ) -> None:
+        self._counts_disk_calls = counts_disk_calls
         self._run = context.run
         self._context = context
         self._injectors = {name: context.instance(each) for name, each in injectors.items()}
@@ -66,7 +74,11 @@ class FaultNemesis:
         """For each fault that is being started, an event that is set when the start finishes."""
 
     async def setup(self) -> None:
-        """Do nothing, since no setup is needed."""
+        """Start counting disk calls, if faults will wait for them."""
+        if self._counts_disk_calls:
+            from splitbrain.nemesis.event_watch import count_disk_calls
+
+            await count_disk_calls(self._run)
 
     async def invoke(self, op: Op) -> Op:
         if op.f == HEAL_ALL:
@@ -82,11 +94,9 @@ class FaultNemesis:
         proofs: Sequence[Proof] = ()
         if op.f.startswith("start-"):
             proofs = await self._start(injector, injection)
-        elif self._waiting_faults.give_up(injection) or key in self._missed_faults:
+        elif await self._was_never_injected(injection):
             injection.targets = ()
         else:
-            if key in self._starts_in_progress:
-                await self._starts_in_progress[key].wait()
             injection = self._started.pop(key, injection)
             proofs = await checked_call(injector, "stop", injection)
         completion = completion_of(op, injection, proofs)
@@ -96,25 +106,51 @@ class FaultNemesis:
             completion.value["over"] = True
         return completion
 
+    async def _was_never_injected(self, injection: Injection) -> bool:
+        """End a fault's wait, or let its start finish. Return whether it missed its trigger."""
+        key = injection.fault, injection.id
+        if self._waiting_faults.give_up(injection) and self._waiting_faults.is_simulated:
+            return True
+        if key in self._starts_in_progress:
+            await self._starts_in_progress[key].wait()
+        return key in self._missed_faults
+
     async def _start(self, injector: FaultInjector, injection: Injection) -> Sequence[Proof]:
         key = injection.fault, injection.id
         self._missed_faults.discard(key)
-        if "at" in injection.parameters:
-            node = await self._waiting_faults.wait_for(injection)
-            if node is None:
-                self._missed_faults.add(key)
-                return [missed(injection)]
-            injector.aim(injection, node)
-        elif self._follows_leader:
-            await follow_leader(self._run, injection)
         start_ended = self._starts_in_progress[key] = asyncio.Event()
         try:
-            await self._context.system.resolve(self._run, injection)
-            proofs = await checked_call(injector, "start", injection)
-            self._started[key] = injection
+            if "at" in injection.parameters:
+                return await self._start_at_trigger(injector, injection)
+            if self._follows_leader:
+                await follow_leader(self._run, injection)
+            return await self._inject(injector, injection)
         finally:
-            del self._starts_in_progress[key]
+            self._starts_in_progress.pop(key, None)
             start_ended.set()
+
+    async def _start_at_trigger(
+        self, injector: FaultInjector, injection: Injection
+    ) -> Sequence[Proof]:
+        kills = isinstance(injector, Kill) and injector.kind in (Kill.kind, PowerLoss.kind)
+        try:
+            node = await self._waiting_faults.wait_for(injection, kills=kills)
+            if node is None:
+                self._missed_faults.add((injection.fault, injection.id))
+                return [missed(injection)]
+            injector.aim(injection, node)
+            proofs = await self._inject(injector, injection)
+        finally:
+            is_exact = await self._waiting_faults.release(injection)
+        if kills and node in injection.targets and not is_exact:
+            observed = "the disk call returned before the node was killed"
+            return [*proofs, Proof(target=node, effective=False, observed=observed)]
+        return proofs
+
+    async def _inject(self, injector: FaultInjector, injection: Injection) -> Sequence[Proof]:
+        await self._context.system.resolve(self._run, injection)
+        proofs = await checked_call(injector, "start", injection)
+        self._started[injection.fault, injection.id] = injection
         return proofs
 
     async def teardown(self) -> None:
@@ -175,9 +211,12 @@ def fault_packages(
     """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
     context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
     injectors = faults.injectors
-    nemesis = FaultNemesis(context, injectors)
+    nemesis = FaultNemesis(context, injectors, counts_disk_calls=waiting.needs_disk)
     nemeses = {name: context.instance(faults.nemeses[name]) for name in run.spec.nemesis}
-    waiting = msgspec.structs.replace(waiting, within_s=_WITHIN_T * run.election_s)
+    within_s = _WITHIN_T * run.election_s
+    if waiting.are_events:
+        within_s = min(_EVENT_WITHIN_I * max(run.interval_s, run.election_s), WITHIN_S_MAX)
+    waiting = msgspec.structs.replace(waiting, within_s=within_s)
     schedule = random_schedule(
         nemeses,
         int(run.interval_s * 1e9),

@@ -25,6 +25,10 @@ effect can be measured only on otherwise healthy links.
 *Storms* are waves in which no fault runs in isolation or waits for another's effect. A fault lasts
 between 0.2 I and 2 I, and the quiet period is between 0.1 I and I. A storm gives less evidence
 about each single fault, but covers more combinations.
+
+*Events.* On real nodes, each fault that waits takes the next of the requested events. In turns, only
+one fault waits at a time. Most events occur only after another fault, so by default a fault that
+is still waiting after a quiet period is accompanied by faults that do not wait.
 """
 
 from __future__ import annotations
@@ -42,6 +46,7 @@ from splitbrain.env.random import Random, Stream
 from splitbrain.harness.generator.lift import DONE
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultInjector, checked_draw
+from splitbrain.nemesis.events import RESTART, Event
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.targets import ROLES
@@ -134,11 +139,17 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
         share: the fraction of eligible faults that wait.
         moments: the trigger points from which each fault chooses a few.
         within_s: the maximum wait.
+        are_events: whether the trigger points are events on real nodes.
+        provokes: whether faults that do not wait are injected to cause an awaited event.
+        needs_disk: whether any fault, random or scheduled, waits for a disk call.
     """
 
     share: float = 0.0
     moments: tuple[str, ...] = ()
     within_s: float = 0.0
+    are_events: bool = False
+    provokes: bool = False
+    needs_disk: bool = False
 
 
 class Overrides(msgspec.Struct, frozen=True, kw_only=True):
@@ -191,6 +202,7 @@ class PlannedFault(msgspec.Struct, frozen=True):
         starts_alone: whether it starts only when no other fault is active.
         may_wait: whether it may wait for a trigger point.
         one_shot: whether it has no stop.
+        may_retarget: whether its targets are random roles, which a trigger point may replace.
     """
 
     package: str
@@ -202,6 +214,7 @@ class PlannedFault(msgspec.Struct, frozen=True):
     starts_alone: bool = False
     may_wait: bool = True
     one_shot: bool = False
+    may_retarget: bool = False
 
 
 class TurnPlan:
@@ -282,6 +295,14 @@ class TurnPlan:
             parameters = {**draft.parameters, "shape": shape}
             draft = replace(draft, parameters=parameters)
         quiet_ns = fault.quiet_ns if overrides.quiet_ns is None else overrides.quiet_ns
+        if overrides.moment_options.are_events:  # the schedule decides which faults wait
+            return replace(
+                fault,
+                draft=draft,
+                quiet_ns=quiet_ns,
+                one_shot=injector.one_shot,
+                may_retarget=not overrides.targets and _can_retarget(draft, injector),
+            )
         if overrides.moment_options.share and draft.fault == "partition":
             # Prove the partition by message counts, so that later faults need not wait for probes.
             draft = replace(draft, parameters={**draft.parameters, "proof": False})
@@ -331,6 +352,28 @@ class TurnPlan:
         targets = draft.targets if hits_all else ("leader",) if hits_leader else ()
         return replace(draft, targets=targets, parameters=parameters)
 
+    def at_event(self, number: int, wait_number: int) -> PlannedFault:
+        """Return a fault, which may wait for an event. ``wait_number`` faults have waited so far."""
+        fault, waiting = self.fault(number), self.waiting
+        stream = self._random.stream("event", number)
+        if not fault.may_wait or stream.random() >= waiting.share:
+            return fault
+        point = self._choose_in_turn("events", waiting.moments, "", wait_number)
+        parameters = {**fault.draft.parameters, "at": point, "within_s": waiting.within_s}
+        if Event.parse(point).name == RESTART:
+            # Recovery takes from milliseconds to seconds, and starts only once the program is loaded.
+            parameters["delay_s"] = round(self._interval_ns / 5e9 * 30 ** -stream.random(), 3)
+        targets = fault.draft.targets
+        if fault.may_retarget and targets != ("all",):
+            targets = ()
+        return replace(
+            fault, draft=replace(fault.draft, targets=targets, parameters=parameters)
+        )
+
+    @property
+    def waiting(self) -> TriggerPointOptions:
+        return self._overrides.moment_options
+
     def _choose_in_turn(
         self, stream_name: str, values: tuple[str, ...], package: str, round_number: int
     ) -> str:
@@ -365,6 +408,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         count: the number of faults started. The next one is ``plan.fault(count)``.
+        wait_count: the number of those faults that waited for an event.
         due_ns: when the next fault starts.
         quiet_ns: the quiet period after the most recently started fault.
         active: the faults that need a stop, sorted by end time.
@@ -374,6 +418,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
     plan: TurnPlan
     due_ns: int
     count: int = 0
+    wait_count: int = 0
     quiet_ns: int = 0
     active: tuple[Active, ...] = ()
     max_active: int = 2
@@ -398,7 +443,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(_op(now_ns, f"stop-{ending.fault}", value), next_rotation)
 
     def _start(self, ctx: Context) -> Emit:
-        fault = self.plan.fault(self.count)
+        fault = self._next_fault()
         draft = fault.draft
         now_ns = max(ctx.time_ns, self.due_ns)
         id_ = f"{draft.fault}-{self.count + 1}"
@@ -418,9 +463,19 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
             active = _by_end(*active, new_active)
         due_ns = self._due_after_start(fault, now_ns, sum(not fault.idle for fault in active))
         next_rotation = replace(
-            self, count=self.count + 1, quiet_ns=fault.quiet_ns, due_ns=due_ns, active=active
+            self,
+            count=self.count + 1,
+            wait_count=self.wait_count + ("at" in draft.parameters),
+            quiet_ns=fault.quiet_ns,
+            due_ns=due_ns,
+            active=active,
         )
         return Emit(_op(now_ns, f"start-{draft.fault}", value), next_rotation)
+
+    def _next_fault(self) -> PlannedFault:
+        if self.plan.waiting.are_events:
+            return self.plan.at_event(self.count, self.wait_count)
+        return self.plan.fault(self.count)
 
     def _due_after_start(self, fault: PlannedFault, now_ns: int, active_count: int) -> int:
         """Return the start time of the next fault, or NEVER_NS if a later stop will set it."""
@@ -450,6 +505,65 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         other_faults = (fault for fault in self.active if fault is not waiting_fault)
         active = _by_end(*other_faults, Active(until_ns, waiting_fault.fault, id_, was_missed))
         return replace(self, active=active)
+
+
+class EventTurns(Rotation, frozen=True, kw_only=True):
+    """The schedule for turns in which faults wait for events on real nodes, one at a time.
+
+    Attributes:
+        waiting_id: the id of the fault that is waiting, or "" if there is none.
+        event: the event that it is waiting for.
+    """
+
+    waiting_id: str = ""
+    event: Event | None = None
+
+    def _start(self, ctx: Context) -> Emit:
+        offer = super()._start(ctx)
+        value, after = offer.op.value, offer.next
+        assert isinstance(after, EventTurns)
+        if "at" not in value["parameters"]:
+            return offer
+        event = Event.parse(value["parameters"]["at"])
+        after = replace(after, waiting_id=value["id"], event=event)
+        return Emit(offer.op, after if after._may_start else replace(after, due_ns=NEVER_NS))
+
+    @property
+    def _may_start(self) -> bool:
+        """Whether another fault may start. A disk call needs no other fault to cause it."""
+        return self.event is None or (
+            self.plan.waiting.provokes and not self.event.is_disk_call
+        )
+
+    def _next_fault(self) -> PlannedFault:
+        if self.event is None:
+            return super()._next_fault()
+        fault = self.plan.fault(self.count)
+        if self.event.name != RESTART and fault.may_retarget and fault.draft.targets:
+            # The loss of the leader causes an election, and with it the widest range of log lines.
+            return replace(fault, draft=replace(fault.draft, targets=("leader",)))
+        return fault
+
+    def _due_after_stop(self, now_ns: int, is_any_active: bool) -> int:
+        return super()._due_after_stop(now_ns, is_any_active) if self._may_start else NEVER_NS
+
+    def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
+        """Resume the schedule when the waiting fault has been injected, or has missed its event."""
+        value = event.value if isinstance(event.value, Mapping) else {}
+        is_completion = "proof" in value or event.error is not None
+        if not (
+            is_completion
+            and event.f.startswith("start-")
+            and value.get("id") == self.waiting_id
+        ):
+            return self
+        after = super().update(test, ctx, event)
+        assert isinstance(after, EventTurns)
+        was_missed = value.get("parameters", {}).get("struck_ns", 0) is None
+        due_ns = event.time_ns + (0 if was_missed else self.quiet_ns)
+        if any(not fault.idle for fault in after.active):
+            due_ns = NEVER_NS  # set by the last stop
+        return replace(after, waiting_id="", event=None, due_ns=due_ns)
 
 
 def _by_end(*active: Active) -> tuple[Active, ...]:
@@ -581,6 +695,7 @@ def random_schedule(
     if not nemeses:
         return DONE
     plan_type = {"waves": _WavePlan, "storm": _StormPlan}.get(kind, TurnPlan)
-    schedule_type = Rotation if plan_type is TurnPlan else Waves
+    turns_type = EventTurns if overrides.moment_options.are_events else Rotation
+    schedule_type = turns_type if plan_type is TurnPlan else Waves
     plan = plan_type(nemeses, interval_ns, random, overrides)
     return schedule_type(plan=plan, due_ns=plan.first_ns(now_ns))

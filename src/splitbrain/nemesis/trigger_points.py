@@ -1,4 +1,4 @@
-"""Faults that wait for a *trigger point*, which is a rare state of the protocol.
+"""Faults that wait for a *trigger point*: a rare state of the protocol, or an event on a real node.
 
 Some bugs require a fault within a window of a millisecond, for example during a leader transfer or
 a membership change. A fault with the parameter ``at`` waits until a simulated node reaches one of
@@ -11,37 +11,59 @@ The completion records the trigger point (``at``), the node (``node``) and the t
 so a replay injects the fault on the same node at the same time. If no trigger point is reached
 within ``within_s``, or before the fault is stopped, nothing is injected and the proof records the
 miss.
+
+On real nodes, the trigger points are the events in ``nemesis.events``, and the completion also
+describes the event (``event``). A replay waits for the same event again. Elections are not
+repeatable there, so a fault that followed any node (``any_node``) also does so in the replay.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Any
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
+from splitbrain.nemesis.events import Event, is_event, split_points
+from splitbrain.nemesis.targets import exchange_names
+
+if TYPE_CHECKING:
+    from splitbrain.nemesis.event_watch import EventWatch
 
 
 class TriggerOptions(Options, owner="nemesis"):
-    moments: float = option(
-        0,
+    moments: float | None = option(
+        None,
         "Fraction of random faults whose injection is postponed until a node reaches a "
-        "trigger point, which is a rare state of the protocol (simulation only).",
+        "trigger point. The default is 0, or 1 if the option at is set.",
         between=(0, 1),
     )
     at: tuple[str, ...] | None = option(
         None,
-        "Comma-separated list of the trigger points (rare protocol states) that random "
-        "faults wait for when the trigger-points option is above 0. See splitbrain list "
-        "trigger-points for the names. By default, a few trigger points are chosen at random "
-        "for each fault.",
+        "Comma-separated list of the trigger points that random faults wait for. On real "
+        "nodes, these are events such as log(PATTERN), leader-change, restart and disk-call. "
+        "In simulation, they are rare protocol states, and by default a few are chosen at "
+        "random for each fault. See splitbrain list trigger-points for the names.",
     )
+
+    @property
+    def points(self) -> tuple[str, ...]:
+        """The trigger points in ``at``, whose patterns may contain commas."""
+        at = self._values.get("at")
+        return at if isinstance(at, tuple) else split_points("" if at is None else str(at))
+
+    @property
+    def share(self) -> float:
+        """The fraction of random faults that wait."""
+        return float(bool(self.points)) if self.moments is None else self.moments
 
 
 OPTIONS = TriggerOptions.declarations()
@@ -49,7 +71,12 @@ OPTIONS = TriggerOptions.declarations()
 WITHIN_T = 10.0
 """The default wait for a trigger point, in election timeouts."""
 
-TRIGGER_PARAMETERS = frozenset({"at", "node", "within_s", "struck_ns", "proof"})
+WITHIN_S_MAX = 90.0
+"""The longest wait for an event. The harness cancels a nemesis operation soon after this."""
+
+TRIGGER_PARAMETERS = frozenset(
+    {"at", "node", "within_s", "struck_ns", "proof", "event", "delay_s", "any_node"}
+)
 """The parameters of triggered faults. ``proof`` disables probes, which would take too long."""
 
 WaitForTrigger = Callable[[Collection[str], Collection[str]], Awaitable[tuple[str, str]]]
@@ -79,6 +106,24 @@ def supports_trigger_points(system: System, substrate: Substrate) -> bool:
     return bool(trigger_point_names(system.places)) and getattr(substrate, "has_moments", False)
 
 
+def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
+    """Return groups of trigger points. In a valid run, one point of each group triggered a fault.
+
+    In simulation, hunts and recorded schedules name points that need not be reached.
+    """
+    options = TriggerOptions.of(spec)
+    points = options.points if spec.nemesis and options.share else ()
+    if spec.substrate == "sim":
+        return (points,) if points and options.moments is None else ()
+    scheduled = (
+        names_of(fault.parameters["at"])
+        for fault in spec.schedule
+        if fault.f.startswith("start-") and "at" in fault.parameters
+    )
+    groups = dict.fromkeys([*((point,) for point in points), *scheduled])
+    return tuple(group for group in groups if all(map(is_event, group)))
+
+
 class WaitingFaults:
     """The faults of a run that are waiting for a trigger point."""
 
@@ -86,26 +131,77 @@ class WaitingFaults:
         self._run = run
         self._end_ns = run.testbed.time_ns() + round(run.spec.time_limit_s * 1e9)
         self._timeouts: dict[tuple[str, str], asyncio.Timeout] = {}
+        self._watches: dict[tuple[str, str], EventWatch] = {}
+        self._moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
 
-    async def wait_for(self, injection: Injection) -> str | None:
-        """Wait for a trigger point, record it in the parameters, and return its node or None."""
+    @property
+    def is_simulated(self) -> bool:
+        return self._moment is not None
+
+    async def wait_for(self, injection: Injection, *, kills: bool) -> str | None:
+        """Wait for a trigger point, record it in the parameters, and return its node or None.
+
+        A real node may be held at a disk call until ``release`` is called. ``kills`` is whether the
+        fault kills its targets.
+        """
         run, parameters = self._run, injection.parameters
-        moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
-        if moment is None:  # only in a dry run; real runs are rejected earlier
-            return None
-        node = parameters.get("node")
+        points, node = names_of(parameters["at"]), parameters.get("node")
         within_s = float(parameters.get("within_s", WITHIN_T * run.election_s))
-        remaining_s = (self._end_ns - run.testbed.time_ns()) / 1e9
+        within_s = max(0.0, min(within_s, (self._end_ns - run.testbed.time_ns()) / 1e9))
+        if self._moment is not None:
+            async with self._time_limit(injection, within_s):
+                name, reached = await self._moment(points, (node,) if node else ())
+                parameters.update(at=name, node=reached, struck_ns=run.testbed.time_ns())
+                return reached
+        elif not hasattr(run.testbed, "files"):  # a dry run, which shows the fault's commands
+            parameters.update(struck_ns=run.testbed.time_ns())
+            return str(node or run.spec.nodes[0])
+        else:
+            within_s = min(within_s, WITHIN_S_MAX)
+            async with self._time_limit(injection, within_s):
+                return await self._wait_for_event(injection, within_s, kills)
+        return None
+
+    @contextlib.asynccontextmanager
+    async def _time_limit(self, injection: Injection, seconds: float) -> AsyncIterator[None]:
+        """Leave the block silently after ``seconds``, or when the fault is stopped."""
         try:
-            async with asyncio.timeout(max(0.0, min(within_s, remaining_s))) as timeout:
-                self._timeouts[injection.fault, injection.id] = timeout
-                name, node = await moment(names_of(parameters["at"]), (node,) if node else ())
-        except TimeoutError:
-            return None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds) as timeout:
+                    self._timeouts[injection.fault, injection.id] = timeout
+                    yield
         finally:
             self._timeouts.pop((injection.fault, injection.id), None)
-        parameters.update(at=name, node=node, struck_ns=run.testbed.time_ns())
+
+    async def _wait_for_event(self, injection: Injection, within_s: float, kills: bool) -> str:
+        from splitbrain.nemesis.event_watch import EventWatch  # simulations do not need it
+
+        run, parameters = self._run, injection.parameters
+        recorded_node = parameters.get("node")
+        is_any_node = not recorded_node or bool(parameters.get("any_node"))
+        watch = self._watches[injection.fault, injection.id] = EventWatch(
+            run,
+            f"{injection.fault} {injection.id}",
+            names_of(parameters["at"]),
+            run.spec.nodes if is_any_node else (str(recorded_node),),
+            within_s=within_s,
+            kills=kills,
+        )
+        point, node, text = await watch.first()
+        if delay_s := parameters.get("delay_s"):
+            await asyncio.sleep(delay_s)
+        if recorded_node:
+            injection.targets = tuple(exchange_names(injection.targets, recorded_node, node))
+            parameters.update(exchange_names(parameters, recorded_node, node))
+        parameters.update(at=point, node=node, struck_ns=run.testbed.time_ns(), event=text)
+        if is_any_node and not Event.parse(point).is_disk_call:
+            parameters["any_node"] = True
         return node
+
+    async def release(self, injection: Injection) -> bool:
+        """Let a held disk call continue. Return False if the program saw that call return."""
+        watch = self._watches.pop((injection.fault, injection.id), None)
+        return watch is None or await watch.close()
 
     def give_up(self, injection: Injection) -> bool:
         """Cancel the wait of a fault that is being stopped, and return whether it was waiting."""
@@ -124,6 +220,7 @@ def missed(injection: Injection) -> Proof:
     """Mark a fault whose trigger point was never reached, and return its proof."""
     injection.targets = ()
     injection.parameters["struck_ns"] = None
+    injection.parameters.pop("event", None)  # of a recorded run
     names = ", ".join(names_of(injection.parameters["at"]))
     return Proof(
         target="cluster", masked=NO_TRIGGER, observed=f"no node reached {names} in time"

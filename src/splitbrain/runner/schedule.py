@@ -42,16 +42,12 @@ from splitbrain.errors import (
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
-from splitbrain.nemesis.trigger_points import (
-    TRIGGER_PARAMETERS,
-    names_of,
-    supports_trigger_points,
-    trigger_point_names,
-)
+from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS, names_of
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
 from splitbrain.runner.resolve import abilities_of
+from splitbrain.runner.trigger_points import TriggerSupport
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -259,24 +255,20 @@ def fit_schedule(
         Unsupported: some faults are not supported. The error lists all of them with their lines.
     """
     spec = test.spec
-    checker = _Checker(schedule, test, catalog)
-    checker.reject_malformed()
-    can_wait = supports_trigger_points(test.system, test.substrate)
-    if not can_wait:
-        schedule = _at_known_times(schedule)
     possible_kinds, missing_reasons = abilities_of(spec, test.system, test.substrate, catalog)
+    triggers = TriggerSupport(spec, test.system, test.substrate, missing_reasons)
+    checker = _Checker(schedule, test, catalog, triggers)
+    checker.reject_malformed()
+    schedule = _at_known_times(schedule, triggers)
     kept: list[ScheduledFault] = []
     left_out: list[tuple[Entry, LeftOut]] = []
     omitted_ids: set[str] = set()
     for entry in schedule.entries:
         fault = entry.fault
         missing_ability = checker.missing_ability(fault, possible_kinds, missing_reasons)
-        if "at" in fault.parameters and not can_wait:
-            missing_ability = (
-                f"{fault_name(fault)} at a trigger point",
-                "faults can wait for trigger points only in simulation; use --on sim",
-            )
         is_start = fault.f.startswith("start-")
+        if is_start and (why := _why_cannot_wait(fault, triggers)):
+            missing_ability = f"{fault_name(fault)} at a trigger point", why
         if not is_start and fault.id in omitted_ids:
             continue
         if missing_ability is None:
@@ -292,20 +284,37 @@ def fit_schedule(
     return tuple(kept), schedule.left_out + tuple(omission for _, omission in left_out)
 
 
-def _at_known_times(schedule: Schedule) -> Schedule:
-    """Reschedule each fault that waited for a trigger point at the time when it actually fired.
+def _why_cannot_wait(fault: ScheduledFault, triggers: TriggerSupport) -> str | None:
+    """Return why the test cannot wait for a fault's trigger points, or None if it can."""
+    try:
+        reasons = map(triggers.why_impossible, names_of(fault.parameters.get("at", ())))
+        return next(filter(None, reasons), None)
+    except UnknownName as error:  # recorded on another system
+        return str(error)
+
+
+def _at_known_times(schedule: Schedule, triggers: TriggerSupport) -> Schedule:
+    """Reschedule each recorded fault that cannot wait here at the time when it actually fired.
 
     Faults whose trigger point was never reached had no effect, so they and their stops are dropped.
+    They are kept in simulation, which repeats the miss, and if no fault was triggered at all.
     """
     entries: list[Entry] = []
     missed_ids: set[str] = set()
+    keeps_misses = triggers.has_own_points or not any(
+        fault.parameters.get("struck_ns") for fault in schedule.faults
+    )
     for entry in schedule.entries:
         fault = entry.fault
         if "struck_ns" not in fault.parameters:
             if fault.id not in missed_ids or fault.f.startswith("start-"):
                 entries.append(entry)
             continue
-        if fault.parameters["struck_ns"] is None:
+        was_missed = fault.parameters["struck_ns"] is None
+        if not _why_cannot_wait(fault, triggers) and (keeps_misses or not was_missed):
+            entries.append(entry)
+            continue
+        if was_missed:
             missed_ids.add(fault.id)
             continue
         is_start = fault.f.startswith("start-")
@@ -356,7 +365,10 @@ class _Checker:
     what its targets and parameters mean.
     """
 
-    def __init__(self, schedule: Schedule, test: Test, catalog: Catalog) -> None:
+    def __init__(
+        self, schedule: Schedule, test: Test, catalog: Catalog, triggers: TriggerSupport
+    ) -> None:
+        self._triggers = triggers
         self._schedule, self._nodes, self._system = schedule, test.spec.nodes, test.system
         spec = msgspec.structs.replace(test.spec, schedule=schedule.faults)
         self._faults = faults_of(spec, test.system, catalog.families)
@@ -386,10 +398,8 @@ class _Checker:
             starts = [f"start-{known}" for known in self._faults.injectors]
             yield str(UnknownName("scheduled fault", fault.f, starts))
             return
-        at, known_points = parameters.get("at", ()), trigger_point_names(self._system.places)
-        for point in names_of(at) if isinstance(at, str | list | tuple) else (repr(at),):
-            if known_points and point not in known_points:
-                yield str(UnknownName("trigger point", str(point), known_points))
+        if "at" in parameters:
+            yield from self._triggers.problems(parameters)
         if fault.f.startswith("stop-") and injector.one_shot:
             yield f"invalid fault {fault.f}: {name} is instantaneous, so it cannot be stopped"
         if name not in self._plugin_faults:

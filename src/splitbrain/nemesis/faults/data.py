@@ -1,4 +1,4 @@
-"""Data corruption: a flipped bit or a truncated file.
+"""Data corruption: a flipped bit, a truncated file, or a block that has lost its last write.
 
 The node is killed, one of its data files is corrupted, and the node is restarted. Most databases
 fail to start after a bit flip, which is expected and is not reported as a crash. A truncated log,
@@ -10,15 +10,15 @@ the others until its original data is restored. Otherwise it rejoins the cluster
 data.
 
 The parameter ``where`` is the position of the corruption, as a fraction of the file's size (or of
-its written part, if it was preallocated). The parameter ``alone`` controls whether the node is
-partitioned.
+its written part, if it was preallocated). For ``stale-block``, it selects one of the blocks that
+have changed. The parameter ``alone`` controls whether the node is partitioned.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import ClassVar
 
@@ -38,6 +38,8 @@ from splitbrain.nemesis.ledger import Harm
 _SETTLE_T = 1.0
 _POLLS = 10
 """How many election timeouts a node gets to detect the corruption, and how often to poll it."""
+_AGE_T = 1.0
+"""The age of a stale block, in election timeouts."""
 _LOG_LINES = 40
 _PAGE = 4096
 _NAMES_MAX = 5
@@ -86,6 +88,15 @@ class _DataFault(FaultInjector):
     def _damaged(self, content: bytes, position: int) -> bytes:
         raise NotImplementedError
 
+    def _corrupt(self, content: bytes, earlier: bytes, where: float) -> tuple[bytes, int]:
+        """Return the corrupted contents of a file, and the position of the corruption."""
+        position = max(0, min(int(where * _written_size(content)), len(content) - 1))
+        return self._damaged(content, position), position
+
+    async def _earlier_versions(self, name: str) -> Mapping[str, bytes] | None:
+        """Return the earlier contents of a node's data files, if the fault needs them."""
+        return None
+
     @classmethod
     def missing(cls, spec: TestSpec, system: System) -> str | None:
         if not system.data_files:
@@ -112,6 +123,8 @@ class _DataFault(FaultInjector):
     async def start(self, injection: Injection) -> Sequence[Proof]:
         """Kill each target, corrupt its data, restart it, and check whether it stays up."""
         names = await self.resolve_targets(injection, record_leader=True)
+        versions = await gather_in_order([self._earlier_versions(name) for name in names])
+        earlier = dict(zip(names, versions, strict=True))
         proofs = {name: proof for name in names if (proof := self.proof(name, None, "")).masked}
         damaged_nodes = tuple(name for name in names if name not in proofs)
         isolate = bool(injection.parameters.get("alone", self.kind in self.run.limits))
@@ -125,25 +138,36 @@ class _DataFault(FaultInjector):
             self.ledger.record_start(id_, "partition", Harm.LINKS, links=links)
             await self.run.testbed.net.cut(id_, links)
         for proof in await gather_in_order(
-            [self._damage(name, injection, damages) for name in damaged_nodes]
+            [self._damage(name, injection, earlier[name], damages) for name in damaged_nodes]
         ):
             proofs[proof.target] = proof
         return [proofs[name] for name in names]
 
     # --- damage -----------------------------------------------------------------------------------
 
-    async def _damage(self, name: str, injection: Injection, damages: list[_Damage]) -> Proof:
+    async def _damage(
+        self,
+        name: str,
+        injection: Injection,
+        earlier: Mapping[str, bytes] | None,
+        damages: list[_Damage],
+    ) -> Proof:
         node = self.run.testbed.node(name)
         files = await self._files(name)
         await node.kill()
-        file = await self._choose_file(name, injection, files)
-        if file is None:
+        contents = await self._data_files(name, files)
+        candidates = [
+            (path, content)
+            for path, content in contents.items()
+            if earlier is None or _changed_blocks(content, earlier.get(path, b""))
+        ]
+        if not candidates:
             await node.restart()
-            return Proof(target=name, masked=IDLENESS, observed=self._no_file_reason(files))
-        path, original = file
-        position = int(float(injection.parameters.get("where", 0.4)) * _written_size(original))
-        position = max(0, min(position, len(original) - 1))
-        damaged = self._damaged(original, position)
+            reason = "no data file has changed" if contents else self._no_file_reason(files)
+            return Proof(target=name, masked=IDLENESS, observed=reason)
+        path, original = self.run.random.stream("damage", injection.id, name).choice(candidates)
+        where = float(injection.parameters.get("where", 0.4))
+        damaged, position = self._corrupt(original, (earlier or {}).get(path, b""), where)
         damages.append(_Damage(name, path, original, damaged, position))
         await node.put(path, damaged)
         content = await node.get(path)
@@ -178,22 +202,19 @@ class _DataFault(FaultInjector):
             sorted(path.removeprefix(folder) for path in result.out.decode().splitlines())
         )
 
-    async def _choose_file(
-        self, name: str, injection: Injection, files: Sequence[str]
-    ) -> tuple[str, bytes] | None:
-        """Return the path and contents of a random data file."""
+    async def _data_files(self, name: str, files: Sequence[str]) -> dict[str, bytes]:
+        """Return the contents of the node's non-empty data files, by path."""
         node = self.run.testbed.node(name)
         folder = f"{node.data_dir}/" if node.data_dir else ""
-        candidates: list[tuple[str, bytes]] = []
+        contents = {}
         for file in _expand_patterns(self.run.data_files, files):
             try:
                 content = await node.get(folder + file)
             except (FileNotFoundError, HostError):
                 continue  # not every node has every file
             if content:
-                candidates.append((folder + file, content))
-        stream = self.run.random.stream("damage", injection.id, name)
-        return stream.choice(candidates) if candidates else None
+                contents[folder + file] = content
+        return contents
 
     def _no_file_reason(self, files: Sequence[str]) -> str:
         if not files:
@@ -300,6 +321,55 @@ class Truncate(_DataFault):
         return content[:position]
 
 
+class StaleBlock(_DataFault):
+    """Kills each target node, restores an earlier version of one block of its data, and restarts it.
+
+    This simulates a disk that acknowledges a write but never performs it. splitbrain copies the
+    node's data files, lets the node run for one election timeout, and then reverts one 4096-byte
+    block that has changed. Bytes that were appended in the meantime become zeros, and the file
+    keeps its length. Unlike a flipped bit, a stale block can have a correct checksum.
+
+    To confirm that the fault took effect, splitbrain reads the file back and checks that it has
+    changed. If the system claims to tolerate this fault, splitbrain also partitions the node from
+    the other nodes until the data is restored.
+
+    When the fault ends, splitbrain restores the current version of the block and restarts the node.
+    The repair is skipped if the node stayed connected to the cluster and has overwritten the block.
+    """
+
+    name = "stale-block"
+    description = (
+        "Restores an earlier version of one block of a node's data, and restarts the node."
+    )
+    legend = "stale block in a data file"
+    kind = Fault.STALE_BLOCK
+
+    _positions = (0.0, 1.0)
+
+    async def _earlier_versions(self, name: str) -> Mapping[str, bytes]:
+        contents = await self._data_files(name, await self._files(name))
+        await asyncio.sleep(_AGE_T * self.run.election_s)
+        return contents
+
+    def _corrupt(self, content: bytes, earlier: bytes, where: float) -> tuple[bytes, int]:
+        starts = _changed_blocks(content, earlier)
+        start = starts[max(0, min(int(where * len(starts)), len(starts) - 1))]
+        end = min(start + _PAGE, len(content))
+        damaged = content[:start] + earlier[start:end].ljust(end - start, b"\0") + content[end:]
+        return damaged, next(i for i in range(start, end) if damaged[i] != content[i])
+
+
+def _changed_blocks(content: bytes, earlier: bytes) -> list[int]:
+    """Return the offsets of the blocks that differ from an earlier version, padded with zeros.
+
+    >>> _changed_blocks(b"a" * 4096 + b"b" * 4096 + b"c" + bytes(9000), b"a" * 5000)
+    [4096, 8192]
+    """
+    earlier = earlier[: len(content)].ljust(len(content), b"\0")
+    starts = range(0, len(content), _PAGE)
+    return [i for i in starts if content[i : i + _PAGE] != earlier[i : i + _PAGE]]
+
+
 def _isolation_id(id_: str) -> str:
     """Return the id of the partition that isolates the corrupted node."""
     return f"{id_}-alone"
@@ -334,4 +404,4 @@ def _expand_patterns(names: Sequence[str], existing_files: Sequence[str]) -> Ite
     yield from files
 
 
-NEMESES = {fault.name: fault for fault in (BitFlip, Truncate)}
+NEMESES = {fault.name: fault for fault in (BitFlip, Truncate, StaleBlock)}

@@ -10,6 +10,7 @@ directory therefore always contains what a power loss would leave behind::
 - ``inode``: inodes with their synced and unsynced data, directory entries, and metadata changes.
 - ``journal``: decides when a change becomes durable, and applies it to the backing directory.
 - ``disk``: the file tree, its operations and its faults, independent of FUSE.
+- ``calls``: holds a program at a disk call, so that a fault can strike there.
 - ``filesystem``: the thin adapter between that tree and FUSE.
 - ``__main__``: the file system process and its commands.
 - ``client``: sends those commands, and starts the process on this machine.

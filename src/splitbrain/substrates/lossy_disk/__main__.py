@@ -11,10 +11,14 @@ It reads one command per line from the socket, and writes one line in response::
     {"op": "slow", "extra_ms": 50}
     {"op": "fail", "error": "EIO"}       or ENOSPC, or null
     {"op": "seen"}               {"syncs": 3, "sync_ns": 4711, "errors": 0, "error": ""}
+    {"op": "set-traps", "name": "k1", "traps": [{"kind": "rename", "hold_s": 5}]}
+    {"op": "hit", "name": "k1"}  {"hit": {"call": {"kind": "rename", ...}, "side": "before", ...}}
+    {"op": "remove-traps", "name": "k1", "used": true}       responds like hit
 
 ``keep`` syncs everything, ``forget`` simulates a power loss, and ``seen`` returns the sync
 counters. ``forget`` remounts the file system, which also drops the kernel's caches. The response to
-a failed command is ``{"failed": "..."}``.
+a failed command is ``{"failed": "..."}``. ``calls`` describes traps, which are removed when the
+client disconnects.
 
 On SIGTERM the process unmounts the file system and exits, discarding any unsynced data. It also
 receives SIGTERM when its parent dies.
@@ -22,6 +26,7 @@ receives SIGTERM when its parent dies.
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import logging
 import os
@@ -32,10 +37,11 @@ import socket
 import sys
 import threading
 from functools import partial
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.substrates.lossy_disk.calls import Calls, Trap
 from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk, Lost, SyncCounts
 from splitbrain.substrates.tools.mounts import SOURCE
 
@@ -51,6 +57,9 @@ class Command(msgspec.Struct):
     seed: int = 0
     extra_ms: float = 0.0
     error: Literal["EIO", "ENOSPC"] | None = None
+    name: str = ""
+    traps: tuple[Trap, ...] = ()
+    used: bool = False
 
 
 class _FirstError(logging.Handler):
@@ -69,6 +78,7 @@ class _Server:
         self._mountpoint = mountpoint
         self._disk = LossyDisk(backing)
         self._faults = Faults()
+        self._calls = Calls()
         self._own_error = _FirstError(logging.ERROR)
         logging.getLogger("fuse").addHandler(self._own_error)
         self._lock = threading.Lock()
@@ -85,9 +95,8 @@ class _Server:
         options = {"allow_other": True} if os.getuid() == 0 else {}
         lost = Lost()
         while True:
-            files = FileSystem(
-                self._disk, self._faults, self._lock, partial(self._mount_events.put, lost)
-            )
+            on_mounted = partial(self._mount_events.put, lost)
+            files = FileSystem(self._disk, self._faults, self._calls, self._lock, on_mounted)
             try:
                 Mount(
                     files,
@@ -116,12 +125,17 @@ class _Server:
             listener.listen()
             while True:
                 connection, _ = listener.accept()
-                with connection, connection.makefile("rwb") as stream:
+                with (
+                    contextlib.suppress(ConnectionError),
+                    connection,
+                    connection.makefile("rwb") as stream,
+                ):
                     for line in stream:
                         stream.write(msgspec.json.encode(self._handle(line)) + b"\n")
                         stream.flush()
+                self._calls.remove_all()
 
-    def _handle(self, line: bytes) -> Lost | SyncCounts | dict[str, str]:
+    def _handle(self, line: bytes) -> Lost | SyncCounts | dict[str, Any]:
         try:
             command = msgspec.json.decode(line, type=Command)
             response = self._execute(command)
@@ -129,14 +143,20 @@ class _Server:
             return {"failed": f"{type(error).__name__}: {error}"}
         return {"failed": self._own_error.first} if self._own_error.first else response
 
-    def _execute(self, command: Command) -> Lost | SyncCounts | dict[str, str]:
+    def _execute(self, command: Command) -> Lost | SyncCounts | dict[str, Any]:
         if command.op == "forget":
             self._loss_seed = command.seed
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
             return self._mount_events.get(timeout=_MOUNT_TIMEOUT_S)
         if command.op == "seen":
             return self._faults.counts
-        if command.op == "keep":
+        if command.op == "hit":
+            return {"hit": self._calls.hit(command.name)}
+        if command.op == "remove-traps":
+            return {"hit": self._calls.remove_traps(command.name, used=command.used)}
+        if command.op == "set-traps":
+            self._calls.set_traps(command.name, command.traps)
+        elif command.op == "keep":
             with self._lock:
                 self._disk.sync_all()
         elif command.op == "slow":

@@ -17,13 +17,14 @@ import importlib.util
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
 import msgspec
 
 from splitbrain.errors import HostError
+from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 from splitbrain.substrates.lossy_disk.disk import Lost
 from splitbrain.substrates.tools import mounts, procfs
 
@@ -97,11 +98,27 @@ class DiskClient:
         response: Mapping[str, Any] = msgspec.json.decode(await self._request({"op": "seen"}))
         return response
 
+    async def set_traps(self, name: str, traps: Sequence[Trap]) -> None:
+        """Hold the first call that matches one of the traps. See ``calls``."""
+        await self._request({"op": "set-traps", "name": name, "traps": traps})
+
+    async def hit(self, name: str) -> Hit | None:
+        """Return the call that has matched one of the named traps, if there is one."""
+        return _hit_of(await self._request({"op": "hit", "name": name}))
+
+    async def remove_traps(self, name: str, *, used: bool = False) -> Hit | None:
+        """Let the held call continue, and return it. ``used`` means that it triggered a fault."""
+        return _hit_of(await self._request({"op": "remove-traps", "name": name, "used": used}))
+
     def disconnect(self) -> None:
         """Close the connection, leaving the file system mounted."""
         self._writer.close()
 
     async def _request(self, command: Mapping[str, Any]) -> bytes:
+        # A cancelled request must still read its response, or the next request would receive it.
+        return await asyncio.shield(self._exchange(command))
+
+    async def _exchange(self, command: Mapping[str, Any]) -> bytes:
         response = b""
         async with self._lock:
             try:
@@ -121,6 +138,10 @@ class DiskClient:
                 f"{self._name} failed to run the command {command['op']!r}: {problem}"
             )
         return response
+
+
+def _hit_of(response: bytes) -> Hit | None:
+    return msgspec.json.decode(response, type=dict[str, Hit | None])["hit"]
 
 
 def why_impossible() -> str | None:

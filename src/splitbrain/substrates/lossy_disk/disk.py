@@ -285,7 +285,7 @@ class LossyDisk:
         data may survive (see :meth:`~splitbrain.substrates.lossy_disk.inode.Content.tear`).
         """
         self._journal.advance()
-        paths = self._paths()
+        paths = self.paths()
         lost = self._journal.changed_names(paths)
         written, torn = 0, []
         random = Random(seed)
@@ -338,7 +338,7 @@ class LossyDisk:
             self._journal.evict(inode)
             self._inodes.discard(inode)
 
-    def _paths(self) -> dict[Inode, str]:
+    def paths(self) -> dict[Inode, str]:
         """Return one path for each inode that programs can reach."""
         paths = {self.root: "/"}
         directories = [self.root]

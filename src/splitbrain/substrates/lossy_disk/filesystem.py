@@ -14,6 +14,7 @@ file system. ``sync_file_range`` gives no durability either, as its man page war
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import os
@@ -24,6 +25,7 @@ from typing import Any, NamedTuple
 
 import mfusepy
 
+from splitbrain.substrates.lossy_disk.calls import Call, Calls
 from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk
 from splitbrain.substrates.lossy_disk.inode import Inode
 
@@ -66,16 +68,19 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         self,
         disk: LossyDisk,
         faults: Faults,
+        calls: Calls,
         lock: threading.Lock,
         on_mounted: Callable[[], None],
     ) -> None:
         self._disk = disk
         self._faults = faults
+        self._calls = calls
         self._lock = lock
         self._on_mounted = on_mounted
         self.mounted = False
         self._handles: dict[int, _Handle] = {}
         self._removed_inodes: dict[str, Inode] = {}  # unlinked but open files, by hidden name
+        self._paths: dict[Inode, str] = {}  # a cache, in which unlinked files have no path
         self._last_handle = 0
         # libfuse hides an open file both when it is unlinked and when another file is renamed over
         # it. If the rename is a separate system call, it starts by looking up its target, which
@@ -127,25 +132,35 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             self._disk.link(source, target)
 
     def unlink(self, path: str) -> None:
-        with self._lock:
-            if path in self._removed_inodes:
+        if path in self._removed_inodes:
+            with self._lock:
                 self._disk.close(self._removed_inodes.pop(path))
-            else:
-                self._disk.unlink(path)
+            return
+        with self._call("unlink", path):
+            self._disk.unlink(path)
+            self._paths.clear()
 
     rmdir = unlink
 
     def rename(self, old: str, new: str) -> None:
-        with self._lock:
-            if new.rpartition("/")[2].startswith(_HIDDEN_PREFIX):
+        """Rename a file, or hide an open file.
+
+        Hiding may be the first half of a rename over that file. A crash must not separate the two
+        halves, so the program is never held between them.
+        """
+        self._paths.clear()
+        if new.rpartition("/")[2].startswith(_HIDDEN_PREFIX):
+            self._calls.discard_if_crashing(_calling_thread())
+            with self._lock:
                 inode = self._disk.inode(old)
                 self._disk.open(inode)
                 self._disk.unlink(old)
                 self._removed_inodes[new] = inode
                 self._just_hidden = old
-            else:
-                hidden, self._just_hidden = self._just_hidden, None
-                self._disk.rename(old, new, includes_unlink=hidden == new)
+            return
+        has_begun, self._just_hidden = self._just_hidden == new, None
+        with self._call("rename", new, old, has_begun=has_begun):
+            self._disk.rename(old, new, includes_unlink=has_begun)
 
     def chmod(self, path: str, mode: int) -> None:
         self._set_attributes(path, mode=mode)
@@ -168,7 +183,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             return self._open(inode, fi)
 
     def open(self, path: str, flags: int) -> int:
-        with self._lock:
+        with self._call("truncate", path) if flags & os.O_TRUNC else self._lock:
             return self._open(self._inode(path), flags)
 
     def opendir(self, path: str) -> int:
@@ -186,8 +201,8 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
     def write(self, path: str | None, data: bytes, offset: int, fh: int, flags: int = 0) -> int:
         """Write data. ``flags`` apply to this write: they reflect RWF_DSYNC, and are 0 for mmap."""
-        with self._lock:
-            inode, synced_threads = self._handles[fh]
+        inode, synced_threads = self._handles[fh]
+        with self._call("write", inode):
             if offset + len(data) > inode.content.size:
                 self._faults.check_space()
             self._disk.write(inode, data, offset)
@@ -201,8 +216,9 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         return len(data)
 
     def truncate(self, path: str | None, length: int, fh: int | None = None) -> None:
-        with self._lock:
-            self._disk.truncate(self._inode(path, fh), length)
+        inode = self._inode(path, fh)
+        with self._call("truncate", inode):
+            self._disk.truncate(inode, length)
 
     def fallocate(self, path: str | None, mode: int, offset: int, size: int, fh: int) -> None:
         if mode & ~(_KEEP_SIZE | _PUNCH_HOLE | _ZERO_RANGE):
@@ -218,14 +234,38 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
                 inode.content.allocate(offset + size)
 
     def fsync(self, path: str | None, datasync: int, fh: int) -> None:
-        with self._lock:
-            inode, synced_threads = self._handles[fh]
-            if synced_threads and (thread := _calling_thread()) in synced_threads:
-                synced_threads.remove(thread)
-            else:
-                self._faults.sync(self._disk, inode, data_only=bool(datasync))
+        inode, synced_threads = self._handles[fh]
+        if synced_threads and (thread := _calling_thread()) in synced_threads:
+            synced_threads.remove(thread)
+            return
+        with self._call("fsync", inode):
+            self._faults.sync(self._disk, inode, data_only=bool(datasync))
 
     fsyncdir = fsync
+
+    def _call(
+        self, kind: str, file: str | Inode, source: str = "", *, has_begun: bool = False
+    ) -> contextlib.AbstractContextManager[Any]:
+        """Lock the disk for a call before or after which the program can be held."""
+        if not self._calls.is_enabled:
+            return self._lock
+        if isinstance(file, Inode) and file not in self._paths:
+            self._paths = {file: "", **self._paths, **self._disk.paths()}
+        path = self._paths[file] if isinstance(file, Inode) else file
+        if not path:  # no crash can expose an unlinked file
+            return self._lock
+        call = Call(kind, _relative(path), source and _relative(source))
+        return self._held_call(call, has_begun)
+
+    @contextlib.contextmanager
+    def _held_call(self, call: Call, has_begun: bool) -> Iterator[None]:
+        thread = _calling_thread()
+        self._calls.count(call)
+        if not has_begun:
+            self._calls.reach(call, "before", thread)
+        with self._lock:
+            yield
+        self._calls.reach(call, "after", thread)
 
     def _inode(self, path: str | None, fh: int | None = None) -> Inode:
         if fh is not None:
@@ -239,7 +279,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
     def _create(self, path: str, mode: int, target: str = "") -> Inode:
         uid, gid, _ = mfusepy.fuse_get_context()
-        with self._lock:
+        with self._call("create", path):
             self._faults.check_space()
             return self._disk.create(path, mode, uid=uid, gid=gid, target=target)
 
@@ -277,6 +317,11 @@ class Mount(mfusepy.FUSE):  # type: ignore[misc]
 def _calling_thread() -> int:
     thread: int = mfusepy.fuse_get_context()[2]
     return thread
+
+
+def _relative(path: str) -> str:
+    """Return a path relative to the mount point, with ``?`` for each byte that is not UTF-8."""
+    return path[1:].encode(errors="replace").decode() or "."
 
 
 def _stat(inode: Inode) -> dict[str, int]:

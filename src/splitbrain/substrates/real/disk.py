@@ -38,6 +38,11 @@ class NodeDisk(abc.ABC):
         self._disk = disk
         self._extra_ms = 0.0
 
+    @property
+    def client(self) -> DiskClient:
+        """The connection to the file system, with which faults can hold its calls."""
+        return self._disk
+
     async def lose_power(self, seed: int) -> LostData:
         """Discard unsynced data. No process may be using the disk."""
         lost = await self._disk.lose_power(seed)

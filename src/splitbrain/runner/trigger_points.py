@@ -1,0 +1,166 @@
+"""Validates the trigger points that a test requests, and rejects those that are impossible here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.contracts.testbed import Substrate
+from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event
+from splitbrain.nemesis.rotation import TriggerPointOptions
+from splitbrain.nemesis.trigger_points import (
+    TriggerOptions,
+    names_of,
+    supports_trigger_points,
+    trigger_point_names,
+)
+from splitbrain.systems.program import ProgramSystem
+
+
+class TriggerSupport:
+    """The trigger points that one test can use.
+
+    Args:
+        reasons: the kinds of faults that the test cannot use, each with the reason.
+    """
+
+    def __init__(
+        self, spec: TestSpec, system: System, substrate: Substrate, reasons: Mapping[Fault, str]
+    ) -> None:
+        self._spec = spec
+        self._system = system
+        self._reasons = reasons
+        self.own_points = trigger_point_names(system.places)
+        self.has_own_points = supports_trigger_points(system, substrate)
+        has_real_nodes = hasattr(substrate, "why_no_mounts")
+        self.has_events = has_real_nodes and not RunOptions.of(spec).endpoints
+
+    def event(self, point: str) -> Event | None:
+        """Return the event that a trigger point names, or None for a point in the system's code.
+
+        Raises:
+            RequestError: the trigger point is unknown or malformed.
+        """
+        if point in self.own_points:
+            return None
+        if not is_event(point):
+            known = (*self.own_points, *(() if self.has_own_points else EVENTS))
+            raise UnknownName("trigger point", point, known)
+        return Event.parse(point)
+
+    def why_impossible(self, point: str) -> str | None:
+        """Return why faults cannot wait for a trigger point and a remedy, or None if they can."""
+        event, spec = self.event(point), self._spec
+        if event is None:
+            if self.has_own_points:
+                return None
+            return "only simulated nodes report this trigger point. Use --on sim"
+        if not self.has_events:
+            return (
+                "this event can be observed only on real nodes that splitbrain controls. Use "
+                "--on local, netns, docker or ssh, without --endpoints"
+            )
+        if event.name == LEADER_CHANGE and len(spec.nodes) < 2:
+            return "the leader of a single node cannot change. Increase --nodes"
+        if event.name == LEADER_CHANGE and not _reports_leaders(self._system):
+            return f"{spec.system} does not report its leader. Define its method leads"
+        if event.is_disk_call and not self._system.needs_mounts:
+            return (
+                f"{spec.system} does not run on the file system that observes disk calls. Use "
+                "another trigger point"
+            )
+        return self._reasons.get(Fault.DISK_SLOW) if event.is_disk_call else None
+
+    def problems(self, parameters: Mapping[str, Any]) -> Iterator[str]:
+        """Yield the reasons why the trigger parameters of a scheduled fault are malformed."""
+        at = parameters["at"]
+        points = names_of(at) if isinstance(at, str | list | tuple) else ()
+        if not points or not all(isinstance(point, str) for point in points):
+            yield f"parameter at is {at!r}; expected a trigger point, or a list of them"
+            return
+        events = []
+        for point in points:
+            try:
+                events.append(self.event(point))
+            except RequestError as error:
+                # A point of another system is acceptable in a recording, which has its time.
+                if self.own_points or is_event(point) or "struck_ns" not in parameters:
+                    yield str(error)
+        if not any(events):
+            return
+        if parameters.get("node") not in (None, *self._spec.nodes):
+            yield str(UnknownName("node", str(parameters["node"]), self._spec.nodes))
+        for name in ("within_s", "delay_s"):
+            value = parameters.get(name, 0)
+            if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
+                yield f"parameter {name} is {value!r}; expected a number of at least 0"
+        if parameters.get("delay_s") and any(it and it.is_disk_call for it in events):
+            yield "parameter delay_s cannot be used with a disk call, which holds the node"
+
+
+def _reports_leaders(system: System) -> bool:
+    """Return False if the system inherits every method that could name a leader."""
+    return not isinstance(system, ProgramSystem) or any(
+        getattr(type(system), name) is not getattr(ProgramSystem, name)
+        for name in ("leads", "primaries", "start")
+    )
+
+
+def reject_idle_triggers(spec: TestSpec) -> None:
+    """Raise RequestError if a new test without a schedule names events, but has no faults."""
+    if not spec.nemesis and spec.substrate != "sim" and TriggerOptions.of(spec).points:
+        raise RequestError(
+            "option at sets the events that random faults wait for, but the test has no "
+            "faults. Add some, as in --nemesis kill"
+        )
+
+
+def trigger_options(
+    spec: TestSpec, system: System, substrate: Substrate, reasons: Mapping[Fault, str]
+) -> TriggerPointOptions:
+    """Return the options that control which random faults wait for a trigger point.
+
+    Args:
+        reasons: the kinds of faults that the test cannot use, each with the reason.
+
+    Raises:
+        Unsupported: the system or substrate does not support a requested trigger point.
+        RequestError: a trigger point is unknown or malformed.
+    """
+    options, support = TriggerOptions.of(spec), TriggerSupport(spec, system, substrate, reasons)
+    if options.at is not None and not options.points:
+        raise RequestError(
+            "option at is empty. Choose a name from splitbrain list trigger-points"
+        )
+    requested = list(options.points)
+    for fault in spec.schedule:
+        if "at" in fault.parameters and fault.f.startswith("start-"):
+            for problem in support.problems(fault.parameters):
+                raise RequestError(f"scheduled fault {fault.f}: {problem}")
+            requested += names_of(fault.parameters["at"])
+    for point in requested:
+        if reason := support.why_impossible(point):
+            raise Unsupported(f"cannot use the trigger point '{point}': {reason}")
+    if support.has_own_points:
+        return TriggerPointOptions(
+            share=options.share, moments=options.points or support.own_points
+        )
+    if options.share and not options.points:
+        reason = (
+            "real nodes have no default trigger points. Name some with --option at"
+            if support.has_events
+            else f"{spec.system} does not define any trigger points"
+        )
+        raise Unsupported(f"cannot use the option trigger-points: {reason}")
+    return TriggerPointOptions(
+        share=options.share,
+        moments=options.points,
+        are_events=bool(requested),
+        provokes=options.moments is None,
+        needs_disk=any(Event.parse(point).is_disk_call for point in requested),
+    )

@@ -1,0 +1,244 @@
+"""Holds a program at a disk call, so that a fault can strike exactly before or after that call.
+
+The client sets a *trap*. When a call matches it, the file system does not respond. It has only one
+thread, so the node's other threads and processes cannot change the disk either. The hold ends in
+one of three ways:
+
+- The caller has been sent SIGKILL. A thread that waits for a FUSE response cannot exit, so the file
+  system must respond now, but the thread never runs the program's code again. A call that was held
+  *before* it took effect is discarded. The node's other processes may not have been killed yet, so
+  their calls are held and discarded in the same way.
+- The client removes the trap, or disconnects. The call continues normally.
+- The trap's ``hold_s`` has passed. The call continues normally.
+
+This module never sends a signal, because any process on the machine could be the caller.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import os
+import re
+import signal
+import threading
+import time
+from collections import Counter
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from typing import Literal
+
+import msgspec
+
+from splitbrain.env.random import Random
+
+Side = Literal["before", "after"]
+
+_POLL_S = 0.002
+_STEADY_RATIO = 10
+"""A call is steady, as opposed to rare, if the most frequent call is at most this much more common."""
+_STEADY_PENALTY = 2
+"""A steady call gets its first turn once the rare calls have been used this many times."""
+_VARIABLE_PART = re.compile(r"[0-9a-fA-F]*[0-9][0-9a-fA-F]*")
+_PENDING_SIGNALS = re.compile(rb"^(?:SigPnd|ShdPnd):\s*(\w+)", re.MULTILINE)
+
+
+class Call(msgspec.Struct, frozen=True):
+    """One request to the file system.
+
+    Attributes:
+        kind: ``write``, ``fsync``, ``rename``, ``truncate``, ``create`` or ``unlink``.
+        path: the file, relative to the mount point, which is itself called ``.``.
+        source: for a rename, the file's old path.
+    """
+
+    kind: str
+    path: str
+    source: str = ""
+
+    @property
+    def pattern(self) -> str:
+        """A pattern that also matches the file's successors, whose names have other numbers.
+
+        >>> Call("write", "wal/000a-1f.log").pattern
+        'wal/*-*.log'
+        """
+        return _VARIABLE_PART.sub("*", glob.escape(self.path))
+
+
+class Trap(msgspec.Struct, frozen=True, kw_only=True):
+    """The calls that a fault waits for.
+
+    Attributes:
+        kind, side, pattern: restrict the calls that match, unless they are empty.
+        count: which of the matching calls to hold. With 0, rare calls are preferred instead.
+        patience_s: how long to wait for a rare call before any matching call is accepted.
+        seed: chooses between calls that are equally preferable.
+        hold_s: the longest time for which the call is held.
+    """
+
+    kind: str = ""
+    side: str = ""
+    pattern: str = ""
+    count: int = 1
+    patience_s: float = 0.0
+    seed: int = 0
+    hold_s: float = 0.0
+
+    def matches(self, call: Call, side: Side) -> bool:
+        if self.kind not in ("", call.kind) or self.side not in ("", side):
+            return False
+        return not self.pattern or any(
+            fnmatchcase(name, self.pattern)
+            for path in filter(None, (call.path, call.source))
+            for name in (path, path.rpartition("/")[2])
+        )
+
+
+class Hit(msgspec.Struct, kw_only=True):
+    """A call that has been held.
+
+    Attributes:
+        trap: the position of the matching trap among those that were set together.
+        killed: whether the caller was killed while the call was held.
+    """
+
+    trap: int
+    call: Call
+    side: Side
+    killed: bool = False
+
+
+class _Watch:
+    """The traps of one fault. The first one that matches disables the others."""
+
+    def __init__(self, traps: Sequence[Trap]) -> None:
+        self.traps = traps
+        self.began_s = time.monotonic()
+        self.matches: Counter[tuple[int, Side]] = Counter()
+        self.hit: Hit | None = None
+        self.hold_until_s = 0.0
+
+
+class Calls:
+    """Counts calls and holds those that match a trap. Methods are thread-safe.
+
+    Attributes:
+        is_enabled: whether the file system must report its calls.
+    """
+
+    def __init__(self) -> None:
+        self.is_enabled = False
+        self._lock = threading.Lock()
+        self._watches: dict[str, _Watch] = {}
+        self._counts: Counter[tuple[str, str]] = Counter()
+        self._uses: Counter[tuple[str, str, Side]] = Counter()
+
+    def set_traps(self, name: str, traps: Sequence[Trap]) -> None:
+        """Start counting calls, and hold the first one that matches any of ``traps``."""
+        with self._lock:
+            self.is_enabled = True
+            if traps:
+                self._watches[name] = _Watch(traps)
+
+    def hit(self, name: str) -> Hit | None:
+        with self._lock:
+            return self._watches[name].hit if name in self._watches else None
+
+    def remove_traps(self, name: str, *, used: bool = False) -> Hit | None:
+        """Let the held call continue, and return it. ``used`` means that it triggered a fault."""
+        with self._lock:
+            watch = self._watches.pop(name, None)
+            hit = None if watch is None else watch.hit
+            if hit is not None and used:
+                self._uses[hit.call.kind, hit.call.pattern, hit.side] += 1
+            return hit
+
+    def remove_all(self) -> None:
+        with self._lock:
+            self._watches.clear()
+
+    def reach(self, call: Call, side: Side, thread: int) -> None:
+        """Hold the file system if a trap matches, or if the node is being killed at another call.
+
+        Raises:
+            OSError: the caller was killed, and the call must not take effect.
+        """
+        if side == "before":
+            self.discard_if_crashing(thread)
+        with self._lock:
+            name = self._first_match(call, side, thread)
+        if name is not None and self._hold(name, thread) and side == "before":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    def count(self, call: Call) -> None:
+        with self._lock:
+            self._counts[call.kind, call.pattern] += 1
+
+    def discard_if_crashing(self, thread: int) -> None:
+        """If the node is being killed at an earlier call, wait for that, and raise OSError."""
+        with self._lock:
+            names = [name for name, it in self._watches.items() if it.hit and it.hit.killed]
+        if names and _is_program(thread) and self._hold(names[0], thread):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    def _first_match(self, call: Call, side: Side, thread: int) -> str | None:
+        for name, watch in self._watches.items():
+            for number, trap in enumerate(() if watch.hit else watch.traps):
+                if not trap.matches(call, side):
+                    continue
+                watch.matches[number, side] += 1
+                waited_s = time.monotonic() - watch.began_s
+                is_due = (
+                    watch.matches[number, side] >= trap.count
+                    if trap.count
+                    else waited_s >= trap.patience_s * self._reluctance(trap, call, side)
+                )
+                if is_due and _is_program(thread) and not _is_killed(thread):
+                    watch.hit = Hit(trap=number, call=call, side=side)
+                    watch.hold_until_s = time.monotonic() + trap.hold_s
+                    return name
+        return None
+
+    def _reluctance(self, trap: Trap, call: Call, side: Side) -> float:
+        """Return the fraction of a trap's patience after which it accepts this call.
+
+        A rare call that has not triggered a fault yet is accepted within the first quarter. Each
+        use halves the remaining fraction, so successive faults work through all rare calls.
+        """
+        site = call.kind, call.pattern
+        is_steady = self._counts[site] * _STEADY_RATIO >= max(self._counts.values(), default=0)
+        uses = self._uses[*site, side] + _STEADY_PENALTY * is_steady
+        # Before the next call, the disk is in the same state and more may have been acknowledged.
+        uses += side == "after" and not trap.side
+        return 1 - 0.5**uses * (1 - Random(trap.seed).stream(*site, side).random() / 4)
+
+    def _hold(self, name: str, thread: int) -> bool:
+        """Wait until the hold ends, and return whether the thread has been killed."""
+        while True:
+            with self._lock:
+                watch = self._watches.get(name)
+                if watch is None or watch.hit is None or time.monotonic() > watch.hold_until_s:
+                    return False
+                if _is_killed(thread):
+                    watch.hit.killed = True
+                    return True
+            time.sleep(_POLL_S)
+
+
+def _is_program(thread: int) -> bool:
+    """Whether the caller is neither the kernel nor splitbrain, which could not end its own hold.
+
+    The kernel has the ID 0. It writes the pages that programs have changed in shared mappings.
+    """
+    return bool(thread) and not os.path.exists(f"/proc/{os.getppid()}/task/{thread}")
+
+
+def _is_killed(thread: int) -> bool:
+    """Whether the thread has exited, or will exit as soon as it leaves the kernel."""
+    try:
+        with open(f"/proc/{thread}/status", "rb") as file:
+            masks = _PENDING_SIGNALS.findall(file.read())
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+    return any(int(mask, 16) >> (signal.SIGKILL - 1) & 1 for mask in masks)
