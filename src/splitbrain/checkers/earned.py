@@ -69,6 +69,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
             happen only after the run has ended.
         scheduled: the faults of a schedule.  A schedule may leave no time for proofs, so these
             faults only have to be injected and not be observed to have no effect.
+        triggers: groups of trigger points.  One point of each group must trigger a fault.
         left_out: the number of scheduled faults, by kind, that the user allowed the run to skip.
         packages: maps a fault to its package, if their names differ.
         recovery_s: the time that the system may take to recover after a heal.
@@ -91,6 +92,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     required: tuple[str, ...] | None = None
     awaited: frozenset[str] = frozenset()
     scheduled: tuple[str, ...] = ()
+    triggers: tuple[tuple[str, ...], ...] = ()
     left_out: Mapping[str, int] = {}
     packages: Mapping[str, str] = {}
     recovery_s: float = 3.0
@@ -147,6 +149,7 @@ class Earned:
             *power_problems,
             *self._completeness_problems(history),
             *_pause_problems(pauses),
+            *_trigger_problems(history, bands, expect.triggers),
             *self._effect_problems(bands, hidden_kinds),
             *self._schedule_problems(bands),
             *(() if power_problems else self._progress_problems(history)),
@@ -355,6 +358,20 @@ class Earned:
                 "no-progress",
                 f"{workers_text} had no successful operation after the last heal",
             )
+
+
+def _trigger_problems(
+    history: History, bands: Sequence[Band], groups: Sequence[Sequence[str]]
+) -> Problems:
+    """Report each group of trigger points that triggered no fault."""
+    fired: list[set[str]] = []
+    for band in bands if groups else ():
+        if (band.value.get("parameters") or {}).get("struck_ns") is not None:
+            at = (value_of(history.at(band.start)).get("parameters") or {}).get("at", ())
+            fired.append({at} if isinstance(at, str) else set(at))
+    for group in groups:
+        if not any(points and points <= set(group) for points in fired):
+            yield "no-effect", f"no fault was triggered by {' or '.join(group)}"
 
 
 def _overdue_problems(history: History, bands: Sequence[Band]) -> Problems:

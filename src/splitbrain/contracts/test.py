@@ -120,6 +120,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
         start_client_proxy: starts the clients' proxies, or None if clients connect directly.
+        watches_disk: whether faults wait for disk calls.
     """
 
     spec: TestSpec
@@ -134,6 +135,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     named: frozenset[Fault] = frozenset()
     binaries: Binaries | None = None
     start_client_proxy: Callable[[RunInfo], Awaitable[ClientProxy]] | None = None
+    watches_disk: bool = False
 
     @property
     def client_nodes(self) -> tuple[str, ...]:
@@ -157,8 +159,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             journal=journal,
             events=events,
             power=Fault.POWER in faults,
-            disk_faults=not DISK_FAULTS.isdisjoint(faults),
             clock_faults=not CLOCK_FAULTS.isdisjoint(faults),
+            disk_faults=self.watches_disk or not DISK_FAULTS.isdisjoint(faults),
             ports=tuple(self.system.ports),
             needs=self.system.needs,
             binaries=self.binaries,

@@ -69,6 +69,7 @@ def expectation(parts: Parts) -> Expectation:
     """Return the conditions that a run must meet to be valid."""
     from splitbrain.checkers.earned import Expectation
     from splitbrain.nemesis.rotation import RotationOptions
+    from splitbrain.nemesis.trigger_points import required_triggers
     from splitbrain.runner.faults import faults_of
 
     spec, workload, system = parts.spec, parts.workload, parts.system
@@ -99,6 +100,7 @@ def expectation(parts: Parts) -> Expectation:
                 if fault.f.startswith("start-")
             )
         ),
+        triggers=required_triggers(visible_spec),
         left_out=left_out_counts(spec.left_out),
         packages=packages,
         recovery_s=3 * system.election_timeout_s(spec),

@@ -17,7 +17,6 @@ from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import System, with_defaults
-from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import HarnessError, UnknownName, Unsupported, describe_origin
 from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.nemesis.base import FaultInjector, FaultSet
@@ -29,14 +28,8 @@ from splitbrain.nemesis.faults.partition import (
     PartitionOptions,
 )
 from splitbrain.nemesis.faults.routines import routine_faults
-from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
-from splitbrain.nemesis.trigger_points import (
-    TriggerOptions,
-    names_of,
-    supports_trigger_points,
-    trigger_point_names,
-)
 
 Faults = Mapping[str, type[FaultInjector]]
 
@@ -261,40 +254,6 @@ def reject_unsupported_faults(spec: TestSpec, system: System, faults: FaultSet) 
         own_words = words & {*owner.roles, *owner.shapes}
         if own_words and (reason := owner.missing(spec, system)):
             raise Unsupported(f"{min(own_words)!r} {reason}")
-
-
-def trigger_options(
-    spec: TestSpec, system: System, substrate: Substrate
-) -> TriggerPointOptions:
-    """Return the options that control which random faults wait for a trigger point.
-
-    Raises:
-        Unsupported: the test requests trigger points, but the system or substrate has none.
-        UnknownName: the test requests an unknown trigger point.
-    """
-    options = TriggerOptions.of(spec)
-    requested = list(options.at or ())
-    for fault in spec.schedule:
-        requested += names_of(fault.parameters.get("at", ()))
-    known_moments = trigger_point_names(system.places)
-    if not supports_trigger_points(system, substrate):
-        if requested or options.moments:
-            request = (
-                f"cannot use the trigger point {requested[0]!r}"
-                if requested
-                else "cannot use the option trigger-points"
-            )
-            reason = (
-                "trigger points work only in simulation. Use --on sim"
-                if known_moments
-                else f"{spec.system} does not define any trigger points"
-            )
-            raise Unsupported(f"{request}: {reason}")
-        return TriggerPointOptions()
-    for name in requested:
-        if name not in known_moments:
-            raise UnknownName("moment", name, known_moments)
-    return TriggerPointOptions(share=options.moments, moments=options.at or known_moments)
 
 
 def wants_one_way(spec: TestSpec) -> bool:

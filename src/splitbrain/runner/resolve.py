@@ -41,6 +41,7 @@ from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
+from splitbrain.runner.trigger_points import trigger_options
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.program import reject_missing_methods
@@ -113,7 +114,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     start_client_proxy = clients.prepare(
         catalog.spec_for_builtins(spec), system, workload, faults
     )
-    waiting = requirements.trigger_options(catalog.spec_for_builtins(spec), system, substrate)
+    waiting = trigger_options(catalog.spec_for_builtins(spec), system, substrate, reasons)
     possible_kinds = wanted_kinds & available
     promised_kinds = {
         kind
@@ -136,6 +137,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         faults=(available & frozenset(fault_model)) | possible_kinds,
         outside=outside_model,
         named=named_kinds,
+        watches_disk=waiting.needs_disk,
         serving=client_nodes,
         binaries=binaries,
         served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",

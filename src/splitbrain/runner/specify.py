@@ -19,6 +19,7 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import inside_model, resolve
+from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.ssh.hosts import SshOptions, choose_hosts, split_hosts
 from splitbrain.systems.endpoints import addresses_in
@@ -107,6 +108,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
                 "--skip-unsupported applies only to a fault schedule; add --faults FILE, or "
                 "remove --skip-unsupported"
             )
+        reject_idle_triggers(catalog.spec_for_builtins(spec))
         return spec
     from splitbrain.runner.schedule import find_schedule, fit_schedule
 

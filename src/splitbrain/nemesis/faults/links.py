@@ -114,7 +114,7 @@ class _LinkFault(FaultInjector):
         """Resolve the links with ``node`` as the leader, since there is no time for echoes."""
         super().aim(injection, node)
         parameters = injection.parameters
-        if "links" not in parameters:
+        if "links" not in parameters and self.run.testbed.net.counts_at_once:
             injection.targets = resolve_roles(self.run, injection, (node,))
             links = links_of(
                 injection.targets, self.run.spec.nodes, parameters.get("direction")

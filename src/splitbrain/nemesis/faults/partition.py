@@ -268,7 +268,8 @@ class Partition(FaultInjector):
     def aim(self, injection: Injection, node: str) -> None:
         """Build the shape with ``node`` as the leader, and skip the probes to save time."""
         parameters = injection.parameters
-        parameters["proof"] = False
+        if self.run.testbed.net.counts_at_once:  # otherwise only the probes can prove it
+            parameters["proof"] = False
         shape = SHAPES.get(str(parameters.get("shape")))
         if shape and not (injection.targets or "cut" in parameters or "grudge" in parameters):
             stream = self.run.random.stream("partition", injection.id)
