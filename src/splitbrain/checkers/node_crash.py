@@ -38,7 +38,7 @@ DISK_ERROR_TEXTS: Mapping[str, str] = {
 }
 """Maps each disk fault to the operating system's message for the error that it causes."""
 
-_DAMAGING_FAULTS = frozenset({"bit-flip", "truncate"})
+_DAMAGING_FAULTS = frozenset({"bit-flip", "truncate", "stale-block"})
 
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 

@@ -40,6 +40,8 @@ class Fault(StrEnum):
     """One bit is flipped in one of a node's data files."""
     TRUNCATE = "truncate"
     """One of a node's data files is truncated."""
+    STALE_BLOCK = "stale-block"
+    """One block of one of a node's data files reverts to an earlier version."""
     CPU = "cpu"
     """A node's CPU time is throttled."""
     OOM = "oom"
@@ -69,7 +71,7 @@ DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
 
 CLOCK_FAULTS = frozenset({Fault.CLOCK_JUMP, Fault.CLOCK_STROBE, Fault.CLOCK_DRIFT})
 
-DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
+DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE, Fault.STALE_BLOCK})
 """Faults that corrupt a node's data files."""
 
 _RESERVED_NAMES = """

@@ -44,6 +44,7 @@ _IMPOSSIBLE_IF_ATTACHED = (
     ("oom", _LIMITS_UNCHANGEABLE),
     ("bit-flip", _DATA_UNCHANGEABLE),
     ("truncate", _DATA_UNCHANGEABLE),
+    ("stale-block", _DATA_UNCHANGEABLE),
 )
 """The faults unavailable for existing containers, as (substring of the fault name, reason)."""
 
