@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from splitbrain.checkers.bands import Band, fault_bands, observations
+from splitbrain.checkers.bands import NO_TRIGGER, Band, fault_bands, observations
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
@@ -60,6 +60,17 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         """
         tried = self.tried
         return tried is not None and tried.clean and self.start_ns <= time_ns <= tried.until_ns
+
+    @property
+    def event(self) -> str:
+        """The event on a real node for which the fault waited, or "". It may quote a log."""
+        event = self.parameters.get("event")
+        return event if isinstance(event, str) and "struck_ns" in self.parameters else ""
+
+    @property
+    def missed(self) -> bool:
+        """Whether the fault did nothing because its trigger point was never reached."""
+        return any(item.get("masked") == NO_TRIGGER for item in self.proof)
 
     def until_ns(self, horizon_ns: int) -> int:
         """Return the end time for charts, which is ``horizon_ns`` if it was never healed."""
@@ -232,6 +243,7 @@ CONSEQUENCES: Final = {
     "upgrade": "upgraded",
     "bit-flip": "restarted with a flipped bit on disk",
     "truncate": "restarted with truncated data",
+    "stale-block": "restarted with an earlier version of a block on disk",
 }
 """The effect of each fault on its targets, worded to follow "n1 was"."""
 
@@ -264,7 +276,8 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
     """
     links = cut_links(band) if cut else None
     parts = [] if links is None else [_describe_cut(links)]
-    parameters = ((name, value) for name, value in band.parameters.items() if name != "cut")
+    hidden = ("cut", "event", "struck_ns", "any_node") if band.event else ("cut",)
+    parameters = (item for item in band.parameters.items() if item[0] not in hidden)
     return ", ".join(
         [*parts, *(f"{key_text(name)} {key_text(value)}" for name, value in parameters)]
     )

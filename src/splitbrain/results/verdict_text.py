@@ -512,7 +512,7 @@ def _fault_lines(
             text += f" (the fault ended {span(gap_ns)} before the anomaly)"
         return "; ".join([text, *_discarded_data(band)])
 
-    bands = [band for band in bands if band.effect != "no-effect"]
+    bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
     triggers = [band for band in bands if band.triggered(last_ns)]
     others = [
         band
@@ -528,7 +528,15 @@ def _fault_lines(
         (label, text)
         for label, group in (("trigger", triggers), ("fault", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
-    ]
+    ] + _event_lines(others)
+
+
+def _event_lines(bands: Sequence[Application]) -> list[Line]:
+    """Name the events that triggered faults on real nodes."""
+    texts = dict.fromkeys(
+        f"{band.fault} struck when {band.event}" for band in bands if band.event
+    )
+    return [("event", text) for text in list(texts)[:FAULTS_MAX]]
 
 
 _DISCARDED: Final = re.compile(r"\blost unsynced changes to .*\d bytes?")
@@ -567,11 +575,14 @@ def _valid_opening(result: Result) -> tuple[str, list[Line]]:
 
 
 def _injected_lines(bands: Sequence[Application]) -> list[Line]:
-    bands = [band for band in bands if band.effect != "no-effect"]
+    bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
     # Omit a fault that was probed but never confirmed, or that other faults always masked.
     effective = {band.fault for band in bands if band.effect == "effective" or not band.proof}
     counts = Counter(band.fault for band in bands if band.fault in effective)
-    return [("faults", and_list([_fault_count_text(*item) for item in sorted(counts.items())]))]
+    text = and_list([_fault_count_text(*item) for item in sorted(counts.items())])
+    if event_count := sum(bool(band.event) for band in bands if band.fault in effective):
+        text += f", {event_count} of them triggered by an event"
+    return [("faults", text), *_event_lines(bands)]
 
 
 _FAULT_NOUNS: Final = {

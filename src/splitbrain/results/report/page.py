@@ -235,6 +235,8 @@ def abbreviate_band(band: Application) -> Application:
     parameters = abbreviate(
         {k: v for k, v in band.parameters.items() if k != "cut"}, 2 * NAME_MAX
     )
+    if band.event:
+        parameters["event"] = cut(band.event, 2 * NAME_MAX)
     if links is not None:
         is_list = isinstance(links, list | tuple)
         parameters["cut"] = [abbreviate(pair, NAME_MAX) for pair in links] if is_list else ()

@@ -203,6 +203,7 @@ def fault_rows(
                 "end": "instantaneous" if band.single else clock(end_ns) if end_ns else "never",
                 "held": "" if band.single or end_ns is None else span(end_ns - start_ns),
                 "what": cut(describe(band, nodes), _VALUE_MAX),
+                "event": cut(band.event, _VALUE_MAX),
                 "parameters": cut(describe_parameters(band, cut=False), _VALUE_MAX),
                 "effect": band.effect.replace("-", " "),
                 "proof": [_proof_row(item) for item in band.proof[:_COLUMNS_MAX]],
