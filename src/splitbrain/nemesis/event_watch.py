@@ -31,8 +31,8 @@ _CRASH_HOLD_S = 15.0
 """How long a disk call is held for a kill. The hold normally ends much sooner, with the kill."""
 _BRIEF_HOLD_S = 0.25
 """How long a call is held for other faults, which may need a running node to prove their effect."""
-_PATIENCE = 1 / 3
-"""The fraction of a fault's wait after which it accepts any disk call."""
+_PATIENCE = 1 / 4
+"""The fraction of a fault's wait for which it prefers rare disk calls."""
 
 _CALL_TEXTS = {
     "write": ("write to", "written to"),

@@ -38,8 +38,11 @@ _WITHIN_T = 4.0
 
 Most trigger points are reached during the election that follows the previous fault, or not at all.
 """
-_EVENT_WITHIN_I = 3.0
-"""The wait for an event, in nemesis intervals. It covers another fault that causes the event."""
+_EVENT_WITHIN_I, _EVENT_WITHIN_T = 3.0, 15.0
+"""A random fault waits for an event for this many nemesis intervals, or election timeouts if longer.
+
+That leaves time for another fault, which may cause the event.
+"""
 
 
 class FaultNemesis:
@@ -215,7 +218,8 @@ def fault_packages(
     nemeses = {name: context.instance(faults.nemeses[name]) for name in run.spec.nemesis}
     within_s = _WITHIN_T * run.election_s
     if waiting.are_events:
-        within_s = min(_EVENT_WITHIN_I * max(run.interval_s, run.election_s), WITHIN_S_MAX)
+        within_s = max(_EVENT_WITHIN_I * run.interval_s, _EVENT_WITHIN_T * run.election_s)
+        within_s = min(within_s, WITHIN_S_MAX)
     waiting = msgspec.structs.replace(waiting, within_s=within_s)
     schedule = random_schedule(
         nemeses,

@@ -33,6 +33,8 @@ import msgspec
 from splitbrain.env.random import Random
 
 Side = Literal["before", "after"]
+_Site = tuple[str, str]
+"""The kind and the pattern of a call. Calls are counted by site."""
 
 _POLL_S = 0.002
 _STEADY_RATIO = 10
@@ -72,7 +74,7 @@ class Trap(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         kind, side, pattern: restrict the calls that match, unless they are empty.
         count: which of the matching calls to hold. With 0, rare calls are preferred instead.
-        patience_s: how long to wait for a rare call before any matching call is accepted.
+        patience_s: about how long to wait for a rare call before any matching call is accepted.
         seed: chooses between calls that are equally preferable.
         hold_s: the longest time for which the call is held.
     """
@@ -115,6 +117,7 @@ class _Watch:
     def __init__(self, traps: Sequence[Trap]) -> None:
         self.traps = traps
         self.began_s = time.monotonic()
+        self.serving_since_s: float | None = None
         self.matches: Counter[tuple[int, Side]] = Counter()
         self.hit: Hit | None = None
         self.hold_until_s = 0.0
@@ -131,8 +134,9 @@ class Calls:
         self.is_enabled = False
         self._lock = threading.Lock()
         self._watches: dict[str, _Watch] = {}
-        self._counts: Counter[tuple[str, str]] = Counter()
-        self._uses: Counter[tuple[str, str, Side]] = Counter()
+        self._counts: Counter[_Site] = Counter()
+        self._top_count = 0
+        self._uses: Counter[tuple[_Site, str]] = Counter()
 
     def set_traps(self, name: str, traps: Sequence[Trap]) -> None:
         """Start counting calls, and hold the first one that matches any of ``traps``."""
@@ -151,7 +155,7 @@ class Calls:
             watch = self._watches.pop(name, None)
             hit = None if watch is None else watch.hit
             if hit is not None and used:
-                self._uses[hit.call.kind, hit.call.pattern, hit.side] += 1
+                self._uses[(hit.call.kind, hit.call.pattern), hit.side] += 1
             return hit
 
     def remove_all(self) -> None:
@@ -172,8 +176,13 @@ class Calls:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def count(self, call: Call) -> None:
+        site = call.kind, call.pattern
         with self._lock:
-            self._counts[call.kind, call.pattern] += 1
+            self._counts[site] += 1
+            self._top_count = max(self._top_count, self._counts[site])
+            for watch in self._watches.values():
+                if watch.serving_since_s is None and self._is_steady(site):
+                    watch.serving_since_s = time.monotonic()
 
     def discard_if_crashing(self, thread: int) -> None:
         """If the node is being killed at an earlier call, wait for that, and raise OSError."""
@@ -188,11 +197,10 @@ class Calls:
                 if not trap.matches(call, side):
                     continue
                 watch.matches[number, side] += 1
-                waited_s = time.monotonic() - watch.began_s
                 is_due = (
                     watch.matches[number, side] >= trap.count
                     if trap.count
-                    else waited_s >= trap.patience_s * self._reluctance(trap, call, side)
+                    else self._is_preferred(watch, trap, call, side)
                 )
                 if is_due and _is_program(thread) and not _is_killed(thread):
                     watch.hit = Hit(trap=number, call=call, side=side)
@@ -200,18 +208,37 @@ class Calls:
                     return name
         return None
 
-    def _reluctance(self, trap: Trap, call: Call, side: Side) -> float:
-        """Return the fraction of a trap's patience after which it accepts this call.
+    def _is_preferred(self, watch: _Watch, trap: Trap, call: Call, side: Side) -> bool:
+        """Whether a trap that prefers rare calls has waited long enough to accept this call.
 
-        A rare call that has not triggered a fault yet is accepted within the first quarter. Each
-        use halves the remaining fraction, so successive faults work through all rare calls.
+        The rare calls that have triggered the fewest faults are accepted first, so successive faults
+        work through all of them. Each additional use halves the patience that is left at the time
+        when a call is accepted.
+
+        The wait begins with a steady call, which shows that the node is in service. The calls during
+        its recovery are rare too, but a node that is always killed there never serves a client.
         """
+        now_s = time.monotonic()
+        if watch.serving_since_s is None:
+            return now_s - watch.began_s >= 2 * trap.patience_s
         site = call.kind, call.pattern
-        is_steady = self._counts[site] * _STEADY_RATIO >= max(self._counts.values(), default=0)
-        uses = self._uses[*site, side] + _STEADY_PENALTY * is_steady
-        # Before the next call, the disk is in the same state and more may have been acknowledged.
-        uses += side == "after" and not trap.side
-        return 1 - 0.5**uses * (1 - Random(trap.seed).stream(*site, side).random() / 4)
+        fewest = min(
+            self._rank(trap, known, trap.side or "before")
+            for known in self._counts
+            if known == site or (trap.kind in ("", known[0]) and not trap.pattern)
+        )
+        excess = max(self._rank(trap, site, side) - fewest, self._is_steady(site))
+        jitter = Random(trap.seed).stream(*site, side).random() / 8
+        return now_s - watch.serving_since_s >= trap.patience_s * (1 - 0.5**excess + jitter)
+
+    def _rank(self, trap: Trap, site: _Site, side: str) -> int:
+        """Return how often a call has been used, plus penalties for being less promising."""
+        # Before the next call, the disk is in the same state, and more may have been acknowledged.
+        is_redundant = side == "after" and not trap.side
+        return self._uses[site, side] + is_redundant + _STEADY_PENALTY * self._is_steady(site)
+
+    def _is_steady(self, site: _Site) -> bool:
+        return self._counts[site] * _STEADY_RATIO >= self._top_count
 
     def _hold(self, name: str, thread: int) -> bool:
         """Wait until the hold ends, and return whether the thread has been killed."""
