@@ -380,6 +380,20 @@ async def test_store_with_corrupted_data_is_partitioned_until_it_is_restored(
     assert await _put_ms(stand) < 50
 
 
+async def test_stale_block_reverts_one_block_until_it_is_stopped(stand: Stand) -> None:
+    await stand.load()
+    await asyncio.sleep(2)
+    node = stand.testbed.node("n2")
+    earlier = await node.get("raft.log")
+    value = await stand.start("stale-block", "n2", where=0.0, alone=True)
+    assert effects(value) == [True]
+    assert f"differs at byte {len(earlier)}" in value["proof"][0]["observed"]
+    await stand.stop("stale-block")
+    await asyncio.sleep(3)
+    assert node.state().status == "running"
+    assert (await node.get("raft.log"))[len(earlier) :][:64].strip(b"\0")
+
+
 async def test_change_members_sets_the_requested_voters(stand: Stand) -> None:
     await stand.load()
     for voters in (["n1", "n2", "n3"], ["n3", "n4", "n5"], ["n1", "n2", "n3", "n4", "n5"]):

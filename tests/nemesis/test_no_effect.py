@@ -38,6 +38,7 @@ FAULTS: list[tuple[str, tuple[str, ...], dict[str, Any]]] = [
     ("disk-full", ("leader",), {}),
     ("bit-flip", ("n1",), {"alone": False}),
     ("truncate", ("minority",), {}),
+    ("stale-block", ("n1",), {}),
 ]
 PROVEN_AT_STOP = ("loss", "duplication", "reordering", "corruption", "disk-slow")
 PROVEN_AT_STOP += ("disk-error", "disk-full")
