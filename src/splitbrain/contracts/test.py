@@ -58,6 +58,7 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
         legend: maps the ``f`` of each start operation to its label in the report.
         waits: returns whether an operation spends most of its time waiting for its effect. Such an
             operation runs concurrently, so that it does not delay others.
+        end_waits: called when the main phase ends, to cancel faults that have not struck yet.
     """
 
     name: str
@@ -67,6 +68,7 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
     final_generator: Generator | None
     legend: Mapping[str, str] = {}
     waits: Callable[[Op], bool] | None = None
+    end_waits: Callable[[], None] | None = None
 
 
 class RunContext(msgspec.Struct, frozen=True, kw_only=True):

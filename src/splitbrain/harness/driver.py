@@ -267,6 +267,9 @@ class _Driver:
 
     async def _heal(self) -> None:
         self._begin_phase("heal")
+        for package in self._packages:
+            if package.end_waits is not None:
+                package.end_waits()
         # Stop each active fault individually first, because the stop may supply its proof of
         # effect.
         stops = self._open_faults.stops(self._nemesis_functions)
