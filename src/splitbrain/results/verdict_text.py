@@ -534,7 +534,7 @@ def _fault_lines(
 def _event_lines(bands: Sequence[Application]) -> list[Line]:
     """Name the events that triggered faults on real nodes."""
     texts = dict.fromkeys(
-        f"{band.fault} struck when {band.event}" for band in bands if band.event
+        f"the {band.fault} fault struck when {band.event}" for band in bands if band.event
     )
     return [("event", text) for text in list(texts)[:FAULTS_MAX]]
 
