@@ -24,6 +24,7 @@ from splitbrain.nemesis.base import (
     gather_in_order,
 )
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
+from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.rotation import (
     Overrides,
     RotationOptions,
@@ -71,6 +72,8 @@ class FaultNemesis:
         self._waiting_faults = WaitingFaults(context.run)
         self._missed_faults: set[tuple[str, str]] = set()
         """Faults whose trigger point was never reached, and which therefore need no stop."""
+        self._strike_count = 0
+        """The number of faults that events have triggered. They can interrupt other starts."""
         self._started: dict[tuple[str, str], Injection] = {}
         """The active injections as updated by ``start``, by fault name and id."""
         self._starts_in_progress: dict[tuple[str, str], asyncio.Event] = {}
@@ -141,6 +144,7 @@ class FaultNemesis:
             if node is None:
                 self._missed_faults.add((injection.fault, injection.id))
                 return [missed(injection)]
+            self._strike_count += "event" in injection.parameters
             injector.aim(injection, node)
             proofs = await self._inject(injector, injection)
         finally:
@@ -152,9 +156,26 @@ class FaultNemesis:
 
     async def _inject(self, injector: FaultInjector, injection: Injection) -> Sequence[Proof]:
         await self._context.system.resolve(self._run, injection)
+        since_event, strike_count = self._context.ledger.event_count, self._strike_count
         proofs = await checked_call(injector, "start", injection)
         self._started[injection.fault, injection.id] = injection
-        return proofs
+        if self._strike_count == strike_count:
+            return proofs
+        return [self._masked_since(proof, injection, since_event) for proof in proofs]
+
+    def _masked_since(self, proof: Proof, injection: Injection, since_event: int) -> Proof:
+        """Mask a failed proof if another fault took its node down while it was being observed."""
+        cause = self._context.ledger.disturbance(
+            proof.target.split("->"), HOLDS, since_event=since_event, except_id=injection.id
+        )
+        if proof.effective is not False or cause is None:
+            return proof
+        return msgspec.structs.replace(proof, effective=None, masked=cause)
+
+    def end_waits(self) -> None:
+        """Stop waiting for events, because the main phase has ended, possibly early."""
+        if not self._waiting_faults.is_simulated:
+            self._waiting_faults.give_up_all()
 
     async def teardown(self) -> None:
         """Heal everything, even if some steps fail, and then raise the first error."""
@@ -257,5 +278,6 @@ def fault_packages(
         final_generator=One(HEAL_ALL, process=NEMESIS),
         legend={name: each.legend for name, each in injectors.items() if each.legend},
         waits=runs_concurrently,
+        end_waits=nemesis.end_waits,
     )
     return (package,)

@@ -161,6 +161,6 @@ def trigger_options(
         share=options.share,
         moments=options.points,
         are_events=bool(requested),
-        provokes=options.moments is None,
+        provokes=options.moments != 1,
         needs_disk=any(Event.parse(point).is_disk_call for point in requested),
     )
