@@ -24,10 +24,16 @@ nav:
           - guides/running.md
           - guides/faults.md
           - guides/schedules.md
-          - guides/power-loss.md
-          - guides/disk-faults.md
+          - guides/triggers.md
           - guides/containers.md
           - guides/ssh.md
+      - Faults:
+          - guides/clocks.md
+          - guides/client-faults.md
+          - guides/power-loss.md
+          - guides/disk-faults.md
+          - guides/routine-operations.md
+          - guides/versions.md
       - Test another system:
           - guides/add-a-database.md
           - guides/client-programs.md

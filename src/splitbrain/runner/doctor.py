@@ -17,6 +17,7 @@ from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import abilities
+from splitbrain.substrates.real.testbed import RealSubstrate
 
 Row = tuple[str, str, str]
 _WIDTH = 80
@@ -129,10 +130,8 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         rows += _local_rows()
     try:
         impossible = substrate.impossible(spec)
-        impossible = {
-            **getattr(substrate, "impossible_clock_faults", lambda _: {})(spec),
-            **impossible,
-        }
+        if isinstance(substrate, RealSubstrate):
+            impossible = {**substrate.impossible_clock_faults(spec), **impossible}
     except RequestError:
         impossible = {}  # the hosts' capabilities are unknown until a test names them
     available, why_not = abilities(catalog, substrate, impossible)
