@@ -109,6 +109,8 @@ def test_crash_strikes_exactly_at_the_call(case, crashes) -> None:
             assert [proof.get("effective") for proof in value["proof"]] == [True], at
             assert (await node.log_tail())[-1] == f"{last_step} {node.state().incarnation}", at
             assert (await read(node, "a") or None, await read(node, "b")) == (a, b), at
+        value = await strike(testbed, case.run_info().spec, "kill", r"log(^removed \d+$)")
+        assert value["parameters"]["event"] == f"n2 logged: removed {len(crashes) + 1}"
         assert testbed.crashes() == ()
 
     case.run(body, start=False)
