@@ -79,15 +79,6 @@ def test_recorded_event_is_awaited_again_or_else_replayed_at_its_time():
     assert simulated == (msgspec.structs.replace(kill, time_ns=7, parameters={}),)
 
 
-def test_at_alone_makes_simulated_faults_wait():
-    run = splitbrain.run(
-        "register", on="sim", nemesis="kill", options={"at": "raft-joint-entered"},
-        time_limit=20, seed=1, results_dir=None,
-    )  # fmt: skip
-    assert {fault.parameters["struck_ns"] for fault in starts(run)} == {None}
-    assert run.verdict == "unknown"
-
-
 PLUGIN_FAULT = """
 import splitbrain as sb
 

@@ -11,8 +11,6 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands, observations
-from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.node_crash import NodeCrashChecker
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.errors import HarnessError, Unsupported
 from splitbrain.nemesis.faults import ALL, members
@@ -114,18 +112,6 @@ def test_decorators_reject_other_names_and_parameters():
         sb.operation(kill)
     with pytest.raises(ValueError, match="reserved"):
         sb.maintenance(probe=kill)(kill)
-
-
-def test_only_the_listed_exits_of_a_replaced_member_are_expected():
-    value = {"id": "a", "targets": ["n1"], "parameters": {"expected_exits": [1]}, "over": True}
-    ops = [{"type": "info", "f": "start-change-members", "value": value}] * 2
-    ops += [
-        {"type": "info", "f": "node-crash", "node": node, "value": {"incarnation": incarnation}}
-        for node, incarnation in (("n1", 1), ("n1", 2), ("n2", 1))
-    ]
-    history = sb.History([sb.Op(index=i, process=-1, **op) for i, op in enumerate(ops)])
-    result = NodeCrashChecker().check(history, {}, Budget())
-    assert [anomaly.ops for anomaly in result.anomalies] == [(3,), (4,)]
 
 
 # --- runs -----------------------------------------------------------------------------------------

@@ -42,9 +42,6 @@ _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate", "stale-block"})
 
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 
-EXPECTED_EXITS = "expected_exits"
-"""The parameter of ``change-members`` that lists the incarnations of its target that may exit."""
-
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
@@ -60,9 +57,7 @@ class NodeCrashChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
-        bands = list(fault_bands(history))
-        ends = [op for op in ends if not any(_expects(band, op) for band in bands)]
-        bands = [band for band in bands if band.fault in _EXCUSING_FAULTS]
+        bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
         expected_counts = _by_node([op for op in ends if op not in crashes])
         stats = {"foreseen": expected_counts} if expected_counts else {}
@@ -94,16 +89,6 @@ def lines_since_start(log: Sequence[str]) -> Sequence[str]:
     """
     start_lines = [i for i, line in enumerate(log) if _START_MARKER in line]
     return log[start_lines[-1] + 1 :] if start_lines else log
-
-
-def _expects(band: Band, end: Op) -> bool:
-    """Return whether the node exited because it was being replaced."""
-    incarnations = (band.value.get("parameters") or {}).get(EXPECTED_EXITS) or ()
-    return (
-        band.fault == "change-members"
-        and end.node in (band.value.get("targets") or ())
-        and value_of(end).get("incarnation") in incarnations
-    )
 
 
 def _excuses(band: Band, end: Op) -> bool:

@@ -166,12 +166,19 @@ class System:
     places: Mapping[str, CoveragePoint] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
 
+    _plugin_options: frozenset[str] = frozenset()
+
     def __init_subclass__(cls, **keywords: Any) -> None:
         super().__init_subclass__(**keywords)
         owner = next(each for each in cls.__mro__ if "also_withstands" in vars(each))
         if owner is not System and _is_bundled(owner) and not _is_bundled(cls):
             # The plugin's seeds must keep their schedules when a bundled system promises more.
             cls.also_withstands = ()
+
+    def _for_builtins(self, spec: TestSpec) -> TestSpec:
+        """Hide the options of a plugin that extends a bundled system from that system's code."""
+        options = {k: v for k, v in spec.options.items() if k not in self._plugin_options}
+        return msgspec.structs.replace(spec, options=options)
 
     def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer

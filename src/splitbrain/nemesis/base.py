@@ -61,6 +61,8 @@ class FaultInjector:
             other requirements.
         needs_client_proxy: whether the fault acts on the proxies between clients and servers.
         required_parameters: the numeric parameters that a schedule must specify.
+        parameter_ranges: the smallest and largest value of numeric parameters, by name. A schedule
+            with other values is rejected.
         options_type: the class that declares the fault's options. The fault's module must also list
             them in ``OPTIONS``.
         options: the values of those options in this run.
@@ -94,6 +96,7 @@ class FaultInjector:
     admin_action: ClassVar[str] = ""
     needs_client_proxy: ClassVar[bool] = False
     required_parameters: ClassVar[tuple[str, ...]] = ()
+    parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {}
     options_type: ClassVar[type[Options]] = Options
 
     # Interaction with other faults

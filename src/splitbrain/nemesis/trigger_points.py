@@ -43,7 +43,7 @@ class TriggerOptions(Options, owner="nemesis"):
     moments: float | None = option(
         None,
         "Fraction of random faults whose injection is postponed until a node reaches a "
-        "trigger point. The default is 0, or 1 if the option at is set.",
+        "trigger point. The default is 1 on real nodes if the option at is set, and otherwise 0.",
         between=(0, 1),
     )
     at: tuple[str, ...] | None = option(
@@ -62,7 +62,7 @@ class TriggerOptions(Options, owner="nemesis"):
 
     @property
     def share(self) -> float:
-        """The fraction of random faults that wait."""
+        """The fraction of random faults that wait for an event on real nodes."""
         return float(bool(self.points)) if self.moments is None else self.moments
 
 
@@ -114,7 +114,7 @@ def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
     options = TriggerOptions.of(spec)
     points = options.points if spec.nemesis and options.share else ()
     if spec.substrate == "sim":
-        return (points,) if points and options.moments is None else ()
+        return ()
     scheduled = (
         names_of(fault.parameters["at"])
         for fault in spec.schedule

@@ -323,11 +323,17 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     return workload
 
 
+_NEWER_SYSTEM_OPTIONS = frozenset({"binaries", "upgrade-binaries", "driver-retries"})
+"""Options of bundled systems that an older subclass in a plugin may define for itself."""
+
+
 def make_system(spec: TestSpec, catalog: Catalog) -> System:
     """Create the spec's system, using the client program if the spec names one."""
     from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
 
     system = with_defaults(_make("system", spec.system, catalog.systems, spec.load))
+    if hidden := catalog.overridden_options & _NEWER_SYSTEM_OPTIONS:
+        object.__setattr__(system, "_plugin_options", hidden)
     return by_program(system, catalog.spec_for_builtins(spec))
 
 

@@ -39,7 +39,13 @@ from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
-from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
+from splitbrain.runner.catalog import (
+    Catalog,
+    builtin,
+    make_substrate,
+    make_system,
+    make_workload,
+)
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.trigger_points import trigger_options
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
@@ -71,8 +77,12 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     system = make_system(spec, catalog)
     faults = requirements.faults_of(spec, system, catalog.families)
     requirements.check_target_options(spec, faults)
-    # A workload with its own vocabulary, such as a queue
-    if spec.workload in system.vocabularies:
+    # A workload with its own vocabulary, such as a queue. A recorded run whose locks were made of
+    # transactions keeps them.
+    if spec.workload in system.vocabularies and (spec.workload, spec.vocabulary) != (
+        "lock",
+        "txn",
+    ):
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
     consistency = ConsistencyOptions.given(catalog.spec_for_builtins(spec))
     spec = _with_level(spec, system, consistency)
@@ -260,6 +270,11 @@ def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
     kinds: set[Fault] = set()
     for name in spec.nemesis:
         if name not in faults.nemeses:
+            if name in requirements.described_faults(builtin().systems).nemeses:
+                raise Unsupported(
+                    f"fault {name!r} is a maintenance action that {spec.system} does not "
+                    "declare. See docs/guides/routine-operations.md"
+                )
             names = [*faults.nemeses, "all", "none"]
             raise UnknownName("fault", name, names, loaded=spec.load)
         kinds |= faults.nemeses[name].kinds

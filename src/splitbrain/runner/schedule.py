@@ -411,6 +411,7 @@ class _Checker:
             yield from self._parameter_problems(name, parameters)
         if fault.f.startswith("start-"):
             yield from _number_problems(name, parameters, injector.required_parameters)
+            yield from _range_problems(name, parameters, injector.parameter_ranges)
 
     def _parameter_problems(self, name: str, parameters: Mapping[str, Any]) -> Iterator[str]:
         if name == "partition":
@@ -501,6 +502,16 @@ def _link_problems(parameters: Mapping[str, Any], nodes: tuple[str, ...]) -> Ite
     for end in dict.fromkeys(end for link in links for end in link):
         if end not in link_ends:
             yield str(UnknownName("node in links", end, link_ends))
+
+
+def _range_problems(
+    fault: str, parameters: Mapping[str, Any], ranges: Mapping[str, tuple[float, float]]
+) -> Iterator[str]:
+    for name, (least, most) in ranges.items():
+        value = parameters.get(name)
+        if isinstance(value, int | float) and not least <= value <= most:
+            expected = f"a number from {least:g} to {most:g}"
+            yield f"{fault}: parameter {name} is {value!r}; expected {expected}"
 
 
 def _number_problems(

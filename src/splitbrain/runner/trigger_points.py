@@ -148,7 +148,7 @@ def trigger_options(
             raise Unsupported(f"cannot use the trigger point '{point}': {reason}")
     if support.has_own_points:
         return TriggerPointOptions(
-            share=options.share, moments=options.points or support.own_points
+            share=options.moments or 0.0, moments=options.points or support.own_points
         )
     if options.share and not options.points:
         reason = (

@@ -39,6 +39,14 @@ def binaries_of(spec: TestSpec, system: System) -> Binaries | None:
         programs=tuple(map(os.path.basename, system.needs)),
         successors=tuple(getattr(system, "_successor_programs", ())),
     )
+    installed = next(filter(None, map(find_program, binaries.programs)), "")
+    upgraded = _find(binaries.upgrade_directory, binaries.programs)
+    is_local = spec.substrate in _ON_THIS_MACHINE and not binaries.directory
+    if is_local and installed and upgraded and os.path.samefile(installed, upgraded):
+        raise RequestError(
+            f"option upgrade-binaries: {installed} is also the first version. Select an older "
+            "one with --option binaries=DIRECTORY"
+        )
     if binaries.directory == binaries.upgrade_directory:
         raise RequestError(
             f"options binaries and upgrade-binaries are both {binaries.directory}. Choose the "

@@ -110,7 +110,8 @@ class ZooKeeper(ProgramSystem):
     also_withstands = ("clock",)
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        synced, retries = not reads_own_node(spec), DriverOptions.of(spec).driver_retries
+        synced = not reads_own_node(spec)
+        retries = DriverOptions.of(self._for_builtins(spec)).driver_retries
         return Session(address, self.op_timeout_s(spec), synced=synced, retries=retries)
 
     def explain(

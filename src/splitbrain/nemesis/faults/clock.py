@@ -10,13 +10,14 @@ import asyncio
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import Fault, Injection, Limit, Proof
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import ClockReading
 from splitbrain.env.random import Stream
+from splitbrain.env.skewed_clock import RATE_MIN
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
 from splitbrain.nemesis.clock_gauges import UNREADABLE, Gauge, Purpose, gauges, program_clocks
 from splitbrain.nemesis.ledger import Harm
@@ -31,6 +32,7 @@ _TOLERANCE_MS = 5.0
 _PRECISION = 8
 """A gauge is used only if the expected change is this many times larger than its error."""
 _READ_ATTEMPTS = 3
+_CENTURY_MS = 3.2e12
 _SERVER_DELTA_MS = 10_000.0
 """The smallest random change if only the time that a server reports can confirm it."""
 
@@ -80,6 +82,11 @@ class _ClockFault(FaultInjector):
     """Changes the targets' clocks, and reads them before and after the change."""
 
     is_instant = True
+    parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {
+        "delta_ms": (-_CENTURY_MS, _CENTURY_MS),
+        "period_ms": (0.001, _CENTURY_MS),
+        "rate": (RATE_MIN, 1000),
+    }
 
     _purpose: Purpose = "step"
 
@@ -126,6 +133,8 @@ class _ClockFault(FaultInjector):
             return self.proof(name, None, f"the node's clock could not be set: {error}")
         if isinstance(before, str):
             return self.proof(name, None, before)
+        if not self._expected_ms(sizes) and program_clocks(self.run, name):
+            return self.proof(name, False, "the requested change is zero")
         if before.bypass:
             return self.proof(name, False, before.bypass)
         if masked := self._masked_proof(name, gauge.rivals, injection.id):

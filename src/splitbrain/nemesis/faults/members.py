@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import ClassVar, Final
+from functools import partial
+from typing import Any, ClassVar, Final
 
 import msgspec
 
-from splitbrain.checkers.node_crash import EXPECTED_EXITS
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
@@ -17,6 +17,7 @@ from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program, Testbed
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, HostError, NodeFailed
 from splitbrain.nemesis.base import FaultContext
+from splitbrain.nemesis.faults.upgrade import Upgrade
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
 from splitbrain.nemesis.routine import RoutineFault, in_existing_containers
 
@@ -39,7 +40,7 @@ class _Replacement(msgspec.Struct, kw_only=True):
         is_listed: whether a majority still listed the original member when it was last queried.
         retry_at: the event loop's time before which the current step repeats no request.
         obstacle: the reason why the current step is not complete.
-        expected_exits: the incarnations of the node whose exit is not a crash.
+        is_requesting: whether a request to remove the node is in progress.
     """
 
     node: Node
@@ -51,7 +52,7 @@ class _Replacement(msgspec.Struct, kw_only=True):
     is_erased: bool = False
     retry_at: float = 0.0
     obstacle: str = ""
-    expected_exits: set[int] = set()
+    is_requesting: bool = False
 
 
 class ChangeMembers(RoutineFault):
@@ -99,7 +100,6 @@ class ChangeMembers(RoutineFault):
         return Injection(self.name, (stream.choice(("leader", "one", "one")),))
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        injection.parameters.pop(EXPECTED_EXITS, None)  # recorded by the run that is replayed
         name, *_ = await self.resolve_targets(injection, record_leader=True)
         injection.targets = (name,)
         if self._pending is not None:
@@ -116,11 +116,8 @@ class ChangeMembers(RoutineFault):
             stream=self.run.random.stream("members", injection.id),
             steps=[self._check_members, self._remove, *joining, self._await_member],
         )
-        is_complete = await self._advance(change)
-        if change.may_be_removed and not is_complete:
-            change.expected_exits.add(change.node.state().incarnation)
-        injection.parameters[EXPECTED_EXITS] = sorted(change.expected_exits)
-        if is_complete:
+        _set_may_exit(change.node, partial(self._may_exit, change))
+        if await self._advance(change):
             observed = f"a majority reported that {name} had left; it rejoined without its data"
             return [Proof(target=name, effective=True, observed=observed)]
         cause = self._rival(change)
@@ -167,6 +164,7 @@ class ChangeMembers(RoutineFault):
         if self._pending is change:
             self._pending = None
             self.ledger.mark_ended(change.entry)
+            _set_may_exit(change.node, lambda: False)
             if change.node.state().status == "killed":
                 with suppress(NodeFailed):  # reported as a crash
                     await self.restart_if_free(change.node.name)
@@ -189,6 +187,7 @@ class ChangeMembers(RoutineFault):
 
     async def _remove(self, change: _Replacement) -> bool:
         node = change.node
+        change.may_be_removed |= change.is_requesting
         lists = await self._lists_of_others(change)
         others = set(self.run.client_nodes) - {node.name}
         # A list that is missing other members too, such as an empty one, proves nothing.
@@ -196,11 +195,12 @@ class ChangeMembers(RoutineFault):
         via = [name for name, members in lists.items() if node.name in members]
         change.is_listed = self._is_majority(via)
         if change.may_be_removed and self._is_majority(without):
-            change.expected_exits.add(node.state().incarnation)
             await node.stop()
             return True
+        change.is_requesting = True  # it stays set if the call is cancelled
         if await self._request(change, "remove_node", via, f"{node.name} is still a member"):
             change.may_be_removed = True
+        change.is_requesting = False
         return False
 
     async def _add(self, change: _Replacement) -> bool:
@@ -222,7 +222,6 @@ class ChangeMembers(RoutineFault):
         if self._is_held(change):
             return False
         if node.state().status != "killed":  # a rolling restart was already in progress
-            change.expected_exits.add(node.state().incarnation)
             await node.kill()
         command = ("sh", "-c", _ERASE, "sh", node.data_dir)
         if not node.data_dir.strip("/"):
@@ -248,13 +247,11 @@ class ChangeMembers(RoutineFault):
     async def _launch(self, change: _Replacement) -> bool:
         """Start the new member unless it is running, and return whether it is running."""
         node = change.node
-        if node.state().status == "exited" and self._rival(change, change.entry.start_event):
-            # A new member may exit if it cannot reach the cluster.
-            change.expected_exits.add(node.state().incarnation)
         if node.state().status == "running":
             return True
         if not self._is_held(change) and self._may_retry(change):
             change.obstacle = f"{node.name} exited when it joined the cluster"
+            self.context.instance(Upgrade).include_new_member(node.name)
             with suppress(NodeFailed):
                 await node.start(self._program(change))
         return False
@@ -313,6 +310,12 @@ class ChangeMembers(RoutineFault):
     def _rival(self, change: _Replacement, since_event: int | None = None) -> str | None:
         return self._other_fault(since_event, except_id=change.entry.id)
 
+    def _may_exit(self, change: _Replacement) -> bool:
+        """A removed member may exit, and so may a new one that cannot reach the cluster."""
+        if change.is_erased:
+            return self._rival(change, change.entry.start_event) is not None
+        return change.may_be_removed or change.is_requesting
+
     def _is_held(self, change: _Replacement) -> bool:
         """Whether another fault keeps the node down."""
         name = change.node.name
@@ -327,6 +330,10 @@ class ChangeMembers(RoutineFault):
     def _idle_program(self, change: _Replacement) -> Program:
         image = self._program(change).image
         return Program(name="idle", argv=IDLE_ARGV, image=image)
+
+
+def _set_may_exit(node: Any, may_exit: Callable[[], bool]) -> None:
+    node.may_exit = may_exit  # see ``substrates.real.node.RealNode``
 
 
 def _describe(lists: Mapping[str, Collection[str]]) -> str:

@@ -91,6 +91,17 @@ class Upgrade(FaultInjector):
         )
         return proofs or [nothing_left]
 
+    def include_new_member(self, name: str) -> None:
+        """Start a joining node on the new version if the upgrade has begun.
+
+        While the node was not a member, the cluster may have completed the upgrade. It would then
+        reject the old version.
+        """
+        if self._upgraded and name not in self._upgraded:
+            node: Any = self.run.testbed.node(name)
+            node.select_upgrade()
+            self._upgraded.add(name)
+
     async def _next_node(self) -> tuple[str, ...]:
         leaders = await self.run.running.primaries()
         remaining = [

@@ -30,6 +30,8 @@ Request = Mapping[str, Any]
 
 _CATCH_UP_RATE = -0.9
 """The drift at which a monotonic clock that is ahead returns to the true time."""
+_OFFSET_NS_MAX = 33 * 10**17
+"""The stub computes the time in 64-bit nanoseconds, which overflow in the year 2262."""
 _GATE_S = 5.0
 _CHECK_JUMP_S = 1000
 
@@ -105,6 +107,7 @@ class Agent:
         """Patch the running processes of a container. ``existing`` means that it outlives the run."""
         assert self._tracer is not None
         self._container = request["container"]
+        self._tracer.container_filters = 1
         self._tracer.owns_processes = not request["existing"]
         self._attach_container()
         self._tracer.publish()
@@ -125,6 +128,9 @@ class Agent:
             with contextlib.suppress(OSError):
                 self._attach_container()
         clock, now_ns = self._clock, time.monotonic_ns()
+        offset_ns = request.get("offset_ns", 0)
+        if abs(clock.skew(now_ns).wall_offset_ns + offset_ns) > _OFFSET_NS_MAX:
+            raise ValueError("a clock cannot be wrong by more than about a century")
         if request.get("reset"):
             clock.reset(now_ns)
         if "rate" in request:
@@ -133,7 +139,7 @@ class Agent:
             clock.drift(now_ns, request["rate"])
         if "strobe" in request:
             clock.strobe(now_ns, request["strobe"]["delta_ns"], request["strobe"]["period_ns"])
-        clock.jump(request.get("offset_ns", 0))
+        clock.jump(offset_ns)
         for method in (self._tracer, self._faketime):
             if method is not None:
                 method.publish()

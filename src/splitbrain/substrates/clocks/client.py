@@ -109,6 +109,9 @@ class ProgramClocks:
         socket, file = f"{control_path}.clock", f"{config_dir}/.clock-offset"
         self.environment = (await self._call("listen", socket=socket, file=file))["environment"]
 
+    async def check_alive(self) -> None:
+        await self._call("hello")
+
     async def attach(self, container: str, *, existing: bool) -> None:
         """Patch all processes of a container. ``existing`` means that it outlives the run."""
         if self._patch_act is None:

@@ -7,6 +7,7 @@ an hour.
 
 from __future__ import annotations
 
+import errno
 import re
 import struct
 import time
@@ -28,6 +29,8 @@ _DIRECT_CLOCKS = (0, 1, 4, 5, 6, 7)
 """The clocks that the vDSO provides without a system call."""
 _RESTART, _RESTART_WITH_OLD_DEADLINE = -514, -516
 """The kernel's ``ERESTARTNOHAND`` and ``ERESTART_RESTARTBLOCK``."""
+_NEVER_RESTARTED = (0, 43, 45, 47, 65, 128, 208, 220, 232, 281, 288, 299, 441)
+"""``epoll_wait``, ``sigtimedwait``, ``semop``, ``io_getevents``, and socket input with a timeout."""
 _BILLION = 10**9
 _NEVER_S = 1 << 33
 _SCRATCH = 128 + 64
@@ -97,15 +100,19 @@ def convert(tid: int, call: ptrace.SystemCall, deadline: Deadline, skew: Skew) -
 
 
 def restart_if_interrupted(tid: int) -> None:
-    """Make an interrupted futex wait start over, so that its deadline is converted again.
+    """Make a wait that the tracer has interrupted start over, unless a signal handler runs.
 
-    The kernel would otherwise resume the wait with the deadline that it has stored.
+    Otherwise the kernel would resume a futex wait with the deadline that it has already converted,
+    and would fail some other waits with EINTR.
     """
     registers = ptrace.get_registers(tid)
-    is_absolute = (
-        registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES
-    )
-    if is_absolute and registers.rax == _RESTART_WITH_OLD_DEADLINE:
+    if registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES:
+        was_interrupted = registers.rax == _RESTART_WITH_OLD_DEADLINE
+    else:
+        was_interrupted = (
+            registers.orig_rax in _NEVER_RESTARTED and registers.rax == -errno.EINTR
+        )
+    if was_interrupted:
         registers.rax = _RESTART
         ptrace.set_registers(tid, registers)
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 PEEK, POKE, CONTINUE, SINGLE_STEP = 1, 4, 7, 9
 GET_REGISTERS, SET_REGISTERS, DETACH, SYSCALL = 12, 13, 17, 24
+SET_OPTIONS = 0x4200
 GET_EVENT_MESSAGE, SEIZE, INTERRUPT, LISTEN = 0x4201, 0x4206, 0x4207, 0x4208
 GET_SIGNAL_MASK, SET_SIGNAL_MASK, _GET_SYSCALL_INFO = 0x420A, 0x420B, 0x420E
 
@@ -20,6 +21,7 @@ FOLLOW = 0x9F
 """The options that mark system call stops, and report fork, vfork, clone, exec and seccomp."""
 EXIT_KILL = 1 << 20
 """The option that kills the traced process if the tracer dies."""
+SUSPEND_SECCOMP = 1 << 21
 
 ARGUMENTS = ("rdi", "rsi", "rdx", "r10", "r8", "r9")
 """The registers that hold the arguments of a system call."""

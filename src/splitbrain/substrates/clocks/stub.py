@@ -97,7 +97,12 @@ class Page:
 
     Args:
         path: the memory file, which the program has opened.
+
+    Attributes:
+        is_evidence: whether its readings count, which those of splitbrain's own launchers do not.
     """
+
+    is_evidence = True
 
     def __init__(self, path: str) -> None:
         fd = os.open(path, os.O_RDWR)

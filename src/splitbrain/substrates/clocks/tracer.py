@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import select
 import signal
 import sys
@@ -49,6 +50,17 @@ def _name_of(tid: int) -> str:
     return f"process {tid}"
 
 
+def _status_field(pid: int | str, name: str) -> int:
+    """Return a number from ``/proc/PID/status``, or 0 if the kernel does not report it."""
+    status = Path(f"/proc/{pid}/status").read_bytes()
+    match = re.search(rf"^{name}:\s+(\d+)".encode(), status, re.MULTILINE)
+    return int(match[1]) if match else 0
+
+
+def _is_launcher(tid: int) -> bool:
+    return procfs.LAUNCHER in procfs.environment_of(tid)
+
+
 def _threads_of(pid: int) -> set[int]:
     try:
         tids = [int(name) for name in os.listdir(f"/proc/{pid}/task")]
@@ -63,10 +75,12 @@ class Tracer:
     Attributes:
         wakeup: a file that becomes readable when ``poll`` has work to do.
         owns_processes: whether splitbrain started the processes, which then get the filter.
+        container_filters: the number of seccomp filters that a container runtime has installed.
     """
 
     def __init__(self, clock: SkewedClock) -> None:
         self.owns_processes = True
+        self.container_filters = 0
         self._clock = clock
         self._threads: set[int] = set()
         self._events: deque[tuple[int, int]] = deque()
@@ -112,6 +126,7 @@ class Tracer:
         readings = (
             page.reading(clock, origins[clock])
             for page in self._pages
+            if page.is_evidence
             for clock in (WALL_CLOCKS if wall else MONOTONIC_CLOCKS)
         )
         return max(filter(None, readings), default=None)
@@ -171,9 +186,12 @@ class Tracer:
         while self._pages:
             self._pages.pop().close()
 
+    @property
+    def _options(self) -> int:
+        return ptrace.FOLLOW | (ptrace.EXIT_KILL if self.owns_processes else 0)
+
     def _seize(self, tid: int) -> None:
-        options = ptrace.FOLLOW | (ptrace.EXIT_KILL if self.owns_processes else 0)
-        ptrace.call(ptrace.SEIZE, tid, 0, options)
+        ptrace.call(ptrace.SEIZE, tid, 0, self._options)
         self._threads.add(tid)
 
     @contextlib.contextmanager
@@ -225,18 +243,47 @@ class Tracer:
     def _install(self, tids: list[int], *, with_filter: bool) -> None:
         reads = self._detects_direct_reads
         program = deadlines.seccomp_filter(clock_reads=reads) if with_filter else b""
-        self._pages.append(patch.install(tids, self._table(), program, self._wait_for))
+        with self._without_sandbox(
+            tids, has_our_filter=self.owns_processes and not with_filter
+        ):
+            page = patch.install(tids, self._table(), program, self._wait_for)
+        page.is_evidence = not _is_launcher(tids[0])
+        self._pages.append(page)
         if len(self._pages) > self._pages_max:
             self._close_unused_pages()
 
+    @contextlib.contextmanager
+    def _without_sandbox(self, tids: list[int], *, has_our_filter: bool) -> Iterator[None]:
+        """Suspend a program's own seccomp filter, which could kill it for the patch's calls."""
+        expected = max(_status_field("self", "Seccomp_filters"), self.container_filters)
+        if _status_field(tids[0], "Seccomp_filters") <= expected + has_our_filter:
+            yield
+            return
+        try:
+            for tid in tids:
+                ptrace.call(ptrace.SET_OPTIONS, tid, 0, self._options | ptrace.SUSPEND_SECCOMP)
+        except ProcessLookupError:
+            raise
+        except OSError:
+            raise OSError(
+                f"{_name_of(tids[0])} has its own seccomp filter. Suspending that requires root, "
+                "and a kernel with CONFIG_CHECKPOINT_RESTORE"
+            ) from None
+        try:
+            yield
+        finally:
+            for tid in tids:
+                ptrace.call(ptrace.SET_OPTIONS, tid, 0, self._options)
+
     def _close_unused_pages(self) -> None:
-        used: set[int] = set()
-        # A process can be traced before it is reported, so this does not rely on ``_threads``.
-        for process in procfs.processes():
+        tids, used = set(self._threads), set[int]()
+        for process in procfs.processes():  # a new process is traced before it is reported
             with contextlib.suppress(OSError):
-                status = Path(f"/proc/{process.pid}/status").read_bytes()
-                if process.pid in self._threads or b"TracerPid:\t%d\n" % os.getpid() in status:
-                    used.update(each.inode for each in mappings(process.pid))
+                if _status_field(process.pid, "TracerPid") == os.getpid():
+                    tids.add(process.pid)
+        for tid in tids:
+            with contextlib.suppress(OSError):
+                used.update(each.inode for each in mappings(tid))
         for page in [page for page in self._pages if page.inode not in used]:
             self._pages.remove(page)
             page.close()

@@ -270,6 +270,9 @@ class RealNode(Generic[H]):
         run: the run that the node belongs to.
         time_ns: returns the nanoseconds since the test began.
         on_crash: called when the node exits by itself.
+
+    Attributes:
+        may_exit: returns whether an exit would now be normal, as it is for a removed member.
     """
 
     def __init__(
@@ -282,6 +285,7 @@ class RealNode(Generic[H]):
     ) -> None:
         self.name = host.name
         self.host = host
+        self.may_exit: Callable[[], bool] = lambda: False
         self._run = run
         self._random = run.random.child("substrate")
         self._time_ns = time_ns
@@ -580,6 +584,7 @@ class RealNode(Generic[H]):
         if host.clocks is None:
             log = Path(host.paths.log).with_name("clocks.log")
             host.clocks = await host.start_clock_agent(str(log))
+        await host.clocks.check_alive()
         environment = dict(host.clocks.environment)
         if "LD_PRELOAD" in environment and "LD_PRELOAD" in program.environment:
             environment["LD_PRELOAD"] += f":{program.environment['LD_PRELOAD']}"
@@ -641,7 +646,7 @@ class RealNode(Generic[H]):
         )
         self._status = "killed" if was_commanded else "exited"
         is_first_start = self._last_command == "start" and self._incarnation == 1
-        if was_commanded or is_first_start:
+        if was_commanded or is_first_start or self.may_exit():
             return  # a failed first start raises NodeFailed
         crash = NodeCrash(
             node=self.name,

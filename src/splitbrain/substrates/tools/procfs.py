@@ -29,6 +29,8 @@ from typing import NamedTuple
 LABEL = "SPLITBRAIN_RUN"
 """The environment variable that holds the run's label. It is set for every process in a run."""
 
+LAUNCHER = "SPLITBRAIN_LAUNCHER"
+"""Marks a script of splitbrain's that launches a node's real program, and removes this variable."""
 
 _SYSTEM_DIRECTORIES = "/usr/local/sbin:/usr/sbin:/sbin"
 """Many servers are installed in these directories, which are often missing from a user's PATH."""

@@ -109,7 +109,7 @@ class Etcd(DatabaseSystem):
             reject_faults(spec)
         else:
             super().validate(spec)
-            reject_impossible_upgrade(spec)
+            reject_impossible_upgrade(self._for_builtins(spec))
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""
@@ -157,9 +157,9 @@ class Etcd(DatabaseSystem):
         from splitbrain.systems.etcd.cluster import Cluster, Started
 
         if has_endpoints(spec):
-            return Cluster(spec, self.op_timeout_s(spec))
+            return Cluster(self._for_builtins(spec), self.op_timeout_s(spec))
         await self.launch(spec, testbed)
-        return Started(self, spec, testbed)
+        return Started(self, self._for_builtins(spec), testbed)
 
     # -- routine operations. They import gRPC only when they are called. ---------------------------
 

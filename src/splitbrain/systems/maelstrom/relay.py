@@ -385,6 +385,7 @@ def _excerpt(line: bytes) -> str:
 def main() -> NoReturn:
     with open(sys.argv[1], encoding="utf-8") as file:
         settings = json.load(file)
+    os.environ.pop("SPLITBRAIN_LAUNCHER", None)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         status = asyncio.run(Relay(settings).run())

@@ -31,6 +31,7 @@ from splitbrain.errors import (
     Undetermined,
     Unsupported,
 )
+from splitbrain.substrates.tools.procfs import LAUNCHER
 from splitbrain.systems.maelstrom import relay
 from splitbrain.systems.maelstrom.services import services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
@@ -148,6 +149,7 @@ class Maelstrom(ProgramSystem):
         return Program(
             name="relay",
             argv=(node.python, "-I", "-S", f"{directory}/relay.py", f"{directory}/node.json"),
+            environment={LAUNCHER: "1"},
             files={
                 "relay.py": Path(relay.__file__).read_bytes(),
                 "node.json": json.dumps(settings).encode(),

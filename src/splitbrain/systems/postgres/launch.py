@@ -82,6 +82,7 @@ def main() -> None:
     if upgrade:
         reject_other_major(binaries, upgrade)
     password = os.environ.pop(PASSWORD)
+    os.environ.pop("SPLITBRAIN_LAUNCHER", None)
     for name in [name for name in os.environ if name.startswith("PG")]:
         del os.environ[name]  # these are meant for the user's own servers
     os.environ["LC_ALL"] = "C"

@@ -27,6 +27,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
 from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.tools.procfs import LAUNCHER
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
@@ -156,7 +157,7 @@ class Postgres(DatabaseSystem):
             "replication", PostgresOptions.of(spec).replication, "PostgreSQL", _REPLICATION
         )
         if spec.substrate in ON_THIS_MACHINE:
-            _check_binaries(spec)
+            _check_binaries(self._for_builtins(spec))
 
     def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
         """Return the node's command. A restart reuses the database from the first start."""
@@ -177,7 +178,8 @@ class Postgres(DatabaseSystem):
             argv=(*argv, node.data_dir, node.address, *settings),
             environment={
                 PASSWORD: self._password,
-                launch.UPGRADE: _upgrade_directory(spec),
+                LAUNCHER: "1",
+                launch.UPGRADE: _upgrade_directory(self._for_builtins(spec)),
                 launch.FAST_SHUTDOWN: "1"
                 if {"restart", "upgrade"} & {*fault_names(spec)}
                 else "",

@@ -188,7 +188,9 @@ class Redis(DatabaseSystem):
             return
         reject_existing_containers(spec, self.name)
         super().validate(spec)
-        if programs := upgrade_programs(spec, self.server, *self._successor_programs):
+        if programs := upgrade_programs(
+            self._for_builtins(spec), self.server, *self._successor_programs
+        ):
             reject_impossible_upgrade(*map(printed_version, programs))
         min_replicas = RedisOptions.of(spec).min_replicas_to_write
         if min_replicas >= len(spec.nodes):
@@ -228,9 +230,9 @@ class Redis(DatabaseSystem):
         from splitbrain.systems.redis.running import Servers, Started
 
         if has_endpoints(spec):
-            return Servers(spec, self.op_timeout_s(spec))
+            return Servers(self._for_builtins(spec), self.op_timeout_s(spec))
         await self.launch(spec, testbed)
-        return Started(self, spec, testbed, self._password)
+        return Started(self, self._for_builtins(spec), testbed, self._password)
 
     @operation(unless=_why_no_switchover)
     async def transfer_leader(self, run: RunContext, leader: str, to: str) -> None:
