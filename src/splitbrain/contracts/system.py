@@ -116,8 +116,8 @@ class System:
         needs: the programs that a node requires, each mapped to the Debian package that provides
             it.
         data_files: the names or glob patterns (such as ``**/*.log``) of a node's data files,
-            relative to its ``data_dir``. The ``bit-flip`` and ``truncate`` faults corrupt these
-            files.
+            relative to its ``data_dir``. The faults ``bit-flip``, ``truncate`` and
+            ``stale-block`` corrupt these files.
         bound: whether each client is served only by the node that it connected to. If True, an
             operation that succeeds while that node is paused shows that the pause had no effect.
         asked_who_leads: whether to poll ``RunningSystem.primaries`` a few times per second, so that

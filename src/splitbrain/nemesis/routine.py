@@ -55,7 +55,8 @@ class RoutineFault(FaultInjector):
         if undeclared := [name for name in cls.methods if name not in cls.routines]:
             return (
                 f"is not supported for {spec.system}, which does not declare the "
-                f"operation{'s' * (len(undeclared) > 1)} {', '.join(undeclared)}. See {GUIDE}"
+                f"operation{'s' * (len(undeclared) > 1)} {', '.join(undeclared)}. Remove "
+                f"the fault, or see {GUIDE}"
             )
         for name in cls.methods:
             if reason := cls.routines[name].unavailable(spec):

@@ -18,7 +18,7 @@ from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.stored_result import TriedFault
-from splitbrain.results.text import and_list, key_text, plural
+from splitbrain.results.text import and_list, key_text, plural, span
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
@@ -265,6 +265,12 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     targets = and_list(band.targets)
     if band.fault in CONSEQUENCES and targets:
         return f"{targets} {'was' if len(band.targets) == 1 else 'were'} {CONSEQUENCES[band.fault]}"
+    delta_ms = band.parameters.get("delta_ms")
+    if band.fault == "clock-jump" and targets and isinstance(delta_ms, int | float):
+        direction = "forward" if delta_ms > 0 else "backward"
+        return f"the clock of {targets} jumped {direction} by {span(abs(delta_ms) * 1e6)}"
+    if band.fault == "client-pause" and "ttls" in band.parameters and not targets:
+        return "a client that held a lock was paused"
     name = _CLIENT_EFFECTS.get(band.fault) or band.fault.replace("-", " ")
     return f"{name} on {targets}" if targets else name
 
@@ -276,7 +282,10 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
     """
     links = cut_links(band) if cut else None
     parts = [] if links is None else [_describe_cut(links)]
-    hidden = ("cut", "event", "struck_ns", "any_node") if band.event else ("cut",)
+    hidden: tuple[str, ...] = (
+        ("cut", "event", "struck_ns", "any_node") if band.event else ("cut",)
+    )
+    hidden += ("survives_restart",)
     parameters = (item for item in band.parameters.items() if item[0] not in hidden)
     return ", ".join(
         [*parts, *(f"{key_text(name)} {key_text(value)}" for name, value in parameters)]

@@ -508,7 +508,11 @@ def _fault_lines(
         targets = tuple(target for target in band.targets if target in nodes or not nodes)
         text = describe(msgspec.structs.replace(band, targets=targets), nodes)
         gap_ns = first_ns - band.until_ns(last_ns)
-        if gap_ns > 0:
+        if gap_ns > 0 and band.fault == "clock-jump":  # the clock stays wrong
+            text += f" ({span(gap_ns)} before the anomaly)"
+        elif gap_ns > 0 and band.fault in ("clock-strobe", "clock-drift"):
+            text += f" (its end reset the clock {span(gap_ns)} before the anomaly)"
+        elif gap_ns > 0:
             text += f" (the fault ended {span(gap_ns)} before the anomaly)"
         return "; ".join([text, *_discarded_data(band)])
 
@@ -524,11 +528,19 @@ def _fault_lines(
     if not triggers and not others:
         recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
         others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
+        # Jumps accumulate, so a large one still matters after a later, smaller one.
+        jumps = [band for band in recent if band.fault == "clock-jump"]
+        others += sorted(jumps, key=_jump_ms)[-1:]
     return [
         (label, text)
         for label, group in (("trigger", triggers), ("fault", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
     ] + _event_lines(others)
+
+
+def _jump_ms(band: Application) -> float:
+    delta_ms = band.parameters.get("delta_ms")
+    return abs(delta_ms) if isinstance(delta_ms, int | float) else 0
 
 
 def _event_lines(bands: Sequence[Application]) -> list[Line]:

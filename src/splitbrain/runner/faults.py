@@ -17,7 +17,13 @@ from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import System, with_defaults
-from splitbrain.errors import HarnessError, UnknownName, Unsupported, describe_origin
+from splitbrain.errors import (
+    HarnessError,
+    RequestError,
+    UnknownName,
+    Unsupported,
+    describe_origin,
+)
 from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.faults import ALL
@@ -183,6 +189,10 @@ def further_faults(
         UnknownName: the system promises to withstand a fault that does not exist.
     """
     names = system.further_faults(spec)
+    if isinstance(names, str):
+        raise RequestError(
+            f"also_withstands of {spec.system} must be a tuple of names, such as ({names!r},)"
+        )
     if not names:
         return {}
     nemeses, bundled = faults_of(spec, system, plugins).nemeses, system_faults(system).nemeses

@@ -44,7 +44,7 @@ def binaries_of(spec: TestSpec, system: System) -> Binaries | None:
     is_local = spec.substrate in _ON_THIS_MACHINE and not binaries.directory
     if is_local and installed and upgraded and os.path.samefile(installed, upgraded):
         raise RequestError(
-            f"option upgrade-binaries: {installed} is also the first version. Select an older "
+            f"option upgrade-binaries: the nodes already run {installed}. Select an older "
             "one with --option binaries=DIRECTORY"
         )
     if binaries.directory == binaries.upgrade_directory:

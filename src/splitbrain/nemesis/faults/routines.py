@@ -53,6 +53,15 @@ class Transfer(_BriefFault):
     min_nodes = 2
     is_instant = True
 
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        for start in (each for each in spec.schedule if each.f == f"start-{cls.name}"):
+            # A recorded transfer also has ``from``, and may come from a larger cluster.
+            to = start.parameters.get("to")
+            if to not in (None, *spec.nodes) and "from" not in start.parameters:
+                return f"needs one of the nodes {', '.join(spec.nodes)} for to, not {to!r}"
+        return super().missing(spec, system)
+
     def draw(self, stream: Stream) -> Injection:
         return Injection(self.name, aimed=True)
 

@@ -255,6 +255,7 @@ _EFFECTS = {
     "masked": ("\u25d0", "masked by another fault"),
     "unproven": ("?", "not confirmed"),
 }
+_NOT_TRIGGERED = ("\u25cb", "not triggered")
 _LANES_MAX = 4
 _LABEL_MAX = 120
 
@@ -282,7 +283,7 @@ def fault_strip(
         applied = ms(band.applied_ns) if band.applied_ns is not None else start
         label, (mark, meaning) = (
             cut(visible(target_label(band)), _LABEL_MAX),
-            _EFFECTS[band.effect],
+            _NOT_TRIGGERED if band.missed else _EFFECTS[band.effect],
         )
         labels.append(Label(label, top, min(applied, start + width), start + width))
         labels.append(Label(mark, top, applied, applied, "", "proof", meaning))

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.checkers.time_text import shorten_times
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.option import standard_options
@@ -166,6 +167,9 @@ def fault_counts(
         if isinstance(earned_count := counts.get(fault), Mapping):
             numbers = {name: earned_count.get(name) for name in fault_count}
             fault_count = {name: n if isinstance(n, int) else 0 for name, n in numbers.items()}
+        missed = sum(band.missed for band in bands if band.fault == fault)
+        for name in ("applied", "masked"):  # a fault that was never triggered is neither
+            fault_count[name] = max(0, fault_count[name] - missed)
         description = legend.get(f"start-{fault}") or legend.get(fault) or ""
         color = names.index(fault) % 8 if fault in names else 7
         rows.append({"fault": fault, "color": color, "words": description, **fault_count})
@@ -175,7 +179,9 @@ def fault_counts(
 def _proof_row(item: Mapping[str, Any]) -> tuple[str, str, str]:
     effective = item.get("effective")
     effect = "effective" if effective is True else "no effect" if effective is False else ""
-    if item.get("masked"):
+    if item.get("masked") == NO_TRIGGER:
+        effect = "not triggered"
+    elif item.get("masked"):
         effect = cut(f"masked by {item['masked']}", NAME_MAX)
     texts = (
         key_text(abbreviate(item.get(name, ""), _CELL_MAX)) for name in ("target", "observed")

@@ -30,7 +30,7 @@ locate() {
 }"""
 _REJECT_INSTALLED = """\
 installed=$(command -v "$server") && [ "${installed%/*}" -ef "$directory" ] && {
-    echo "option upgrade-binaries: $installed is also the first version." \\
+    echo "option upgrade-binaries: the nodes already run $installed." \\
         "Select an older one with --option binaries=DIRECTORY" >&2
     exit 1
 }"""

@@ -1,8 +1,8 @@
 """The ``postgres`` system.
 
 The test either starts one server on each node (a single server, or a primary with standbys), or
-uses existing servers. It cannot inject faults into existing servers, because it does not control
-their processes. On those, it writes to a new schema, which it drops at the end.
+uses existing servers. On those, it injects only
+faults between clients and servers, and it writes to a new schema, which it drops at the end.
 """
 
 from __future__ import annotations
