@@ -159,7 +159,7 @@ class FaultNemesis:
         since_event, strike_count = self._context.ledger.event_count, self._strike_count
         proofs = await checked_call(injector, "start", injection)
         self._started[injection.fault, injection.id] = injection
-        if self._strike_count == strike_count:
+        if self._strike_count == strike_count and "event" not in injection.parameters:
             return proofs
         return [self._masked_since(proof, injection, since_event) for proof in proofs]
 

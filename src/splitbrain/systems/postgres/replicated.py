@@ -182,6 +182,7 @@ class _Member:
         self._connection: Connection | None = None
         self._step: Step | None = None
         self._order: dict[str, Any] = {}
+        self._incarnation = 1
         self._log_state: list[Any] = []
         self._log_since_s = 0.0
 
@@ -194,6 +195,7 @@ class _Member:
         while True:
             step, status = self._step, None
             try:
+                await self._restore_order()
                 if step is not None:
                     await self.execute(step)
                     if self._step is step:
@@ -216,6 +218,13 @@ class _Member:
             await self._ask(sql.SQL(_FOLLOW).format(sql.Literal(self._sources[step.leader])))
             await self._ask(_RELOAD)
             self._log_state = []  # earlier log positions are now obsolete
+
+    async def _restore_order(self) -> None:
+        """Write the order again after each restart, because a power loss may have erased it."""
+        incarnation = self._node.state().incarnation
+        if self._order and incarnation != self._incarnation:
+            self._incarnation = incarnation
+            await self._write_order()
 
     async def _write_order(self, **changes: object) -> None:
         self._order |= changes
