@@ -1,7 +1,7 @@
 """The ``mysql`` system, also called ``mariadb``.
 
 The test either starts one MariaDB server on each node, or uses existing servers. On those, it
-injects only faults between clients and servers, and it writes to a new table, which it drops at the end.
+injects only faults between clients and servers. It writes to a new table, and drops it at the end.
 """
 
 from __future__ import annotations
