@@ -87,6 +87,11 @@ def test_workload_cannot_use_a_reserved_checker_name(name: str) -> None:
 )  # without maintenance actions
 def test_every_fault_is_supported_on_some_substrate(name: str) -> None:
     kinds = CATALOG.nemeses[name]
+    if name in ("lost-reply", "late-request", "upgrade"):  # these need real servers
+        fault, system = bundled_faults().nemeses[name], CATALOG.systems["etcd"]()
+        real_spec = spec(substrate="local", options={"upgrade-binaries": "/new"})
+        assert fault.missing(real_spec, system) is None
+        return
     if not kinds:  # an admin action of the system
         is_change_members = name == "change-members"
         options = {} if is_change_members else {"replicas": 3, "spares": 1}

@@ -23,9 +23,6 @@ class BinariesOptions(Options, owner="versions"):
     )
 
 
-OPTIONS = BinariesOptions.declarations()
-
-
 class Binaries(msgspec.Struct, frozen=True, kw_only=True):
     """The directories from which nodes run their server. Both paths are absolute.
 

@@ -56,9 +56,6 @@ class LeaseOptions(Options, owner="locks"):
     )
 
 
-OPTIONS = {**DriverOptions.declarations(), **LeaseOptions.declarations()}
-
-
 class ClientProxy(Protocol):
     """The proxies between the workers of one run and the servers."""
 

@@ -389,8 +389,13 @@ class ClockReader(Protocol):
     def is_observable(self) -> bool:
         """Whether ``read`` can ever return a reading."""
 
-    async def read(self, *, wall: bool, wait_s: float = ...) -> ClockReading | str:
-        """Wait until the program reads a clock, and return that reading or why there is none."""
+    async def read(
+        self, *, wall: bool, wait_s: float = ..., without_drift: bool = False
+    ) -> ClockReading | str:
+        """Wait until the program reads a clock, and return that reading or why there is none.
+
+        ``without_drift`` subtracts the time that drift has added, so that only steps remain.
+        """
 
 
 class ClockFaults(Protocol):

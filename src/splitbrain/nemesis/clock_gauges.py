@@ -59,7 +59,8 @@ def gauges(run: RunContext, node: str, purpose: Purpose) -> Sequence[Gauge]:
     if purpose == "offset":  # a remote server's clock is not in sync with this machine's
         return [wall._replace(read=partial(clocks.read, wall=True, wait_s=_SPEED_WAIT_S))]
     if purpose == "step":
-        return [server, wall]
+        read = partial(clocks.read, wall=True, without_drift=True)
+        return [server, wall._replace(read=read, rivals=Harm.WALL_CLOCK)]
     read = partial(clocks.read, wall=False, wait_s=_SPEED_WAIT_S)
     return [server, Gauge("the program's monotonic clock", read, Harm.SPEED), wall]
 

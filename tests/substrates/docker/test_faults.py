@@ -24,7 +24,7 @@ CHANCE = {
     "duplication": {"duplicate": 0.4},
     "reordering": {"reorder": 0.4},
 }
-DISKS = ("disk-error", "disk-full", "bit-flip", "truncate")
+DISKS = ("disk-error", "disk-full", "bit-flip", "truncate", "stale-block")
 OTHERS = (
     "partition",
     "one-way",

@@ -19,7 +19,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.lock import PAUSED_S
 from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.undecodable import undecodable
-from splitbrain.contracts.clients import Call, LeaseOptions
+from splitbrain.contracts.clients import Call, DriverOptions, LeaseOptions
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -526,3 +526,4 @@ class ClientPause(_ClientFault):
 
 
 NEMESES = {fault.name: fault for fault in (LostReply, LateRequest, ClientPause)}
+OPTIONS = {**DriverOptions.declarations(), **LeaseOptions.declarations()}

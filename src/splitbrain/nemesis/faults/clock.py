@@ -124,35 +124,36 @@ class _ClockFault(FaultInjector):
 
     async def _start_on_node(self, name: str, injection: Injection) -> Proof:
         sizes = injection.parameters
-        gauge, before = await self._choose_gauge(name, self._expected_ms(sizes))
-        if isinstance(before, str) and program_clocks(self.run, name) is None:
-            return self.proof(name, None, before)
+        readings = await self._read_before(name, self._expected_ms(sizes))
+        if isinstance(problem := readings[0][1], str) and not program_clocks(self.run, name):
+            return self.proof(name, None, problem)
         try:
             await self._apply(sizes, name)
         except (ConnectionError, TimeoutError) as error:
             return self.proof(name, None, f"the node's clock could not be set: {error}")
-        if isinstance(before, str):
-            return self.proof(name, None, before)
         if not self._expected_ms(sizes) and program_clocks(self.run, name):
             return self.proof(name, False, "the requested change is zero")
-        if before.bypass:
-            return self.proof(name, False, before.bypass)
-        if masked := self._masked_proof(name, gauge.rivals, injection.id):
-            return masked
-        return await self._prove(sizes, name, gauge, before)
+        for gauge, before in readings:  # until one is conclusive
+            if isinstance(before, str):
+                proof = self.proof(name, None, before)
+            elif before.bypass:
+                proof = self.proof(name, False, before.bypass)
+            else:
+                masked = self._masked_proof(name, gauge.rivals, injection.id)
+                proof = masked or await self._prove(sizes, name, gauge, before)
+            if proof.effective is not None:
+                break
+        return proof
 
-    async def _choose_gauge(
+    async def _read_before(
         self, name: str, expected_ms: float
-    ) -> tuple[Gauge, ClockReading | str]:
-        """Return the best gauge that works now, with a reading or the reason why there is none."""
-        *preferred, last = gauges(self.run, name, self._purpose)
-        if preferred and self.down(name):
-            return last, UNREADABLE
-        for gauge in preferred:
-            reading = await gauge.read()
-            if _is_precise(reading, expected_ms):
-                return gauge, reading
-        return last, await last.read()
+    ) -> list[tuple[Gauge, ClockReading | str]]:
+        """Read all gauges, and return those that work, or else the last one with its problem."""
+        available = gauges(self.run, name, self._purpose)
+        if program_clocks(self.run, name) and self.down(name):
+            return [(available[-1], UNREADABLE)]
+        readings = [(gauge, await gauge.read()) for gauge in available]
+        return [each for each in readings if _is_precise(each[1], expected_ms)] or readings[-1:]
 
     async def _read_precisely(self, gauge: Gauge, expected_ms: float) -> ClockReading | str:
         """Read a gauge, and try again if a slow response makes the reading useless."""

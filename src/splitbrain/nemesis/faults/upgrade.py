@@ -201,3 +201,4 @@ class Upgrade(FaultInjector):
 
 
 NEMESES = {"upgrade": Upgrade}
+OPTIONS = BinariesOptions.declarations()

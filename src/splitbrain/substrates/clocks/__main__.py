@@ -149,9 +149,11 @@ class Agent:
         """Return the latest time that the node's processes read from a clock."""
         assert self._tracer is not None
         wall = request["wall"]
+        reading = self._tracer.reading(wall=wall)
         return {
             "now_ns": time.monotonic_ns(),
-            "reading": self._tracer.reading(wall=wall),
+            "reading": reading,
+            "drift_ns": reading and self._clock.skew(reading.at_ns).monotonic_offset_ns,
             "bypass": self._tracer.bypass(wall=wall),
         }
 

@@ -125,8 +125,10 @@ class ProgramClocks:
         """Change the clocks. The arguments are those of the control request ``clock-set``."""
         await self._call("clock-set", search=self._patch_act is not None, **arguments)
 
-    async def read(self, *, wall: bool, wait_s: float = _READING_S) -> ClockReading | str:
-        """Wait until the program reads a clock, and return that reading or why there is none."""
+    async def read(
+        self, *, wall: bool, wait_s: float = _READING_S, without_drift: bool = False
+    ) -> ClockReading | str:
+        """See ``contracts.testbed.ClockReader``."""
         if not self.is_observable:
             return (
                 "with libfaketime, only the system's server_time method can confirm the effect"
@@ -142,7 +144,8 @@ class ProgramClocks:
                 )
             at_ns, offset_ns = response["reading"] or (0, 0)
             if at_ns >= since_ns:
-                return ClockReading(at_ns=at_ns, offset_ns=offset_ns)
+                drift_ns = response["drift_ns"] if without_drift else 0
+                return ClockReading(at_ns=at_ns, offset_ns=offset_ns - drift_ns)
             if time.monotonic() > deadline:
                 return f"the program did not read the {name} for {wait_s:g} s"
             await asyncio.sleep(_POLL_S + (response["now_ns"] - since_ns) / 1e10)
