@@ -38,7 +38,7 @@ def client(time_ns: int, process: int, kind: Any) -> Op:
     [
         ("kill", ("n2",), {}, "n2 was killed"),
         ("pause", ("n1", "n3"), {}, "n1 and n3 were paused"),
-        ("clock-jump", ("n4",), {"delta_ms": 500}, "clock jump on n4"),
+        ("clock-jump", ("n4",), {"delta_ms": 500}, "the clock of n4 jumped forward by 500 ms"),
         ("admin", (), {}, "admin"),
         ("partition", (), {"cut": both_ways(*[("n2", n) for n in NODES if n != "n2"])},
          "n2 was partitioned from the other nodes"),

@@ -82,6 +82,15 @@ def test_workload_cannot_use_a_reserved_checker_name(name: str) -> None:
         resolve(spec(workload="mine"), catalog)
 
 
+def test_a_recorded_run_keeps_locks_that_are_made_of_transactions() -> None:
+    new = spec(
+        workload="lock", system="redis", substrate="local", options={"endpoints": "redis://h"}
+    )
+    assert resolve(new, CATALOG).workload.vocabulary == "lock"
+    recorded = msgspec.structs.replace(new, vocabulary="txn")
+    assert resolve(recorded, CATALOG).workload.vocabulary == "txn"
+
+
 @pytest.mark.parametrize(
     "name", sorted(bundled_faults().nemeses)
 )  # without maintenance actions

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import sys
 import time
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program
 from splitbrain.substrates.clocks.client import ProgramClocks, impossible_faults, problems_here
+from splitbrain.substrates.tools.procfs import LAUNCHER
 
 pytestmark = pytest.mark.processes
 
@@ -233,6 +235,33 @@ def test_a_clock_that_does_not_change_is_never_valid(
     assert proofs[1]["effective"] is False
     if cause == "system-call" and not reports_time:
         assert "reads the clock with a system call" in proofs[1]["observed"]
+
+
+def test_the_clock_calls_of_a_launcher_are_no_evidence(local_case) -> None:
+    async def body(testbed) -> None:
+        script = "import time\nwhile True: time.clock_gettime(0); time.sleep(0.001)"
+        for name, environment in (("n1", {}), ("n2", {LAUNCHER: "1"})):
+            argv = (sys.executable, "-c", script)
+            await testbed.node(name).start(
+                Program(name="p", argv=argv, environment=environment)
+            )
+        assert (await testbed.clock.of_program("n1").read(wall=True, wait_s=60)).offset_ns == 0
+        assert "did not read" in await testbed.clock.of_program("n2").read(
+            wall=True, wait_s=0.3
+        )
+
+    local_case.nodes, local_case.clock_faults = ("n1", "n2"), True
+    local_case.run(body, start=False)
+
+
+def test_impossible_sizes_are_rejected_before_the_run(tmp_path) -> None:
+    faults = tmp_path / "faults.jsonl"
+    sizes = {"delta_ms": 1, "period_ms": 0}
+    faults.write_text(
+        json.dumps({"time_ns": 1, "f": "start-clock-strobe", "parameters": sizes})
+    )
+    with pytest.raises(sb.RequestError, match="period_ms is 0; expected a number from"):
+        sb.run("register", on="sim", faults=str(faults), results_dir=None)
 
 
 LANGUAGES = {
