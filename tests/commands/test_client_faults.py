@@ -257,7 +257,7 @@ def test_retries_of_other_drivers_apply_a_write_twice(run: Any, system: str) -> 
         ("register --nemesis late-request --on local", 4, "clients of minitikv share their"),
         (f"register {REDIS} --nemesis client-pause", 4, "Use the lock workload"),
         (f"lock {REDIS} --nemesis client-pause --option lease-s=90", 4, "Lower the option lease-s"),
-        (f"register {REDIS} --faults bad.jsonl", 4, "for share, not 'all'"),
+        (f"register {REDIS} --faults bad.jsonl", 2, "share is 'all'; expected a number"),
         (f"append {REDIS} --option driver-retries=true", 2, "retries only kv and lock"),
         ("register --option driver-retries=true", 2, "does not resend requests"),
         ("register --client-program true --endpoints db --nemesis lost-reply", 4, "as HOST:PORT"),

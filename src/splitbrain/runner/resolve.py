@@ -48,6 +48,7 @@ from splitbrain.runner.catalog import (
 )
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.trigger_points import trigger_options
+from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.program import reject_missing_methods
@@ -115,6 +116,12 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
     named_kinds = wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults)))
+    has_own_clocks = spec.substrate == "sim" or spec.system == "minitikv"
+    if has_own_clocks and ClockOptions.of(catalog.spec_for_builtins(spec)).clock_method:
+        raise RequestError(
+            f"option clock-method does not apply to {spec.system} on {spec.substrate}, whose "
+            "nodes change their own clocks; remove the option"
+        )
     uses_clocks = not CLOCK_FAULTS.isdisjoint(named_kinds)
     available, reasons = abilities_of(spec, system, substrate, catalog, clocks=uses_clocks)
     _reject_unsupported(spec, faults, available, reasons)

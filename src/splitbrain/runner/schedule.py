@@ -410,7 +410,9 @@ class _Checker:
                     yield str(UnknownName("node", target, [*nodes, *roles]))
             yield from self._parameter_problems(name, parameters)
         if fault.f.startswith("start-"):
-            yield from _number_problems(name, parameters, injector.required_parameters)
+            given = (each for each in injector.parameter_ranges if each in parameters)
+            numbers = dict.fromkeys((*injector.required_parameters, *given))
+            yield from _number_problems(name, parameters, numbers)
             yield from _range_problems(name, parameters, injector.parameter_ranges)
 
     def _parameter_problems(self, name: str, parameters: Mapping[str, Any]) -> Iterator[str]:

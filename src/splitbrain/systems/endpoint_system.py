@@ -59,10 +59,10 @@ class EndpointSystem(ProgramSystem):
     the test, it calls the client's ``delete`` method for each key that the test wrote. Queues are
     not removed.
 
-    splitbrain does not control the servers, so it can inject only the faults of its own clients:
-    ``lost-reply``, ``late-request`` and ``client-pause``. With these, the ``HOST:PORT`` in each
-    address is replaced by that of a local proxy. You can cause other faults yourself while the test
-    runs.
+    splitbrain does not control the servers, so it can inject only faults between clients and
+    servers: ``lost-reply``, ``late-request`` and ``client-pause``. With these, the ``HOST:PORT`` in
+    each address is replaced by that of a local proxy. You can cause other faults yourself while the
+    test runs.
     """
 
     takes_endpoints = True

@@ -262,6 +262,8 @@ def test_impossible_sizes_are_rejected_before_the_run(tmp_path) -> None:
     )
     with pytest.raises(sb.RequestError, match="period_ms is 0; expected a number from"):
         sb.run("register", on="sim", faults=str(faults), results_dir=None)
+    with pytest.raises(sb.RequestError, match="clock-method does not apply"):
+        sb.run("register", on="sim", options={"clock-method": "vdso"}, results_dir=None)
 
 
 LANGUAGES = {

@@ -76,8 +76,7 @@ class _ClientFault(FaultInjector):
     needs_client_proxy = True
     first_alone = True
 
-    _limits: ClassVar[Mapping[str, tuple[float, float, float]]]
-    """The minimum, default and maximum of each numeric parameter."""
+    _defaults: ClassVar[Mapping[str, float]]
 
     @classmethod
     def missing(cls, spec: TestSpec, system: System) -> str | None:
@@ -100,10 +99,7 @@ class _ClientFault(FaultInjector):
 
     @classmethod
     def _parameter_problem(cls, spec: TestSpec, parameters: Mapping[str, Any]) -> str | None:
-        for name, (least, default, most) in cls._limits.items():
-            value = parameters.get(name, default)
-            if type(value) not in (int, float) or not least <= value <= most:
-                return f"needs a number from {least:g} to {most:g} for {name}, not {value!r}"
+        """Return a problem that ``parameter_ranges`` cannot express, or None."""
         return None
 
     @property
@@ -122,8 +118,7 @@ class _ClientFault(FaultInjector):
         """Start to wrap operations. The proof is collected at the stop."""
         if not set(injection.targets) <= set(self.context.run.spec.nodes):
             await self.resolve_targets(injection)
-        defaults = {name: default for name, (_, default, _) in self._limits.items()}
-        injection.parameters = {**defaults, **injection.parameters}
+        injection.parameters = {**self._defaults, **injection.parameters}
         active, routes = self._activate(injection), self._routes
         record_end = routes.journal(self.name, injection.id)
 
@@ -312,10 +307,11 @@ class _MessageFault(_ClientFault):
     """
 
     holds: ClassVar[Literal["request", "reply"]]
-    _limits: ClassVar[Mapping[str, tuple[float, float, float]]] = {
-        "share": (0.001, 0.2, 1.0),
-        "after_ms": (50, 300, 30_000),
+    parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {
+        "share": (0.001, 1.0),
+        "after_ms": (50, 30_000),
     }
+    _defaults: ClassVar[Mapping[str, float]] = {"share": 0.2, "after_ms": 300}
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
@@ -355,7 +351,7 @@ class LostReply(_MessageFault):
     def _parameter_problem(cls, spec: TestSpec, parameters: Mapping[str, Any]) -> str | None:
         if (ending := parameters.get("ending", "mixed")) not in _ENDINGS:
             return f"needs mixed, close or stall for ending, not {ending!r}"
-        return super()._parameter_problem(spec, parameters)
+        return None
 
     def _activate(self, injection: Injection) -> _Active:
         injection.parameters.setdefault("ending", "mixed")
@@ -489,10 +485,11 @@ class ClientPause(_ClientFault):
     name = "client-pause"
     description = "Pauses a client that holds a lock for longer than the lock's lease."
     legend = "lock holders paused"
-    _limits: ClassVar[Mapping[str, tuple[float, float, float]]] = {
-        "count": (1, 1, 1000),
-        "ttls": (1.1, _TTLS[0], 50),
+    parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {
+        "count": (1, 1000),
+        "ttls": (1.1, 50),
     }
+    _defaults: ClassVar[Mapping[str, float]] = {"count": 1, "ttls": _TTLS[0]}
 
     @classmethod
     def missing(cls, spec: TestSpec, system: System) -> str | None:
@@ -507,8 +504,6 @@ class ClientPause(_ClientFault):
 
     @classmethod
     def _parameter_problem(cls, spec: TestSpec, parameters: Mapping[str, Any]) -> str | None:
-        if problem := super()._parameter_problem(spec, parameters):
-            return problem
         pause_s = LeaseOptions.of(spec).lease_s * parameters.get("ttls", _TTLS[1])
         if pause_s > _PAUSE_S_MAX:
             return (
