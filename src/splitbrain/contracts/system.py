@@ -251,6 +251,13 @@ class System:
         """
         return {}
 
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        """Return the numbers of real nodes that a hunt draws from, repeated by weight.
+
+        Counts that ``validate`` rejects are skipped.
+        """
+        return 3, 3, 3, 5
+
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
