@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Any
 
@@ -157,6 +157,14 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 
     nodes: str = "any"
     size: float | None = None
+
+
+def minority_kinds(fault_model: Mapping[Fault, Limit]) -> frozenset[Fault]:
+    """Return the faults that take nodes down, and that a system withstands only on a minority."""
+    kinds = (Fault.KILL, Fault.POWER, Fault.PAUSE, Fault.OOM)
+    return frozenset(
+        kind for kind in kinds if fault_model.get(kind, Limit()).nodes == "minority"
+    )
 
 
 class Injection(msgspec.Struct):

@@ -9,7 +9,7 @@ from contextlib import suppress
 import msgspec
 
 from splitbrain.checkers.bands import ONE_SHOT
-from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.lift import One
@@ -23,6 +23,7 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
+from splitbrain.nemesis.chains import chain_schedule
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.rotation import (
@@ -231,6 +232,7 @@ def fault_packages(
     run: RunContext,
     faults: FaultSet,
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
+    minority_kinds: frozenset[Fault] = frozenset(),
 ) -> Sequence[FaultPackage]:
     """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
     context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
@@ -242,14 +244,19 @@ def fault_packages(
         within_s = max(_EVENT_WITHIN_I * run.interval_s, _EVENT_WITHIN_T * run.election_s)
         within_s = min(within_s, WITHIN_S_MAX)
     waiting = msgspec.structs.replace(waiting, within_s=within_s)
-    schedule = random_schedule(
-        nemeses,
-        int(run.interval_s * 1e9),
-        run.testbed.time_ns(),
-        run.random.child("rotation"),
-        kind=options.rotation or "turns",
-        overrides=Overrides.from_options(run.spec.options, waiting),
+    overrides = msgspec.structs.replace(
+        Overrides.from_options(run.spec.options, waiting), minority_kinds=minority_kinds
     )
+    times_ns = int(run.interval_s * 1e9), run.testbed.time_ns()
+    random = run.random.child("rotation")
+    if options.rotation == "chains":
+        schedule = chain_schedule(
+            nemeses, *times_ns, random, overrides=overrides, nodes=run.spec.nodes
+        )
+    else:
+        schedule = random_schedule(
+            nemeses, *times_ns, random, kind=options.rotation or "turns", overrides=overrides
+        )
     slow_starts = frozenset(
         f"start-{name}" for name, each in injectors.items() if each.slowness
     )

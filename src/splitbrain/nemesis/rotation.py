@@ -39,7 +39,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.contracts.fault import Injection
+from splitbrain.contracts.fault import Fault, Injection
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.env.random import Random, Stream
@@ -53,11 +53,12 @@ from splitbrain.nemesis.targets import ROLES
 
 
 class RotationOptions(Options, owner="nemesis"):
-    rotation: Literal["turns", "waves", "storm"] | None = option(
+    rotation: Literal["turns", "waves", "storm", "chains"] | None = option(
         None,
         "How random faults are scheduled. With 'turns', faults mostly occur one at a time. "
         "With 'waves', several faults overlap, and a quiet period follows. 'storm' is like "
-        "'waves', but with more overlap, and no fault is deliberately run alone. The default "
+        "'waves', but with more overlap, and no fault is deliberately run alone. With "
+        "'chains', each fault strikes during the recovery from the previous one. The default "
         "is 'turns', or 'waves' if you pass --nemesis all and the system supports waves.",
     )
     targets: tuple[str, ...] | None = option(
@@ -164,12 +165,15 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
         quiet_ns: the time from the end of one fault to the start of the next. If None, it is
             random.
         moment_options: which faults wait for a trigger point.
+        minority_kinds: the faults that the system withstands only on a minority of its nodes. They
+            target no more nodes than that, and faults do not overlap.
     """
 
     targets: tuple[str, ...] = ()
     shapes: tuple[str, ...] = ()
     quiet_ns: int | None = None
     moment_options: TriggerPointOptions = TriggerPointOptions()
+    minority_kinds: frozenset[Fault] = frozenset()
 
     @classmethod
     def from_options(
@@ -283,7 +287,9 @@ class TurnPlan:
     ) -> PlannedFault:
         """Apply the user's options to a fault that was drawn in the given round."""
         draft, overrides = fault.draft, self._overrides
-        if overrides.targets and draft.targets and _can_retarget(draft, injector):
+        if injector.kind in overrides.minority_kinds and {"majority", "all"} & {*draft.targets}:
+            draft = replace(draft, targets=("minority",))
+        if overrides.targets and draft.targets and can_retarget(draft, injector):
             target = self._choose_in_turn(
                 "targets", overrides.targets, fault.package, round_number
             )
@@ -301,7 +307,7 @@ class TurnPlan:
                 draft=draft,
                 quiet_ns=quiet_ns,
                 one_shot=injector.one_shot,
-                may_retarget=not overrides.targets and _can_retarget(draft, injector),
+                may_retarget=not overrides.targets and can_retarget(draft, injector),
             )
         if overrides.moment_options.share and draft.fault == "partition":
             # Prove the partition by message counts, so that later faults need not wait for probes.
@@ -382,7 +388,7 @@ class TurnPlan:
         return self._random.stream(stream_name, package, shuffle).shuffled(values)[position]
 
 
-def _can_retarget(draft: Injection, injector: FaultInjector) -> bool:
+def can_retarget(draft: Injection, injector: FaultInjector) -> bool:
     """Whether the targets are roles that the schedule may replace."""
     return not draft.aimed and set(draft.targets) <= {*ROLES, *injector.context.system.roles}
 
@@ -642,7 +648,7 @@ def _adapt_targets(
 ) -> Injection:
     """Adapt a fault's targets to its position in the wave."""
     role, draw = stream.choice(_LATER_TARGETS), stream.random()
-    if not _can_retarget(draft, injector):
+    if not can_retarget(draft, injector):
         return draft
     if injector.harm & HOLDS and "all" in draft.targets:
         # Leave some nodes up as targets for the wave's later faults.
@@ -698,4 +704,5 @@ def random_schedule(
     turns_type = EventTurns if overrides.moment_options.are_events else Rotation
     schedule_type = turns_type if plan_type is TurnPlan else Waves
     plan = plan_type(nemeses, interval_ns, random, overrides)
-    return schedule_type(plan=plan, due_ns=plan.first_ns(now_ns))
+    schedule = schedule_type(plan=plan, due_ns=plan.first_ns(now_ns))
+    return replace(schedule, max_active=1) if overrides.minority_kinds else schedule

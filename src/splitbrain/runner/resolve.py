@@ -13,6 +13,7 @@ from splitbrain.contracts.fault import (
     DATA_FAULTS,
     DISK_FAULTS,
     Fault,
+    minority_kinds,
 )
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
@@ -154,7 +155,12 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         workload=workload,
         system=system,
         substrate=substrate,
-        packages=partial(fault_packages, faults=faults, waiting=waiting),
+        packages=partial(
+            fault_packages,
+            faults=faults,
+            waiting=waiting,
+            minority_kinds=minority_kinds(fault_model) & possible_kinds,
+        ),
         faults=(available & frozenset(fault_model)) | possible_kinds,
         outside=outside_model,
         named=named_kinds,

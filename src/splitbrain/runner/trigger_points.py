@@ -12,7 +12,7 @@ from splitbrain.contracts.system import System
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event
-from splitbrain.nemesis.rotation import TriggerPointOptions
+from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
 from splitbrain.nemesis.trigger_points import (
     TriggerOptions,
     names_of,
@@ -136,6 +136,11 @@ def trigger_options(
     if options.at is not None and not options.points:
         raise RequestError(
             "option at is empty. Choose a name from splitbrain list trigger-points"
+        )
+    if options.share and RotationOptions.of(spec).rotation == "chains":
+        raise RequestError(
+            "the faults of rotation=chains follow each other, so they cannot wait for trigger "
+            "points. Choose another rotation, or remove the options at and trigger-points"
         )
     requested = list(options.points)
     for fault in spec.schedule:
