@@ -41,7 +41,8 @@ if TYPE_CHECKING:
     metavar="N",
     default=5,
     show_default=True,
-    help="Maximum number of times to run each candidate test on real nodes.",
+    help="On real nodes, the maximum number of runs of each candidate test, and the number of runs "
+    "that measure the failure rate.",
 )
 @STORE
 @LOAD
@@ -53,8 +54,12 @@ def command(
 
     The search removes as many faults, nodes, clients and operations as it can. It then writes a
     report of the smaller test, and a pytest file that reproduces the anomaly.
+
+    On real nodes, a failure often depends on timing. If the recorded faults and operations do not
+    reproduce it reliably, the search shrinks the run's configuration instead. The result is then a
+    short command and its failure rate.
     """
-    from splitbrain.campaigns.shrink.execution import shrink_run
+    from splitbrain.campaigns.shrink.stored import shrink_run
 
     live = LiveLine(sys.stderr)
     start_s = time.monotonic()
@@ -70,6 +75,7 @@ def command(
     )
     live.clear()
     shrunk = result.shrunk
+    is_real = shrunk.spec.substrate != "sim"  # then the returned run has reproduced the anomaly
     if as_json:
         row = {
             **run_row(result.finished),
@@ -84,7 +90,7 @@ def command(
     else:
         print_finished(result.finished)
         click.echo(f"shrunk  to {shrunk_text(shrunk)} after {plural(shrunk.tries, 'test')}")
-        if shrunk.spec.substrate != "sim":
+        if is_real and result.tried:
             click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
         click.echo(f"test    {result.test}")
-    exit_with(0 if result.failed else 4)
+    exit_with(0 if result.failed or is_real else 4)

@@ -21,6 +21,8 @@ from splitbrain.runner.specify import with_checks
 
 _WIDTH = 88
 """The default line length of ruff and black."""
+_UNMEASURED_RUNS = 3
+"""A failure whose rate is unknown is treated like one that did not recur in this many runs."""
 
 
 def file_name(kind: str) -> str:
@@ -33,7 +35,15 @@ def file_name(kind: str) -> str:
 
 
 def python_test(
-    spec: TestSpec, system: System, kind: str, verdict: str, *, failed: int = 1, tried: int = 1
+    spec: TestSpec,
+    system: System,
+    kind: str,
+    verdict: str,
+    *,
+    failed: int = 1,
+    tried: int = 1,
+    seeded: bool = True,
+    is_invalid: bool = True,
 ) -> str:
     """Return the source of a test that fails for as long as the system has the bug.
 
@@ -44,11 +54,16 @@ def python_test(
         kind: the anomaly kind, from which the test's name is derived.
         verdict: the whole text of the verdict, which becomes the docstring.
         failed: the number of runs that produced the anomaly.
-        tried: the total number of runs.
+        tried: the total number of runs, or 0 if the failure rate was not measured.
+        seeded: whether the test uses the spec's seed, instead of a new one for each run.
+        is_invalid: whether the failure is an invalid verdict. Otherwise ``kind`` is the reason for
+            an unknown verdict.
     """
     name = file_name(kind).removesuffix(".py")
     is_simulated = spec.substrate == "sim"
-    arguments = list(_arguments(spec, system, width=_WIDTH - (4 if is_simulated else 12)))
+    arguments = list(
+        _arguments(spec, system, seeded=seeded, width=_WIDTH - (4 if is_simulated else 12))
+    )
     if is_simulated:
         lines = ["import pytest", "", "", "@pytest.mark.splitbrain("]
         lines += [f"    {line}" for line in arguments]
@@ -56,12 +71,16 @@ def python_test(
         lines += ["    assert not splitbrain.invalid, str(splitbrain)", ""]
         return "\n".join(lines)
     lines = [f"def {name}(splitbrain_run):", *_docstring(verdict)]
-    lines += [f"    # The anomaly occurred in {failed} of {tried} runs."]
-    lines += [f"    for _ in range({runs_needed(failed, tried)}):"]
+    if tried:
+        lines += [f"    # The anomaly occurred in {failed} of {tried} runs."]
+    lines += [f"    for _ in range({runs_needed(failed, tried or _UNMEASURED_RUNS)}):"]
     lines += ["        run = splitbrain_run("]
     lines += [f"            {line}" for line in arguments]
-    lines += ["        )", "        assert not run.invalid, str(run)", ""]
-    return "\n".join(lines)
+    lines += ["        )", "        assert not run.invalid, str(run)"]
+    if not is_invalid:
+        lines += ["        reasons = [part.reason for part in run.result.checkers.values()]"]
+        lines += [f"        assert {_literal(kind)} not in [run.reason, *reasons], str(run)"]
+    return "\n".join((*lines, ""))
 
 
 def runs_needed(failed: int, tried: int) -> int:
@@ -94,14 +113,15 @@ def _docstring(verdict: str) -> list[str]:
     return [f'    """{lines[0]}', *(f"    {line}".rstrip() for line in lines[1:]), '    """']
 
 
-def _arguments(spec: TestSpec, system: System, *, width: int) -> Iterable[str]:
+def _arguments(spec: TestSpec, system: System, *, seeded: bool, width: int) -> Iterable[str]:
     """Yield the source lines of the arguments that differ from their defaults."""
     yield f"{spec.workload!r},".replace("'", '"')
     for name, value in settings_of(spec, system).items():
         if value != ARGUMENTS[name]:
             is_single = isinstance(value, tuple) and len(value) == 1
             yield f"{name}={_literal(value[0] if is_single else value)},"
-    yield f"seed={spec.seed},"
+    if seeded:
+        yield f"seed={spec.seed},"
     if spec.schedule:
         yield "# start (seconds), end (seconds), fault, nodes, parameters"
         yield from _table("faults", _fault_rows(spec.schedule), width)

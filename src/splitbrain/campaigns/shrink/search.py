@@ -71,6 +71,18 @@ _SEEDS_MAX = 60
 """The maximum number of seeds to try after such a change."""
 
 
+def size_of(run: RunResult, spec: TestSpec) -> Shrunk:
+    """Count the faults, nodes and operations in a run of a spec."""
+    return Shrunk(
+        spec=spec,
+        faults=sum(fault.f.startswith("start-") for fault in run.faults),
+        nodes=len(run.spec.nodes),
+        operations=sum(op.type == "invoke" and op.process != NEMESIS for op in run.history),
+        tries=0,
+        seconds=0.0,
+    )
+
+
 class Search:
     """Tracks the smallest failing test so far, and implements the steps that reduce it."""
 
@@ -99,15 +111,8 @@ class Search:
 
     @property
     def best(self) -> Shrunk:
-        run = self.run
-        return Shrunk(
-            spec=self.spec,
-            faults=sum(fault.f.startswith("start-") for fault in run.faults),
-            nodes=len(run.spec.nodes),
-            operations=sum(op.type == "invoke" and op.process != NEMESIS for op in run.history),
-            tries=self._attempt_count,
-            seconds=self.elapsed_s,
-        )
+        size = size_of(self.run, self.spec)
+        return replace(size, tries=self._attempt_count, seconds=self.elapsed_s)
 
     def shrink(self, spec: TestSpec) -> Shrunk:
         """Return the smallest test found within the time limit."""
@@ -459,7 +464,32 @@ class SearchOnNodes(Search):
         """Return the smallest test found within the time limit."""
         self.repeat(spec)
         self._is_repeated = True
-        self._runs_max = min(self._attempts, self.tried + 1)
+        return self.reduce()
+
+    def is_reliable(self, spec: TestSpec) -> bool:
+        """Whether a script reproduces the anomaly in two of at most three runs.
+
+        With a single attempt, one run decides. If the script fails at all, it becomes the smallest
+        test so far.
+        """
+        runs_max = min(self._attempts, 3)
+        needed = runs_max // 2 + 1
+        while self.failed < needed <= self.failed + runs_max - self.tried:
+            if self.tried and self.elapsed_s > self._limit_s:
+                break
+            self._attempt_count += 1
+            result = self._run_on_nodes(spec)
+            self.tried += 1
+            if self.has_anomaly(result):
+                self.spec, self.run, self._is_repeated = spec, result, True
+                self.failed += 1
+        if not self.failed:
+            self.discard()
+        return self.failed >= needed
+
+    def reduce(self) -> Shrunk:
+        """Shrink the script that has reproduced the anomaly."""
+        self._runs_max = min(self._attempts, self.tried - self.failed + 2)
         scripted = repeated_spec(self.spec, self.run.history)
         times = [self.run.history[index].time_ns for index in self.evidence()]
         recent_steps = only_around(scripted, min(times) - _BEFORE_NS, max(times))
@@ -519,6 +549,13 @@ class SearchOnNodes(Search):
                 shutil.rmtree(directory, ignore_errors=True)
         self._directories = [smallest_run]
         point_latest(self._store, smallest_run)
+
+    def discard(self) -> None:
+        """Delete all run directories."""
+        while self._directories:
+            shutil.rmtree(self._directories.pop(), ignore_errors=True)
+        if not (latest := self._store / "latest").exists():
+            latest.unlink(missing_ok=True)
 
     def _run_on_nodes(self, spec: TestSpec) -> RunResult:
         """Run a test. Raise KeyboardInterrupt if the user interrupts it."""

@@ -1,0 +1,220 @@
+"""The ways in which the configuration of a run on real nodes can be made smaller.
+
+A smaller configuration must still be one in which the failure is a bug. It therefore keeps the
+consistency level, stays within the fault model, and loses only options that are known to be
+optional.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.shrink.flaky_search import Reduction
+from splitbrain.checkers.kinds import NOT_RECOVERED
+from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import Choices, explanation_of, fault_model_of
+from splitbrain.env.random import Random
+from splitbrain.errors import SplitbrainError
+from splitbrain.nemesis.faults.partition import PartitionOptions
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.resolve import resolve
+from splitbrain.runner.trigger_points import reject_idle_triggers
+from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.substrates.ssh.hosts import SshOptions
+from splitbrain.workloads.keys import KeyWindow
+from splitbrain.workloads.kv import KvOptions
+from splitbrain.workloads.txn_micros import MicroOptions
+
+_DEFAULT = TestSpec(workload="")
+_BOOKKEEPING = frozenset(
+    {
+        **RunOptions.named(
+            answered_share=0, unproven_share=0, check_seconds=0, recovery_seconds=0
+        ),
+        **RotationOptions.named(required_faults=""),
+    }
+)
+"""The options that only decide between a valid and an unknown verdict."""
+_SHAPES = frozenset(PartitionOptions.named(shapes=""))
+_TRIGGERS = frozenset(TriggerOptions.named(at=""))
+_SCHEDULE = _SHAPES | _TRIGGERS | {*RotationOptions.named(rotation="", targets="", quiet=0)}
+_LOAD = frozenset(
+    {
+        **KvOptions.named(keys=0, key_skew=0, read_share=0),
+        **MicroOptions.named(key_life=0, txn_length=0),
+        **KeyWindow.named(ops_per_key_min=0, ops_per_key_max=0),
+    }
+)
+"""The workload options that change the operations, but not how they are checked."""
+_LOCATIONS = frozenset(
+    {
+        **RunOptions.named(endpoints=""),
+        **DockerOptions.named(compose="", containers=""),
+        **SshOptions.named(hosts=""),
+    }
+)
+_SYSTEM_DRAWS = 20
+"""The number of draws from which the options that a system lets vary are determined."""
+_LENGTH_MIN_S = 3.0
+_INTERVALS_MIN = 3
+"""A shortened run lasts at least this many nemesis intervals."""
+
+
+class Reductions:
+    """Lists and applies the reductions of one failed run's configuration.
+
+    Args:
+        original: the resolved spec of the failed run.
+        kind: the kind of its anomaly, or the reason for its unknown verdict.
+        is_invalid: whether its verdict is invalid.
+        fixed: the options that must be kept.
+    """
+
+    def __init__(
+        self,
+        original: TestSpec,
+        kind: str,
+        catalog: Catalog,
+        *,
+        is_invalid: bool,
+        fixed: frozenset[str],
+    ) -> None:
+        self._kind, self._catalog = kind, catalog
+        self._original = test = resolve(original, catalog)
+        self._explanation = explanation_of(test.system, test.spec, kind, None)
+        self._fixed = frozenset(map(catalog.option_key, fixed))
+        self._is_scripted = bool(original.schedule or original.operations)
+        self._optional = self._builtin(_SCHEDULE | _LOAD).union(
+            filter(self._is_varied, original.options.keys() - self._fixed)
+        )
+        # With a shorter recovery time, a slow cluster would be mistaken for a stuck one.
+        is_stuck = not is_invalid or kind == NOT_RECOVERED
+        self._unneeded = frozenset() if is_stuck else self._builtin(_BOOKKEEPING)
+
+    def _builtin(self, names: frozenset[str]) -> frozenset[str]:
+        return names.difference(self._catalog.overridden_options, self._fixed)
+
+    def _is_varied(self, name: str) -> bool:
+        """Whether the system lets hunts vary an option. Any other one may be required for safety."""
+        spec, system = self._original.spec, self._original.system
+        without = replace(spec, options={n: v for n, v in spec.options.items() if n != name})
+        return any(
+            self._catalog.option_key(drawn) == name
+            for seed in range(_SYSTEM_DRAWS)
+            for drawn in system.world_options(without, Choices(Random(seed), spec.options))
+        )
+
+    def of(self, spec: TestSpec) -> Sequence[Reduction]:
+        """Return the single steps by which a configuration can be reduced."""
+        return (*self._of_options(spec), *self._of_faults(spec), *self._of_size(spec))
+
+    def _of_options(self, spec: TestSpec) -> Iterator[Reduction]:
+        for name in spec.options:
+            if name in self._optional:
+                risk = 0.3 if name in _SCHEDULE else 0.12
+                yield Reduction(setting="option", value=name, risk=risk)
+
+    def _of_faults(self, spec: TestSpec) -> Iterator[Reduction]:
+        # An isolation anomaly often needs no fault. Other failures usually need one or two.
+        needed_faults = 0.6 if spec.vocabulary == "txn" else 1.2
+        for name in spec.nemesis:
+            risk = min(0.85, needed_faults / len(spec.nemesis))
+            yield Reduction(setting="fault", value=name, risk=risk, gain=4.0)
+
+    def _of_size(self, spec: TestSpec) -> Iterator[Reduction]:
+        if self._is_scripted:  # a script refers to nodes, workers and times
+            return
+        count = len(self._counted_nodes(spec))
+        if _LOCATIONS.isdisjoint(spec.options):
+            counts = {*self._original.system.hunt_node_counts(spec)}
+            counts |= set() if spec.nemesis else {1}
+            if fewer := max((n for n in counts if n < count), default=0):
+                risk = 0.2 if fewer > 1 else 0.5
+                yield Reduction(setting="nodes", value=fewer, risk=risk, gain=3.0)
+        workers = max(spec.concurrency // 2, count, 2)
+        if spec.concurrency > _DEFAULT.concurrency:
+            workers = max(_DEFAULT.concurrency, count)
+        if workers < spec.concurrency:
+            yield Reduction(setting="concurrency", value=workers, risk=0.3, dilutes=True)
+        if spec.rate_hz != _DEFAULT.rate_hz:
+            is_slower = not 0 < spec.rate_hz < _DEFAULT.rate_hz
+            risk = 0.6 if spec.rate_hz == 0 else 0.25
+            yield Reduction(
+                setting="rate", value=_DEFAULT.rate_hz, risk=risk, dilutes=is_slower
+            )
+        interval_s = 0.0
+        if spec.nemesis:
+            election_s = self._original.system.election_timeout_s(spec)
+            interval_s = spec.nemesis_interval_s or election_s
+        length_s = round(max(spec.time_limit_s / 2, _LENGTH_MIN_S, _INTERVALS_MIN * interval_s))
+        if length_s <= 0.75 * spec.time_limit_s:
+            yield Reduction(setting="length", value=length_s, risk=0.3, gain=3.0, dilutes=True)
+
+    def _counted_nodes(self, spec: TestSpec) -> tuple[str, ...]:
+        further_nodes = make_system(spec, self._catalog).further_nodes(spec)
+        return tuple(name for name in spec.nodes if name not in further_nodes)
+
+    def apply(self, spec: TestSpec, reductions: Sequence[Reduction]) -> TestSpec | None:
+        """Return the reduced configuration, or None if it cannot run or cannot show the bug.
+
+        Options that have no effect on the failure are removed even without any reductions.
+        """
+        try:
+            smaller = self._reduced(spec, reductions)
+            return smaller if self._keeps_promises(smaller) else None
+        except SplitbrainError:
+            return None
+
+    def _reduced(self, spec: TestSpec, reductions: Sequence[Reduction]) -> TestSpec:
+        def values(setting: str) -> list[str | float]:
+            return [each.value for each in reductions if each.setting == setting]
+
+        def number(setting: str, default: float) -> float:
+            return min(map(float, values(setting)), default=default)
+
+        nemesis = tuple(name for name in spec.nemesis if name not in values("fault"))
+        nodes = self._counted_nodes(spec)[: int(number("nodes", len(spec.nodes)))]
+        removed = {*values("option"), *self._unneeded}
+        if spec.nemesis and not nemesis:
+            removed |= self._builtin(_SCHEDULE)
+        if "partition" in spec.nemesis and "partition" not in nemesis:
+            removed |= self._builtin(_SHAPES)
+        if len(nodes) == 1 < len(spec.nodes):  # the checks compare nodes with each other
+            removed |= self._builtin(frozenset(RunOptions.named(check="")))
+        smaller = replace(
+            spec,
+            nemesis=nemesis,
+            nemesis_interval_s=spec.nemesis_interval_s if nemesis else None,
+            nodes=nodes,
+            concurrency=int(number("concurrency", spec.concurrency)),
+            rate_hz=number("rate", spec.rate_hz),
+            time_limit_s=number("length", spec.time_limit_s),
+            options={name: v for name, v in spec.options.items() if name not in removed},
+        )
+        further_nodes = make_system(smaller, self._catalog).further_nodes(smaller)
+        return replace(smaller, nodes=(*nodes, *further_nodes))
+
+    def _keeps_promises(self, spec: TestSpec) -> bool:
+        """Whether the failure would be no more expected than in the original configuration."""
+        original, test = self._original, resolve(spec, self._catalog)
+        builtin_spec = self._catalog.spec_for_builtins(spec)
+        if not spec.schedule:
+            reject_idle_triggers(builtin_spec)
+        if not {*(RotationOptions.of(builtin_spec).required or ())} <= {*spec.nemesis}:
+            return False
+        if len(spec.nodes) < min(len(original.spec.nodes), 3):
+            needs_more = minority_kinds(fault_model_of(test.system, spec))
+            if test.named & (needs_more | (BETWEEN_NODES if len(spec.nodes) == 1 else set())):
+                return False
+        return (
+            test.outside <= original.outside
+            and test.spec.level == original.spec.level
+            and explanation_of(test.system, test.spec, self._kind, None)
+            in ("", self._explanation)
+        )
