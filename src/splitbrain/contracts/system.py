@@ -9,17 +9,33 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.option import Option
 from splitbrain.contracts.routine import Routine, declared_routines
-from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.variation import (
+    Values,
+    setting_option,
+    setting_text,
+    values_for,
+)
 from splitbrain.contracts.workload import Kv
 from splitbrain.env import Pacer
 from splitbrain.env.coverage import CoveragePoint
 from splitbrain.env.random import Random, Stream
+from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 
 T = TypeVar("T")
+
+_DEFAULT_ODDS = (1, 1, 3)
+"""How much more likely the default is than all other values together. Each run draws one."""
+_MILLISECONDS = range(10, 50_001)
+_EXISTING_SERVERS = ("endpoints", "compose", "containers")
+_NOT_INHERITED = ("also_withstands", "hunt_settings", "hunt_options", "hunt_client_options")
+"""A plugin that extends a bundled system may start another server, and its seeds must keep their
+schedules when the bundled system promises more."""
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
@@ -142,6 +158,16 @@ class System:
         draws: a function that chooses random option values, based on the seed, for runs with
             ``--nemesis all``. If None, such runs randomize no options, and do not inject faults in
             overlapping groups (waves).
+        hunt_settings: maps server settings to the values that a hunt tries besides the default,
+            such as ``{"snapshot-count": (1, 10)}``. Each setting becomes the option
+            ``SYSTEM.SETTING``; see ``setting_options`` and ``settings_for``. The system must claim
+            to be correct with every value. If the values depend on the test, give a function that
+            takes the spec and returns them. A plugin that extends a bundled system does not inherit
+            this table or the next two.
+        hunt_options: maps options that you have declared to the values that a hunt tries, in the
+            format of ``hunt_settings``. Neither table is used for existing servers.
+        hunt_client_options: a table in the format of ``hunt_options`` for options that affect only
+            the clients. It is also used for existing servers.
     """
 
     name: str = ""
@@ -167,15 +193,66 @@ class System:
     faults_of: str = ""
     places: Mapping[str, CoveragePoint] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
+    hunt_settings: Mapping[str, Values] = {}
+    hunt_options: Mapping[str, Values] = {}
+    hunt_client_options: Mapping[str, Values] = {}
 
+    _settings_owner: str = ""
     _plugin_options: frozenset[str] = frozenset()
 
     def __init_subclass__(cls, **keywords: Any) -> None:
         super().__init_subclass__(**keywords)
-        owner = next(each for each in cls.__mro__ if "also_withstands" in vars(each))
-        if owner is not System and _is_bundled(owner) and not _is_bundled(cls):
-            # The plugin's seeds must keep their schedules when a bundled system promises more.
-            cls.also_withstands = ()
+        for attribute in _NOT_INHERITED:
+            owner = next(each for each in cls.__mro__ if attribute in vars(each))
+            if owner is not System and _is_bundled(owner) and not _is_bundled(cls):
+                setattr(cls, attribute, getattr(System, attribute))
+        if "hunt_settings" in vars(cls):
+            cls._settings_owner = cls.name
+
+    @classmethod
+    def setting_options(cls) -> dict[str, Option]:
+        """Return one option for each entry of ``hunt_settings``, for the module's ``OPTIONS``."""
+        owner = cls._settings_owner or cls.name
+        return {
+            f"{owner}.{name}": setting_option(owner, name, values)
+            for name, values in cls.hunt_settings.items()
+        }
+
+    def settings_for(self, spec: TestSpec) -> dict[str, str]:
+        """Return the entries of ``hunt_settings`` that this test sets, with their values as text.
+
+        Pass them to the server in ``program``. A setting that keeps its default is omitted.
+        """
+        names = {self._setting_key(name): name for name in self.hunt_settings}
+        return {
+            names[key]: setting_text(value)
+            for key, value in spec.options.items()
+            if key in names
+        }
+
+    def _setting_key(self, name: str) -> str:
+        return f"{self._settings_owner or self.name}.{name}"
+
+    def _milliseconds(self, spec: TestSpec, setting: str, default: int) -> int:
+        """Return the value of a setting from which the system's timing is derived."""
+        text = System.settings_for(self, spec).get(setting)
+        if text is None:
+            return default
+        if not text.isdecimal() or int(text) not in _MILLISECONDS:
+            raise RequestError(
+                f"invalid value {text} for option {self._setting_key(setting)}: expected "
+                f"{_MILLISECONDS[0]} to {_MILLISECONDS[-1]} milliseconds"
+            )
+        return int(text)
+
+    def _reject_unused_settings(self, spec: TestSpec) -> None:
+        """Raise RequestError if the test has a server setting, but starts no servers."""
+        if _has_existing_servers(spec):
+            for name in System.settings_for(self, spec):
+                raise RequestError(
+                    f"option {self._setting_key(name)} configures the servers that splitbrain "
+                    "starts, so it cannot be used with existing servers. Remove the option"
+                )
 
     def _for_builtins(self, spec: TestSpec) -> TestSpec:
         """Hide the options of a plugin that extends a bundled system from that system's code."""
@@ -246,10 +323,32 @@ class System:
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
         """Choose random values of the system's options for one run of a hunt.
 
-        Use ``choices`` for every random choice, and return only values with which the system claims
-        to be correct.
+        The default draws from ``hunt_options``, ``hunt_client_options`` and ``hunt_settings``, in
+        that order, and a function in these tables receives a spec with the earlier draws. Each
+        entry keeps its default in at least half of the runs.
+
+        If you override this method, use ``choices`` for every random choice, and return only values
+        with which the system claims to be correct.
         """
-        return {}
+        settings = {self._setting_key(name): each for name, each in self.hunt_settings.items()}
+        variations = self.hunt_client_options
+        if not _has_existing_servers(spec):
+            variations = {**self.hunt_options, **variations, **settings}
+        odds = choices.choice("default odds", _DEFAULT_ODDS)
+        given = ConsistencyOptions.given(spec)
+        is_level_fixed = given.level is not None or given.promise is not None
+        fixed = set(spec.options)
+        drawn: dict[str, Scalar] = {}
+        for name, declared in variations.items():
+            if name in fixed or not (values := values_for(spec, name, declared)):
+                continue
+            value = choices.choice(name, (*values, *[None] * (odds * len(values))))
+            if value is None:
+                continue
+            varied = msgspec.structs.replace(spec, options={**spec.options, name: value})
+            if not is_level_fixed or self.level(varied) == self.level(spec):
+                spec, drawn[name] = varied, value
+        return drawn
 
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
         """Return the numbers of real nodes that a hunt draws from, repeated by weight.
@@ -283,6 +382,10 @@ class System:
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
         """Return the known current leaders, newest first."""
         return ()
+
+
+def _has_existing_servers(spec: TestSpec) -> bool:
+    return any(map(spec.options.get, _EXISTING_SERVERS))
 
 
 def _is_bundled(system: type) -> bool:

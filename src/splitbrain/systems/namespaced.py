@@ -78,6 +78,7 @@ class NamespacedSystem(ProgramSystem):
                 f"system {self.name!r} cannot be used with --endpoints, because it could not "
                 "delete the test's data. Define the method drop_namespace(self, spec, address)."
             )
+        self._reject_unused_settings(spec)
         reject_unproxied(spec, addresses_of(spec))
         reject_faults(spec)
         self._require_drivers()

@@ -253,6 +253,7 @@ class ProgramSystem(System):
         if spec.vocabulary == "txn" and client_factory(type(self), "txn") is not None:
             # Keys in transactions get no prefix, so they could overwrite existing data.
             reject_existing_containers(spec, self.name)
+        self._reject_unused_settings(spec)
         self.refuse_control(spec)
         self._require_drivers()
         self.refuse_missing(spec)

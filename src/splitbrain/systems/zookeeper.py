@@ -13,6 +13,7 @@ from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
+from splitbrain.contracts.variation import Values
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.existing_system import reads_own_node
@@ -23,8 +24,17 @@ _LAUNCH: Final = """echo "$1" >"$2/myid"
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
 _JVM_FLAGS: Final = "-Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xbootclasspath/a:"
 _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simple.jar"
-_TIMES: Final = "tickTime=500\ninitLimit=20\nsyncLimit=4\ncnxTimeout=1000"
-_OTHER_SETTINGS: Final = "maxClientCnxns=0\npreAllocSize=1024\nadmin.enableServer=false"
+_TICK_MS: Final = 500
+_INITIAL_SYNC_MS: Final = 10_000
+_SETTINGS: Final = {
+    "tickTime": _TICK_MS,
+    "syncLimit": 4,
+    "cnxTimeout": 1000,
+    "maxSessionTimeout": 10_000,
+    "maxClientCnxns": 0,
+    "preAllocSize": 1024,
+    "admin.enableServer": "false",
+}
 _STATUS_TIMEOUT_S: Final = 3.0
 """A server that is still starting may never close the connection of a status request."""
 
@@ -108,6 +118,28 @@ class ZooKeeper(ProgramSystem):
         (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), Limit()
     )
     also_withstands = ("clock",)
+    # ZooKeeper turns unknown keys into Java system properties, so every version accepts these.
+    hunt_settings: Mapping[str, Values] = {
+        "tickTime": (100, 250),
+        "snapCount": (2, 10, 100),
+        "preAllocSize": (8, 64),  # kilobytes
+        "txnLogSizeLimitInKb": (16,),
+        "snapshotSizeFactor": (-1, 1000),  # never or always synchronize from the log on disk
+        "snapshot.compression.method": ("gz",),
+        "autopurge.purgeInterval": (1,),  # also purges at every start
+        "maxBatchSize": (1, 5),
+        "flushDelay": (5, 20),
+        "globalOutstandingLimit": (10,),
+        "commitProcessor.numWorkerThreads": (0, 1),
+        "learner.asyncSending": (True,),
+    }
+
+    def election_timeout_s(self, spec: TestSpec) -> float:
+        return self.election_s * self._milliseconds(spec, "tickTime", _TICK_MS) / _TICK_MS
+
+    def validate(self, spec: TestSpec) -> None:
+        self.election_timeout_s(spec)
+        super().validate(spec)
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
         synced = not reads_own_node(spec)
@@ -128,7 +160,10 @@ class ZooKeeper(ProgramSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         host, port = split_address(node.address)
-        lines = [_TIMES, _OTHER_SETTINGS, f"dataDir={node.data_dir}"]
+        init_ticks = max(4, _INITIAL_SYNC_MS // self._milliseconds(spec, "tickTime", _TICK_MS))
+        settings = {**_SETTINGS, "initLimit": init_ticks, **self.settings_for(spec)}
+        lines = [f"{name}={value}" for name, value in settings.items()]
+        lines.append(f"dataDir={node.data_dir}")
         lines += [f"clientPort={port}", f"clientPortAddress={host}"]
         quorum, election = (
             {node.name: node.ports[port_name], **links.at(port_name)}
@@ -168,3 +203,4 @@ async def _server_status(address: str) -> bytes:
 
 
 SYSTEMS = {"zookeeper": ZooKeeper}
+OPTIONS = ZooKeeper.setting_options()

@@ -14,4 +14,4 @@ from splitbrain.systems.etcd.settings import EtcdOptions
 from splitbrain.systems.etcd.system import Etcd
 
 SYSTEMS = {"etcd": Etcd}
-OPTIONS = EtcdOptions.declarations()
+OPTIONS = EtcdOptions.declarations() | Etcd.setting_options()

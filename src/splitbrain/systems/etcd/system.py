@@ -17,6 +17,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
@@ -48,6 +49,18 @@ _SNAPSHOT_SETTINGS: Final = ("snapshot-count", "SnapshotCatchUpEntries")
 """etcd 3.4 has no flag for the second setting, but its config file accepts the Go field's name."""
 _MAX_TXN_OPS: Final = 4096
 """Raises etcd's default limit of 128, because a commit compares every key that was read."""
+_HEARTBEATS_PER_ELECTION: Final = 10
+
+
+def _watches(spec: TestSpec) -> bool:
+    return spec.vocabulary == "watch"
+
+
+def _typed(name: str, text: str) -> object:
+    """Convert the value of a setting to the type that etcd's config file requires."""
+    if name == "auto-compaction-retention":
+        return text
+    return int(text) if text.isdecimal() else {"true": True, "false": False}.get(text, text)
 
 
 class Etcd(DatabaseSystem):
@@ -74,6 +87,28 @@ class Etcd(DatabaseSystem):
         "defragment",
         "upgrade",
     )
+    hunt_options: Mapping[str, Values] = {
+        "snapshot-entries": (1, 5, 20, 200),
+        "compaction-batch-limit": (1, 10),
+    }
+    hunt_client_options: Mapping[str, Values] = {
+        "watch-progress": OnlyIf(_watches, "none", "requested"),
+        "watch-copies": OnlyIf(_watches, 5, 50),
+    }
+    # etcd ignores the settings that its version does not have.
+    hunt_settings: Mapping[str, Values] = {
+        "election-timeout": (200, 300, 500),  # milliseconds
+        "pre-vote": (True, False),  # the default changed in 3.5
+        "initial-election-tick-advance": (False,),
+        "backend-batch-limit": (1, 10),
+        "backend-batch-interval": (1_000_000, 5_000_000_000),  # nanoseconds
+        "auto-compaction-retention": ("1s", "3s"),
+    }
+
+    def election_timeout_s(self, spec: TestSpec) -> float:
+        return (
+            self._milliseconds(spec, "election-timeout", round(1000 * self.election_s)) / 1000
+        )
 
     def level(self, spec: TestSpec) -> str:
         """Return the guarantee of watches or transactions. Stale reads weaken the latter."""
@@ -121,6 +156,8 @@ class Etcd(DatabaseSystem):
 
         reject_read_from(spec, "etcd")
         reject_unused_options(spec)
+        self._reject_unused_settings(spec)
+        self.election_timeout_s(spec)
         members = members_of(spec)
         for member in members:
             access_of(member, self.op_timeout_s(spec))
@@ -138,7 +175,7 @@ class Etcd(DatabaseSystem):
         peer_addresses = links.at(PEER) if links else {}
         peers = {name: f"http://{address}" for name, address in peer_addresses.items()}
         peers[node.name] = peer_url(node)
-        settings = {
+        settings: dict[str, object] = {
             "name": node.name,
             "data-dir": node.data_dir,
             "listen-client-urls": client_url,
@@ -148,6 +185,11 @@ class Etcd(DatabaseSystem):
             "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
             "max-txn-ops": _MAX_TXN_OPS,
         }
+        settings |= {name: _typed(name, text) for name, text in self.settings_for(spec).items()}
+        if isinstance(election_ms := settings.get("election-timeout"), int):
+            settings["heartbeat-interval"] = election_ms // _HEARTBEATS_PER_ELECTION
+        if "auto-compaction-retention" in settings:
+            settings["auto-compaction-mode"] = "periodic"
         options = EtcdOptions.of(spec)
         if options.unsafe_no_fsync:
             settings["unsafe-no-fsync"] = True

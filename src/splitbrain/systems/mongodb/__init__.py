@@ -14,4 +14,4 @@ from splitbrain.systems.mongodb.settings import MongoOptions
 from splitbrain.systems.mongodb.system import MongoDB
 
 SYSTEMS = {"mongodb": MongoDB}
-OPTIONS = MongoOptions.declarations()
+OPTIONS = MongoOptions.declarations() | MongoDB.setting_options()

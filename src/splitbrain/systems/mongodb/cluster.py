@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from bson import Int64
@@ -18,13 +18,11 @@ from splitbrain.systems.mongodb.servers import CONFIG, SHARDS, member_address, r
 from splitbrain.systems.mongodb.session import DATABASE
 
 _TIMEOUTS: Final = {
-    "electionTimeoutMillis": 1000,
     "heartbeatIntervalMillis": 250,
     "heartbeatTimeoutSecs": 1,
-    "catchUpTimeoutMillis": 1000,
     "catchUpTakeoverDelayMillis": 3000,
 }
-"""Elections are 10 times as fast as by default, so that a short test has many failovers."""
+"""These are much shorter than the defaults, so that a short test has many failovers."""
 _CHUNKS: Final = 8
 _POLL_S: Final = 0.05
 _HELLO_S: Final = 0.7
@@ -75,7 +73,10 @@ async def drop_collection(admin: Admin, address: str, name: str) -> None:
 class Cluster:
     """The replica sets that the test started. Every node has one member of each."""
 
-    def __init__(self, spec: TestSpec, testbed: Testbed, admin: Admin) -> None:
+    def __init__(
+        self, spec: TestSpec, testbed: Testbed, admin: Admin, timeouts_ms: Mapping[str, int]
+    ) -> None:
+        self._settings = {**_TIMEOUTS, **timeouts_ms}
         self._testbed, self._admin = testbed, admin
         self._nodes, self._sets = tuple(testbed.nodes), replica_sets(spec)
 
@@ -115,7 +116,7 @@ class Cluster:
             {"_id": number, "host": self._host(node, name)}
             for number, node in enumerate(self._nodes)
         ]
-        config: dict[str, Any] = {"_id": name, "members": members, "settings": _TIMEOUTS}
+        config: dict[str, Any] = {"_id": name, "members": members, "settings": self._settings}
         if name == CONFIG:
             config["configsvr"] = True
         # The node that initiates a replica set usually becomes its primary.

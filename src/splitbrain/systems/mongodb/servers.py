@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from splitbrain.contracts.spec import TestSpec
@@ -56,9 +56,11 @@ def member_address(node: Node, replica_set: str) -> str:
     return node.address if replica_set == REPLICA_SET else node.ports[replica_set]
 
 
-def program_of(spec: TestSpec, node: Node, links: Links) -> Program:
+def program_of(
+    spec: TestSpec, node: Node, links: Links, parameters: Mapping[str, str] = {}
+) -> Program:
     """Return a node's member of each replica set, and in a sharded cluster also its mongos."""
-    members = [_mongod(node, name) for name in replica_sets(spec)]
+    members = [_mongod(node, name, parameters) for name in replica_sets(spec)]
     if len(members) == 1:
         return members[0]
     seeds = ",".join(sorted((node.ports[CONFIG], *links.at(CONFIG).values())))
@@ -67,10 +69,14 @@ def program_of(spec: TestSpec, node: Node, links: Links) -> Program:
     return together("mongodb", *members, _launch("mongos", node, shutdown, argv))
 
 
-def _mongod(node: Node, replica_set: str) -> Program:
+def _mongod(node: Node, replica_set: str, parameters: Mapping[str, str]) -> Program:
     argv = ["mongod", f"--replSet={replica_set}", f"--dbpath={node.data_dir}/{replica_set}"]
     argv += [*_listen(member_address(node, replica_set)), *_STORAGE]
-    argv += ["--setParameter", f"transactionLifetimeLimitSeconds={_ABANDONED_TXN_S}"]
+    for name, value in {
+        "transactionLifetimeLimitSeconds": _ABANDONED_TXN_S,
+        **parameters,
+    }.items():
+        argv += ["--setParameter", f"{name}={value}"]
     if replica_set == CONFIG:
         argv.append("--configsvr")
     elif replica_set in SHARDS:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import UTC
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.routine import maintenance, operation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import client_faults_of
@@ -29,6 +30,28 @@ from splitbrain.systems.program import ON_THIS_MACHINE
 if TYPE_CHECKING:
     from splitbrain.systems.mongodb.cluster import Cluster
     from splitbrain.systems.mongodb.driver import Admin
+
+
+_ELECTION: Final = "electionTimeoutMillis"
+_CATCH_UP: Final = "catchUpTimeoutMillis"
+_DEFAULT_TIMEOUT_MS: Final = 1000
+"""Elections are 10 times as fast as by default."""
+
+
+def _has_transactions(spec: TestSpec) -> bool:
+    return spec.vocabulary == "txn"
+
+
+def _has_one_snapshot(spec: TestSpec) -> bool:
+    """Whether a transaction reads from one snapshot with every read concern."""
+    is_replica_set = not MongoOptions.of(spec).shards and not has_endpoints(spec)
+    return _has_transactions(spec) and is_replica_set
+
+
+def _can_shard(spec: TestSpec) -> bool:
+    """Whether a sharded cluster is small enough. Each node runs up to four servers."""
+    is_snapshot = MongoOptions.of(spec).read_concern in (None, "snapshot")
+    return len(spec.nodes) <= 3 and is_snapshot
 
 
 def _why_no_migration(spec: TestSpec) -> str | None:
@@ -52,11 +75,45 @@ class MongoDB(NamespacedSystem):
     data_files = ("*/journal/WiredTigerLog.*", "*/collection-*.wt")
     fault_model: Mapping[Fault, Limit] = {**NamespacedSystem.fault_model, Fault.POWER: Limit()}
     also_withstands = ("transfer", "change-members", "move-chunk", "upgrade")
+    hunt_options: Mapping[str, Values] = {"shards": OnlyIf(_can_shard, 2)}
+    hunt_client_options: Mapping[str, Values] = {
+        "driver-retries": (True,),  # MongoDB applies a retried write only once
+        "read-concern": OnlyIf(_has_one_snapshot, "local", "majority"),
+    }
+    # The first two belong to the replica set's configuration. The others are server parameters.
+    hunt_settings: Mapping[str, Values] = {
+        _ELECTION: (600,),
+        _CATCH_UP: (10,),  # causes more rollbacks
+        "enableElectionHandoff": (False,),
+        "enableFlowControl": (False,),
+        "syncdelay": (1,),  # seconds between checkpoints
+        "replBatchLimitOperations": (1, 5),
+        "replWriterThreadCount": (1, 2),
+        "bgSyncOplogFetcherBatchSize": (2, 10),
+        "internalQueryExecYieldIterations": (1, 2),
+        "wiredTigerCursorCacheSize": (0,),
+        "logicalSessionRefreshMillis": (1000,),
+        "periodicNoopIntervalSecs": (1,),
+        "maxNumberOfTransactionOperationsInSingleOplogEntry": OnlyIf(_has_transactions, 1, 2),
+        "maxTransactionLockRequestTimeoutMillis": OnlyIf(_has_transactions, 1, 100),
+        "transactionLifetimeLimitSeconds": OnlyIf(_has_transactions, 1, 2),
+    }
 
     _cluster: Cluster
     _is_sharded = False
     _routes: Mapping[str, str] = {}
     """The address at which clients reach a node, where it differs from the advertised one."""
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        return 3, 3, 3, 3, 3, 5
+
+    def election_timeout_s(self, spec: TestSpec) -> float:
+        return self.election_s * self._timeouts_ms(spec)[_ELECTION] / _DEFAULT_TIMEOUT_MS
+
+    def _timeouts_ms(self, spec: TestSpec) -> Mapping[str, int]:
+        """Return the settings that belong to the configuration of each replica set."""
+        names = (_ELECTION, _CATCH_UP)
+        return {name: self._milliseconds(spec, name, _DEFAULT_TIMEOUT_MS) for name in names}
 
     def level(self, spec: TestSpec) -> str:
         return level_of(spec)
@@ -68,6 +125,7 @@ class MongoDB(NamespacedSystem):
 
     def validate(self, spec: TestSpec) -> None:
         reject_invalid_settings(spec)
+        self._timeouts_ms(spec)
         super().validate(spec)
 
     def refuse_missing(self, spec: TestSpec) -> None:
@@ -75,12 +133,14 @@ class MongoDB(NamespacedSystem):
             servers.reject_unusable_servers(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        return servers.program_of(spec, node, links)
+        settings, timeouts = self.settings_for(spec), self._timeouts_ms(spec)
+        parameters = {name: value for name, value in settings.items() if name not in timeouts}
+        return servers.program_of(spec, node, links, parameters)
 
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
         from splitbrain.systems.mongodb.cluster import Cluster
 
-        self._cluster = Cluster(spec, testbed, self._admin)
+        self._cluster = Cluster(spec, testbed, self._admin, self._timeouts_ms(spec))
         routes = {node.address: testbed.client_address(n) for n, node in testbed.nodes.items()}
         if not MongoOptions.of(spec).shards:
             self._routes = {own: route for own, route in routes.items() if own != route}

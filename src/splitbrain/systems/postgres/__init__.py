@@ -9,4 +9,4 @@ replicated.py  executes the orders of ``systems/failover`` on a primary and its 
 from splitbrain.systems.postgres.system import Postgres, PostgresOptions
 
 SYSTEMS = {"postgres": Postgres}
-OPTIONS = PostgresOptions.declarations()
+OPTIONS = PostgresOptions.declarations() | Postgres.setting_options()

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import secrets
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cache
 from itertools import cycle
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, cast
@@ -25,6 +26,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values, has_several_nodes
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
@@ -60,7 +62,7 @@ from splitbrain.systems.sql.guarantees import (
 )
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.variants import SqlOptions, WithVariants
+from splitbrain.systems.sql.variants import SqlOptions, WithVariants, may_vary_isolation
 
 if TYPE_CHECKING:
     from splitbrain.systems.postgres.replicated import Replicated
@@ -93,6 +95,19 @@ class PostgresOptions(FailoverOptions, ReplicationOptions, owner="postgres"):
     )
 
 
+@cache
+def _major_version(binaries: str) -> float:
+    major = launch.major_version(binaries)
+    return float(major) if major[0].isdigit() else 0
+
+
+def _since(major: int) -> Callable[[TestSpec], bool]:
+    """Return a condition that holds if the servers are known to have at least this version."""
+    return lambda spec: (
+        spec.substrate in ON_THIS_MACHINE and _major_version(_selected_binaries(spec)) >= major
+    )
+
+
 class Postgres(WithVariants, DatabaseSystem):
     """PostgreSQL servers that splitbrain starts, or an existing database (--endpoints)."""
 
@@ -104,10 +119,41 @@ class Postgres(WithVariants, DatabaseSystem):
     election_s = 1.0  # enough for a killed server to restart, even on a busy disk
     fault_model = FAULT_MODEL
     also_withstands = ("clock", "checkpoint", "vacuum", "transfer", "upgrade")
+    hunt_options: Mapping[str, Values] = {"failover-after-s": OnlyIf(has_several_nodes, 1.0)}
+    hunt_client_options: Mapping[str, Values] = {
+        "isolation": OnlyIf(may_vary_isolation, "repeatable-read", "read-committed"),
+    }
+    hunt_settings: Mapping[str, Values] = {
+        "shared_buffers": ("1MB", "4MB"),
+        "wal_buffers": ("32kB",),
+        "wal_compression": ("on",),
+        "wal_log_hints": ("on",),
+        "wal_level": ("logical",),
+        "wal_recycle": OnlyIf(_since(12), "off"),
+        "max_wal_size": OnlyIf(_since(10), "32MB"),
+        "commit_delay": (200, 2000),  # microseconds
+        "track_commit_timestamp": OnlyIf(_since(10), "on"),
+        "bgwriter_delay": ("10ms",),
+        "bgwriter_lru_maxpages": (0,),  # no background writer
+        "autovacuum_naptime": ("1s",),
+        "autovacuum_vacuum_threshold": (0,),
+        "vacuum_freeze_min_age": (0,),
+        "max_pred_locks_per_page": OnlyIf(_since(10), 0, 100),
+        "max_pred_locks_per_relation": OnlyIf(_since(10), 1, 1000),
+        "deadlock_timeout": ("5ms", "20ms"),
+        "enable_indexscan": ("off",),  # use bitmap scans
+        "enable_seqscan": ("off",),
+        "plan_cache_mode": OnlyIf(_since(12), "force_generic_plan"),
+        "hot_standby_feedback": OnlyIf(has_several_nodes, "on"),
+    }
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
         self.login = {"PGUSER": USER, "PGPASSWORD": self._password, "PGDATABASE": "postgres"}
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        """Prefer a single server, which starts quickly and withstands the most faults."""
+        return 1, 1, 1, 3
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """Return roughly how long it takes after a failure until clients are served again."""
@@ -155,6 +201,7 @@ class Postgres(WithVariants, DatabaseSystem):
         need_driver("psycopg", "postgres")
         from splitbrain.systems.postgres.session import endpoints_of
 
+        self._reject_unused_settings(spec)
         if endpoints_of(spec):
             reject_faults(spec)
             return
@@ -198,6 +245,7 @@ class Postgres(WithVariants, DatabaseSystem):
         ]
         if SqlOptions.given(self._for_builtins(spec)).sql_access:
             settings.append("seq_page_cost=100")  # or the planner would scan such small tables
+        settings += [f"{name}={value}" for name, value in self.settings_for(spec).items()]
         argv = [node.python, "-I", "-S", f"{node.config_dir}/launch.py"]
         if len(spec.nodes) > 1:
             argv.append(launch.MANAGED)

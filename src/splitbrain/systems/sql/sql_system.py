@@ -142,6 +142,7 @@ class SqlSystem(WithVariants, ProgramSystem):
                 "timeout_s) and the class attribute dialect. See "
                 "docs/guides/add-a-database.md."
             )
+        self._reject_unused_settings(spec)
         if has_endpoints(spec) or own_class.program is ProgramSystem.program:
             reject_unproxied(spec, addresses_of(spec))
             reject_faults(spec)

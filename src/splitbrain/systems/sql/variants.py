@@ -30,6 +30,7 @@ SELECT_FOR_UPDATE: Final = "select-for-update"
 DELETE_INSERT: Final = "delete-insert"
 ACCESSES: Final = (PRIMARY_KEY, SECONDARY_INDEX, SCAN)
 UPSERTS: Final = (ON_CONFLICT, UPDATE_INSERT, MERGE, SELECT_FOR_UPDATE, DELETE_INSERT)
+_CHECKED_BY_LEVEL: Final = ("append", "wr", "mini", "predicate")
 _GUIDE: Final = "docs/guides/sql-variants.md"
 
 
@@ -163,6 +164,12 @@ class WithVariants(System):
         return False
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+        """Draw from the system's tables, and then choose the SQL variant."""
+        options = super().world_options(spec, choices)
+        spec = msgspec.structs.replace(spec, options={**options, **spec.options})
+        return {**options, **self._draw_variant(spec, choices)}
+
+    def _draw_variant(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
         """Choose the SQL variant for one run of a hunt.
 
         If the server is not known in advance, the statements that it may not support are used only
@@ -200,6 +207,11 @@ def _sends_sql(spec: TestSpec) -> bool:
 
     has_program = ClientProgramOptions.of(spec).client_program is not None
     return spec.vocabulary in ("kv", "txn") and not has_program
+
+
+def may_vary_isolation(spec: TestSpec) -> bool:
+    """Whether the test requests an isolation level, and its checker can verify any of them."""
+    return spec.workload in _CHECKED_BY_LEVEL and _sends_sql(spec)
 
 
 def _applies(name: str, spec: TestSpec) -> bool:
