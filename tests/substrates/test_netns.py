@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.substrates.addresses import reserve_subnet
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.journal import state_directory
 from splitbrain.substrates.tools import procfs
@@ -53,3 +54,13 @@ def test_a_killed_run_leaves_no_namespace(tmp_path, state_home) -> None:
     assert client_interfaces() <= before
     environments = (procfs.environment_of(process.pid) for process in procfs.processes())
     assert label not in {environment.get(procfs.LABEL) for environment in environments}
+
+
+def test_runs_that_prefer_the_same_subnet_get_different_ones() -> None:
+    first, reservation = reserve_subnet("run")
+    with reservation:
+        second, other_reservation = reserve_subnet("run")
+        other_reservation.close()
+    again, reservation = reserve_subnet("run")
+    reservation.close()
+    assert second != first == again

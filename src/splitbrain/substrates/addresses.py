@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import ipaddress
+import socket
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+
+from splitbrain.errors import HostError
 
 PORT = 20160
 """The port that every node listens on when each node has its own IP address."""
@@ -43,6 +47,31 @@ def free_subnets(label: str, used_subnets: Iterable[str]) -> Iterator[str]:
         subnet = ipaddress.IPv4Network((base, 24))
         if not any(subnet.overlaps(network) for network in used_networks):
             yield str(subnet)
+
+
+def reserve_subnet(label: str) -> tuple[str, socket.socket]:
+    """Return an unused subnet, and a socket that reserves it against other runs until it is closed.
+
+    The routing table shows a subnet only after its interface is up. The socket has an abstract
+    name, which belongs to the same network namespace as that table and disappears with the process.
+
+    Raises:
+        HostError: all subnets are in use.
+    """
+    for subnet in free_subnets(label, routes()):
+        reservation = socket.socket(socket.AF_UNIX)
+        try:
+            reservation.bind(f"\0splitbrain-subnet-{subnet}")
+        except OSError as error:
+            reservation.close()
+            if error.errno != errno.EADDRINUSE:
+                raise
+        else:
+            return subnet, reservation
+    raise HostError(
+        f"cannot choose addresses for the nodes, because this machine has routes for all of "
+        f"{_POOL}. Check them with 'ip route', or use --on local"
+    )
 
 
 def gateway_of(subnet: str) -> str:

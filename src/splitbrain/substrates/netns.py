@@ -22,6 +22,7 @@ import asyncio
 import functools
 import hashlib
 import os
+import socket
 import subprocess
 from collections.abc import Mapping, Sequence
 
@@ -33,9 +34,8 @@ from splitbrain.substrates.addresses import (
     PORT,
     additional_ports,
     address_of,
-    free_subnets,
     gateway_of,
-    routes,
+    reserve_subnet,
 )
 from splitbrain.substrates.heal import end_labelled
 from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
@@ -78,11 +78,12 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
     """The testbed of the ``netns`` substrate. See ``contracts.testbed.Testbed``."""
 
     _bridge: Agent | None = None
+    _reservation: socket.socket | None = None
 
     async def _open(self) -> None:
         """Create the bridge and a namespace for each node."""
         run, log = self.run, self.files.log("agents")
-        subnet = next(free_subnets(run.label, await asyncio.to_thread(routes)))
+        subnet, self._reservation = reserve_subnet(run.label)
         for name in run.spec.nodes:
             address = f"{address_of(subnet, run.spec.nodes, name)}:{PORT}"
             paths = self.files.paths(name, address, additional_ports(address, run.ports))
@@ -116,6 +117,10 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
         await gather_all(node.host.end_agent() for node in self.nodes.values())
         if self._bridge is not None:
             await self._bridge.close()
+
+    async def _disconnect(self) -> None:
+        if self._reservation is not None:
+            self._reservation.close()
 
 
 async def _start_agent(run: RunInfo, target: str, log: str) -> Agent:
