@@ -21,6 +21,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any, Generic, Self, TypeVar, cast
 
 import msgspec
@@ -43,6 +44,7 @@ HOST = "127.0.0.1"
 _EVENT_POLL_S = 0.08
 _CHUNK = 1 << 18
 _LINE_BYTES_MAX = 1 << 20
+_REMOVAL_THREADS = 16
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Host)
@@ -174,7 +176,7 @@ class RunFiles:
     def remove(self, *, keep_data: bool) -> None:
         """Remove the run's private directories and, unless ``keep_data`` is set, the nodes' data."""
         if not keep_data:
-            shutil.rmtree(f"{self.directory}/data", ignore_errors=True)
+            _remove_tree(f"{self.directory}/data")
         while self._created:
             act, path = self._created.pop()
             if not remove_private(path, self._run.label):
@@ -196,6 +198,21 @@ class RunFiles:
         self._created.append((act, path))
         self._run.journal.done(act)
         return path
+
+
+def _remove_tree(path: str) -> None:
+    """Remove a directory. Threads unlink its files, because each unlink may wait for the disk."""
+
+    def unlink_all(names: Sequence[str], directory_fd: int) -> None:
+        for name in names:
+            with contextlib.suppress(OSError):
+                os.unlink(name, dir_fd=directory_fd)
+
+    with contextlib.suppress(OSError), ThreadPoolExecutor(_REMOVAL_THREADS) as pool:
+        for _, _, names, fd in os.fwalk(path):
+            shares = [names[i::_REMOVAL_THREADS] for i in range(_REMOVAL_THREADS)]
+            wait([pool.submit(unlink_all, share, fd) for share in shares if share])
+    shutil.rmtree(path, ignore_errors=True)
 
 
 class _EventReader:

@@ -150,7 +150,11 @@ class Started(Sessions, Running):
     async def stop(self) -> None:
         for member in self._members.values():
             await member.close()
-        await super().stop()
+        if isinstance(self._testbed, Inhabited):
+            await super().stop()
+        else:
+            # After SIGTERM, the leader waits for seconds to hand over to a member that is gone.
+            await asyncio.gather(*(node.kill() for node in self._testbed.nodes.values()))
 
 
 class Cluster(Sessions, ExistingSystem):
