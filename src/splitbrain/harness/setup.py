@@ -19,6 +19,9 @@ from splitbrain.harness.heal import heal_and_restart
 from splitbrain.harness.workers import ClientWorker, NemesisWorker, OnFinished, Worker, one_line
 from splitbrain.history.op import NEMESIS, Op
 
+LINK_DIAGNOSIS = "link-diagnosis"
+"""The kind of the event with the likely reason why the nodes could not reach each other."""
+
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.25
@@ -140,7 +143,7 @@ class Setup:
             async with asyncio.timeout(ready_s):
                 await _until_stop(self.running.ready(), stop)
         except TimeoutError as exc:
-            raise self._not_ready_error(ready_s) from exc
+            raise await self._not_ready_error(ready_s) from exc
         await self._record_server()
         await self._record_settings()
         if getattr(test.system, "asked_who_leads", False):
@@ -171,17 +174,23 @@ class Setup:
         if values is not None:
             self._record("settings", values=values)
 
-    def _not_ready_error(self, ready_s: float) -> CannotError:
+    async def _not_ready_error(self, ready_s: float) -> CannotError:
         for crash in self.testbed.crashes():
             return NodeFailed(
                 crash.node, f"exited before it was ready: {crash.reason}", crash.log
             )
         awaited_event = getattr(self.running, "awaited", "")
+        cause = await self._diagnose_links()
         return CannotError(
-            f"the system was not ready after {ready_s:g} "
-            f"s{awaited_event and f' ({awaited_event})'}. Check the node logs, or allow more "
-            "time with --option ready-seconds=N"
+            f"the system was not ready after {ready_s:g} s"
+            f"{awaited_event and f' ({awaited_event})'}{cause and f': {cause}'}. Check the "
+            "node logs, or allow more time with --option ready-seconds=N"
         )
+
+    async def _diagnose_links(self) -> str:
+        """Return the likely reason why the nodes cannot reach each other, if the testbed has one."""
+        diagnose = getattr(self.testbed, "diagnose_links", None)
+        return (diagnose and await self._try_step("examining the links", diagnose)) or ""
 
     async def make_workers(
         self, on_finished: OnFinished, on_failure: Callable[[BaseException], None]
@@ -333,6 +342,8 @@ class Setup:
         if not self._testbed_open:
             return
         if self._nemesis_ready and not failed:
+            if cause := await self._diagnose_links():
+                self._record(LINK_DIAGNOSIS, text=cause)
             await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         if self._client_proxy is not None:
             await self._try_step("stopping the client proxies", self._client_proxy.close)

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import splitbrain
-from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
 from splitbrain.errors import HostError, RequestError
+from splitbrain.harness.setup import LINK_DIAGNOSIS
 from splitbrain.history.history import History
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import findings, pick
@@ -28,10 +29,14 @@ from splitbrain.runner.specify import rerun_command
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
-    """Return the system's explanation of the first anomaly and the leaders at that time, or ""."""
+    """Return the system's explanation of the first anomaly and the leaders at that time, or "".
+
+    If the verdict is unknown because the system did not work, return the likely reason why its
+    nodes could not reach each other.
+    """
     anomalies = findings(result)
     if not anomalies:
-        return ""
+        return _link_diagnosis(run, result)
     settings_events = (event for event in run.events if event.get("kind") == "settings")
     settings = next((event["values"] for event in settings_events), None)
     kind = anomalies[0].anomaly.kind
@@ -53,6 +58,16 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
         f", then {term.node} from {clock(term.start_ns)}" for term in terms[1:]
     )
     return f"{explanation}; the leader was {terms[0].node}{later_leaders}"
+
+
+def _link_diagnosis(run: StoredRun, result: Result) -> str:
+    earned = result.checkers.get("earned")
+    if result.verdict != UNKNOWN or earned is None:
+        return ""
+    reasons = {problem.partition(":")[0] for problem in earned.stats.get("problems", ())}
+    if "unfinished" in reasons or reasons.isdisjoint(("vacuous", "refused", "no-progress")):
+        return ""
+    return next((e["text"] for e in run.events if e.get("kind") == LINK_DIAGNOSIS), "")
 
 
 def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None) -> Path:

@@ -32,7 +32,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         operations: the number of client operations that were invoked.
         seconds: the duration of the run in seconds (simulated seconds in a simulation).
         again: an older name for ``repeat_command``.
-        cause: the system's own explanation of the first anomaly. Usually empty.
+        cause: the system's own explanation of the first anomaly. For an unknown verdict, the likely
+            reason why the nodes could not reach each other. Usually empty.
         server: the name and version of the tested servers.
         interrupted: whether a signal ended the run early.
         overlap: the fraction of the main phase during which two or more faults were active.

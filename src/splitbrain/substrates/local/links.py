@@ -153,6 +153,7 @@ class LocalNet(RealNet):
         self._mode = mode
         self._distance_faults = _distance_faults(run.spec, ports)
         self._states: Mapping[Link, LinkState] = dict.fromkeys(self._ports, LinkState())
+        self.has_had_faults = False
         self._probe_count = 0
         self._bare_probes = BareProbes()
         self._readings: dict[tuple[str, int], Mapping[str, Any]] = {}
@@ -181,6 +182,7 @@ class LocalNet(RealNet):
                 )
 
     async def _apply(self) -> None:
+        self.has_had_faults |= bool(self._faults)
         states = proxy_states(
             tuple(self._ports), (*self._distance_faults, *self._faults.values())
         )

@@ -511,12 +511,12 @@ async def _wait_for_bypass(sender: Node, port: int) -> None:
             inodes = connected_inodes(port)
         except OSError:
             inodes = frozenset()
-        if inodes and any(inodes & _socket_inodes(pid) for pid in pids):
+        if inodes and any(inodes & socket_inodes(pid) for pid in pids):
             return
         await asyncio.sleep(_BYPASS_POLL_S)
 
 
-def _socket_inodes(pid: int) -> set[int]:
+def socket_inodes(pid: int) -> set[int]:
     inodes = set()
     with contextlib.suppress(OSError):
         for entry in os.scandir(f"/proc/{pid}/fd"):

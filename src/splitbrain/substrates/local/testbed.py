@@ -15,6 +15,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Program, RunInfo, site_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
+from splitbrain.substrates.local.diagnosis import Traffic, likely_cause, listens_for_udp
 from splitbrain.substrates.local.links import (
     CUT_MODES,
     PACKET_FAULTS_UNSUPPORTED,
@@ -115,6 +116,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
         self._ports: dict[str, dict[str, ReservedPort]] = {}
         self._proxies: Proxies | None = None
         self._site_ports: Mapping[Link, int] = {}
+        self._has_given_links = False
 
     async def _open(self) -> None:
         """Reserve ports for all nodes, and start the proxies."""
@@ -150,6 +152,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
 
     def links(self, node: str) -> Links:
         """Return the proxy address that ``node`` uses to reach each of the other nodes."""
+        self._has_given_links = True
 
         def addresses_at(port: str) -> Mapping[str, str]:
             return {
@@ -157,6 +160,36 @@ class LocalTestbed(RealTestbed[LocalHost]):
             }
 
         return Links(addresses_at(""), {port: addresses_at(port) for port in self.run.ports})
+
+    async def diagnose_links(self) -> str:
+        """Return the likely reason why the nodes cannot reach each other, or "" if there is no clue."""
+        nodes = self.nodes
+        links = [(a, b) for a in nodes for b in nodes if a != b]
+        uses_proxies = self._proxies is not None and self._has_given_links
+        if not (links and uses_proxies) or any(node.controllable for node in nodes.values()):
+            return ""
+        counts = await self.net.proxy_counts()
+        link_counts = [
+            counts[proxy_name(link, port)] for link in links for port in self._ports[link[1]]
+        ]
+        states = [node.state() for node in nodes.values()]
+        traffic = Traffic(
+            udp_nodes=await asyncio.to_thread(self._udp_nodes),
+            used_links=len(links) - len(await self.net.undialled(tuple(links))),
+            closed_connections=sum(count.connections - count.open for count in link_counts),
+            is_disturbed=self.net.has_had_faults
+            or any(state.incarnation > 1 or state.status != "running" for state in states),
+        )
+        return likely_cause(traffic)
+
+    def _udp_nodes(self) -> tuple[str, ...]:
+        return tuple(
+            name
+            for name, ports in self._ports.items()
+            if listens_for_udp(
+                self.nodes[name].host.pids(), {port.number for port in ports.values()}
+            )
+        )
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         """Return the address for clients: a proxy if ``clients=cut``, or else the node itself.
