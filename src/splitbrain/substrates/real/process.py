@@ -22,13 +22,14 @@ from splitbrain.substrates.clocks.client import (
 )
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState, write_files
-from splitbrain.substrates.tools import procfs
+from splitbrain.substrates.tools import data_cache, procfs
 from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, writable_cgroups
 from splitbrain.substrates.tools.child import Child, spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.process_tree import ProcessTree, command
 from splitbrain.substrates.tools.procfs import search_path
+from splitbrain.substrates.wheels import cache_directory
 
 _END_S = 5.0
 
@@ -193,6 +194,7 @@ class ProcessHost(Host):
         if self.disk is None and needs_disk(self._run, program):
             self.disk = await LocalDisk.mount(self.paths.data_dir, self._run)
         write_files(self.name, self.paths.config_dir, program.files)
+        cached_init = data_cache.shell_command(cache_directory().absolute() / "data")
         self.instance = await ProcessInstance.launch(
             program.argv,
             command_prefix=self.command_prefix,
@@ -200,7 +202,11 @@ class ProcessHost(Host):
             run=self._run,
             target=self.name,
             log=self.paths.log,
-            environment={"PATH": search_path(), **environment},
+            environment={
+                "PATH": search_path(),
+                data_cache.CACHED_INIT: cached_init,
+                **environment,
+            },
         )
         return self.instance
 

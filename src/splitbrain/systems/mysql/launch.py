@@ -21,7 +21,6 @@ directory=$1
 shift
 if [ "$(id -u)" = 0 ]; then
     chown nobody "$directory"
-    set -- setpriv --reuid="$(id -u nobody)" --regid="$(id -g nobody)" --clear-groups "$@"
     if unshare --mount true 2>/dev/null; then # fails in containers, which need no mount
         exec unshare --mount sh -ec 'mount --bind "$0" /mnt; cd /mnt; exec "$@"' "$directory" "$@"
     fi
@@ -31,29 +30,55 @@ exec "$@"
 """
 """The script's arguments are a directory, and the command to run in it."""
 
-_SERVE: Final = """\
+_LOG_SIZE: Final = "--innodb-log-file-size=16M"
+"""The default of 96M is slow to write for each node."""
+
+_PREPARE: Final = f"""\
 set -e
-user=$1
-first=$2
-shift 2
+first=$1
+shift
+user=$(id -un) as_user=
+if [ "$(id -u)" = 0 ]; then
+    user=nobody as_user="setpriv --reuid=$(id -u nobody) --regid=$(id -g nobody) --clear-groups"
+fi
 PATH=$PATH:/usr/local/sbin:/usr/sbin
-install=mariadb-install-db
-if selected=${SPLITBRAIN_SERVER_PROGRAM%/*} && [ -n "$selected" ]; then
+install=$(command -v mariadb-install-db) || install=mariadb-install-db
+if selected=${{SPLITBRAIN_SERVER_PROGRAM%/*}} && [ -n "$selected" ]; then
     # Use only the selected version. The shell would skip a directory that it may not enter.
-    [ -x "$selected/mariadbd" ] || {
-        echo "the user $(id -un) cannot run $selected/mariadbd. Make it readable by all users"
+    $as_user test -x "$selected/mariadbd" || {{
+        echo "the user $user cannot run $selected/mariadbd. Make it readable by all users"
         exit 1
-    }
+    }}
     for directory in ../scripts ../bin .; do
         install=$selected/$directory/mariadb-install-db
         if [ -x "$install" ]; then break; fi
     done
 fi
-mkdir -p tmp
+$as_user mkdir -p tmp
 export TMPDIR="$PWD/tmp" # private, because a server deletes other servers' temporary files
+if [ ! -d database ] && [ "$first" != {JOIN} ]; then
+    script='rm -rf new
+        "$0" --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve {_LOG_SIZE} \\
+            >new.log 2>&1 || {{ cat new.log; exit 1; }}'
+    if [ -n "$SPLITBRAIN_CACHED_INIT" ]; then
+        sh -c "$SPLITBRAIN_CACHED_INIT" init new "$install" "$(command -v mariadbd)" -- \\
+            sh -c "$script" "$install"
+    else
+        $as_user sh -c "$script" "$install"
+    fi
+fi
+exec $as_user "$@"
+"""
+"""Initializes ``new`` if there is no database, and then runs a command as the server's user."""
+
+_SERVE: Final = """\
+set -e
+user=$1
+first=$2
+log=$3
+shift 3
 # rsync resolves each address, which takes ten seconds if DNS is unreachable.
 export RES_OPTIONS="timeout:1 attempts:1"
-log="--innodb-log-file-size=16M" # the default of 96M is slow to write for each node
 # The socket path is relative to the data directory, because an absolute path may be too long.
 set -- --no-defaults --datadir="$PWD/database" --socket=server.sock --skip-name-resolve $log "$@"
 if [ -s database/grastate.dat ]; then
@@ -67,11 +92,7 @@ if [ -s database/grastate.dat ]; then
 elif [ "$first" = join ]; then
     mkdir -p database
 elif [ ! -d database ]; then
-    rm -rf new
-    {
-        "$install" --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve $log &&
-            echo "$user" | mariadbd --no-defaults --datadir="$PWD/new" $log --bootstrap
-    } >new.log 2>&1 || {
+    echo "$user" | mariadbd --no-defaults --datadir="$PWD/new" $log --bootstrap >new.log 2>&1 || {
         cat new.log
         exit 1
     }
@@ -108,5 +129,6 @@ def command(
         f"CREATE USER {USER}@'%' IDENTIFIED BY PASSWORD '*{password_hash.upper()}';\n"
         f"GRANT ALL ON *.* TO {USER}@'%';"
     )
-    serve = ("sh", "-c", _SERVE, "mariadb", user, first, *settings)
-    return ("sh", "-c", _ENTER, "mariadb", directory, *serve)
+    serve = ("sh", "-c", _SERVE, "mariadb", user, first, _LOG_SIZE, *settings)
+    prepare = ("sh", "-c", _PREPARE, "mariadb", first, *serve)
+    return ("sh", "-c", _ENTER, "mariadb", directory, *prepare)

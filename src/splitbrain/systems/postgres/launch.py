@@ -50,6 +50,8 @@ UPGRADE = "SPLITBRAIN_POSTGRES_UPGRADE"
 """The environment variable with the directory of the version that the test upgrades to."""
 _SELECTED = "SPLITBRAIN_SERVER_PROGRAM"
 """The environment variable with the path of ``postgres``, if the test selects a directory."""
+_CACHED_INIT = "SPLITBRAIN_CACHED_INIT"
+"""The environment variable with the command of ``substrates.tools.data_cache``, if there is one."""
 
 MANAGED = "--managed"
 _LOGIN_DATABASES = ("all", "replication")
@@ -89,10 +91,21 @@ def main() -> None:
     data_fd = os.open(data, os.O_RDONLY | os.O_DIRECTORY)
     os.set_inheritable(data_fd, True)
     events = os.open(os.environ["SPLITBRAIN_EVENTS"], _APPEND, 0o644) if managed else -1
-    if managed:  # create the file before ``become_nobody`` changes its owner
+    if managed:  # create the file before ``give_to_nobody`` changes its owner
         os.close(os.open("order", _APPEND, 0o644, dir_fd=data_fd))
-    if os.geteuid() == 0:
-        become_nobody(data_fd, *["order"] * managed)
+    data_path = f"/proc/self/fd/{data_fd}"
+    user = give_to_nobody(data_fd, *["order"] * managed) if os.geteuid() == 0 else None
+    is_new = not os.path.exists(f"{data_path}/database")
+    # The cache is private, so it must be read before the switch to another user.
+    is_initialized = (
+        is_new
+        and not (managed and await_order(data_path)["source"])
+        and initialize_from_cache(binaries, data_path)
+    )
+    if user is not None:
+        os.setgroups([])
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
     for directory in filter(None, (binaries, upgrade)):
         if not os.access(f"{directory}/postgres", os.X_OK):
             raise SystemExit(
@@ -100,12 +113,11 @@ def main() -> None:
                 "it in a directory that all users can read."
             )
     os.chdir("/")
-    data_path = f"/proc/self/fd/{data_fd}"
     if managed:
         os.environ["PGPASSWORD"] = password  # for connections to other servers
-        ManagedServer(binaries, data_path, address, settings, events).run()
-    if not os.path.exists(f"{data_path}/database"):
-        create_database(binaries, data_path, password)
+        ManagedServer(binaries, data_path, address, settings, events).run(is_initialized)
+    if is_new:
+        create_database(binaries, data_path, password, is_initialized=is_initialized)
         os.rename(f"{data_path}/new", f"{data_path}/database")
         ctypes.CDLL(None).syncfs(data_fd)  # otherwise the first restart would be slow
         sync_files(data_path)
@@ -192,12 +204,37 @@ def major_version(binaries: str) -> str:
     return version[0] if version else "of an unknown version"
 
 
-def create_database(binaries: str, data_path: str, password: str) -> None:
-    """Create an empty database in ``new``."""
+def initdb_command(binaries: str, data_path: str) -> list[str]:
+    """Return the command that initializes ``new``. No login is possible until a password is set."""
     command = [f"{binaries}/initdb", "--pgdata", f"{data_path}/new", "--username", USER]
-    command += ["--pwfile", "/dev/stdin", "--auth", "scram-sha-256"]
-    command += ["--encoding", "UTF8", "--no-sync"]
-    subprocess.run(command, input=password.encode(), close_fds=False, check=True)
+    command += ["--auth-local", "reject", "--auth-host", "scram-sha-256"]
+    return [*command, "--encoding", "UTF8", "--no-sync"]
+
+
+def initialize_from_cache(binaries: str, data_path: str) -> bool:
+    """Initialize ``new`` through the data cache. Return False if there is none, or if that failed."""
+    script = os.environ.get(_CACHED_INIT)
+    if not script:
+        return False
+    command = ["sh", "-c", script, "init", "new", f"{binaries}/initdb", f"{binaries}/postgres"]
+    command += ["--", *initdb_command(binaries, data_path)]
+    return not subprocess.run(command, cwd=data_path, close_fds=False).returncode
+
+
+def create_database(
+    binaries: str, data_path: str, password: str, *, is_initialized: bool
+) -> None:
+    """Create an empty database in ``new``, or only set up its login if it is initialized."""
+    if not is_initialized:
+        shutil.rmtree(f"{data_path}/new", ignore_errors=True)
+        subprocess.run(initdb_command(binaries, data_path), close_fds=False, check=True)
+    command = [f"{binaries}/postgres", "--single", "-F", "-D", f"{data_path}/new"]
+    command += ["-c", "exit_on_error=on", "-c", "log_min_error_statement=panic", "postgres"]
+    literal = password.replace("'", "''")
+    statement = f"ALTER ROLE {USER} PASSWORD '{literal}'\n".encode()
+    subprocess.run(
+        command, input=statement, stdout=subprocess.DEVNULL, close_fds=False, check=True
+    )
     # By default, only local connections may log in.
     with open(f"{data_path}/new/pg_hba.conf", "a") as rules:
         rules.writelines(
@@ -240,6 +277,21 @@ def server(binaries: str, data_path: str, address: str, settings: Sequence[str])
     return command
 
 
+def read_order(data_path: str) -> dict[str, Any] | None:
+    """Return the current order, or None if the file is being written."""
+    try:
+        with open(f"{data_path}/order") as file:
+            return dict(json.load(file))
+    except (FileNotFoundError, ValueError):
+        return None
+
+
+def await_order(data_path: str) -> dict[str, Any]:
+    while (order := read_order(data_path)) is None:
+        time.sleep(_POLL_S)
+    return order
+
+
 class ManagedServer:
     """Supervises one of several servers, and replaces its data when ordered to.
 
@@ -260,11 +312,14 @@ class ManagedServer:
         self._demotion: int | None = None
         self._server: subprocess.Popen[bytes] | None = None
 
-    def run(self) -> None:
-        """Run until the server exits, or until SIGTERM stops both the server and this process."""
+    def run(self, is_initialized: bool = False) -> None:
+        """Run until the server exits, or until SIGTERM stops both the server and this process.
+
+        Args:
+            is_initialized: whether ``new`` already has the result of ``initdb``.
+        """
         signal.signal(signal.SIGTERM, _stop)
-        while not self._read_order():
-            time.sleep(_POLL_S)
+        self._order = await_order(self._data_path)
         try:
             while True:
                 if self._order["copy"] != self._copy_number():
@@ -272,7 +327,8 @@ class ManagedServer:
                     self._report_role()
                     leads_first = not self._order["source"]
                     with closing_connections(self._address):
-                        replaced_data = self._replace_data(self._order)
+                        replaced_data = self._replace_data(self._order, is_initialized)
+                    is_initialized = False
                     if replaced_data:
                         self._start_server(leads=leads_first)
                 elif self._server is None:
@@ -290,10 +346,8 @@ class ManagedServer:
 
     def _read_order(self) -> bool:
         """Read the order, and return whether it has changed."""
-        try:
-            with open(f"{self._data_path}/order") as file:
-                order = json.load(file)
-        except (FileNotFoundError, ValueError):  # the file is being written
+        order = read_order(self._data_path)
+        if order is None:
             return False
         previous_order, self._order = self._order, order
         return bool(order != previous_order)
@@ -305,12 +359,14 @@ class ManagedServer:
         except FileNotFoundError:
             return -1
 
-    def _replace_data(self, order: Mapping[str, Any]) -> bool:
+    def _replace_data(self, order: Mapping[str, Any], is_initialized: bool) -> bool:
         """Replace the data. Return False if that failed, or if a new order arrived."""
         database, new = f"{self._data_path}/database", f"{self._data_path}/new"
-        shutil.rmtree(new, ignore_errors=True)
         if not order["source"]:
-            create_database(self._binaries, self._data_path, os.environ["PGPASSWORD"])
+            password = os.environ["PGPASSWORD"]
+            create_database(
+                self._binaries, self._data_path, password, is_initialized=is_initialized
+            )
         elif not self._copy_data(order["source"], new):
             return False
         with open(f"{new}/copy", "w") as file:
@@ -325,6 +381,7 @@ class ManagedServer:
 
     def _copy_data(self, source: str, new: str) -> bool:
         """Copy a running server's data. Return False if that failed, or if a new order arrived."""
+        shutil.rmtree(new, ignore_errors=True)
         command = [f"{self._binaries}/pg_basebackup", "--pgdata", new, "--dbname", source]
         command += ["--checkpoint", "fast", "--wal-method", "stream", "--no-sync"]
         # On a slow disk, the backup can stall for longer than a standby's timeout.
@@ -396,8 +453,8 @@ def _stop(*_: object) -> NoReturn:
     raise SystemExit
 
 
-def become_nobody(data_fd: int, *names: str) -> None:
-    """Switch to the user ``nobody``, and give it the directory and the named files in it."""
+def give_to_nobody(data_fd: int, *names: str) -> pwd.struct_passwd:
+    """Give the directory and the named files in it to the user ``nobody``, and return that user."""
     try:
         user = pwd.getpwnam("nobody")
     except KeyError:
@@ -409,9 +466,7 @@ def become_nobody(data_fd: int, *names: str) -> None:
     os.fchown(data_fd, user.pw_uid, user.pw_gid)
     for name in names:
         os.chown(name, user.pw_uid, user.pw_gid, dir_fd=data_fd)
-    os.setgroups([])
-    os.setgid(user.pw_gid)
-    os.setuid(user.pw_uid)
+    return user
 
 
 if __name__ == "__main__":

@@ -41,28 +41,35 @@ common="--no-defaults --user=$(id -un) --socket=server.sock --pid-file=server.pi
     --loose-sha256-password-auto-generate-rsa-keys=OFF --loose-innodb-redo-log-capacity=32M"
 export TMPDIR="$PWD/tmp"
 if [ ! -d database ]; then
-    rm -rf new
-    (umask 077 && cat >tmp/user.sql) <<EOF
-CREATE USER {USER}@'%' IDENTIFIED BY '$SPLITBRAIN_PASSWORD';
-GRANT ALL ON *.* TO {USER}@'%';
-ALTER USER root@localhost ACCOUNT LOCK;
-EOF
     # A failed initialization starts over, so nothing needs to be synced until the end.
-    "$server" $common --initialize-insecure --datadir="$PWD/new" --init-file="$PWD/tmp/user.sql" \\
-        --skip-log-bin --performance-schema=OFF --innodb-doublewrite=OFF \\
-        --innodb-flush-method=nosync --innodb-flush-log-at-trx-commit=0 >new.log 2>&1 ||
-        failed=1
-    rm tmp/user.sql
-    [ -z "$failed" ] || {{
-        cat new.log
-        exit 1
-    }}
+    # Without auto.cnf, each server generates its own UUID.
+    script='rm -rf new
+        echo "ALTER USER root@localhost ACCOUNT LOCK;" >tmp/lock.sql
+        "$0" "$@" --initialize-insecure --datadir="$PWD/new" --init-file="$PWD/tmp/lock.sql" \\
+            --skip-log-bin --performance-schema=OFF --innodb-doublewrite=OFF \\
+            --innodb-flush-method=nosync --innodb-flush-log-at-trx-commit=0 >new.log 2>&1 ||
+            {{ cat new.log; exit 1; }}
+        rm new/auto.cnf'
+    if [ -n "$SPLITBRAIN_CACHED_INIT" ]; then
+        sh -c "$SPLITBRAIN_CACHED_INIT" init new "$server" -- sh -c "$script" "$server" $common
+    else
+        sh -c "$script" "$server" $common
+    fi
     find new -exec sync {{}} +
     mv new database
     sync .
 fi
+# The cached data has no password. This runs at every start, because the first may have been killed.
+(umask 077 && cat >tmp/user.sql) <<EOF
+SET sql_log_bin = 0;
+SET @super_read_only = @@super_read_only;
+SET GLOBAL super_read_only = OFF;
+CREATE USER IF NOT EXISTS {USER}@'%' IDENTIFIED BY '$SPLITBRAIN_PASSWORD';
+GRANT ALL ON *.* TO {USER}@'%';
+SET GLOBAL super_read_only = @super_read_only;
+EOF
 unset SPLITBRAIN_PASSWORD
-exec "$server" $common --datadir="$PWD/database" "$@"
+exec "$server" $common --datadir="$PWD/database" --init-file="$PWD/tmp/user.sql" "$@"
 """
 
 
