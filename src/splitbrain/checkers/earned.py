@@ -10,7 +10,7 @@ Its verdict is then unknown, with one of these reasons:
       was
   observed to have no effect, and if operations succeeded that only a paused node can have served.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
-- ``no-progress``: some worker had no success after the last heal.
+- ``no-progress``: some worker had no success after the last heal, or a restarted node is stuck.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
   recovers.
@@ -43,7 +43,7 @@ from splitbrain.checkers.bands import (
     value_of,
 )
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.node_crash import fatal_line
+from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
@@ -156,6 +156,7 @@ class Earned:
             *self._effect_problems(bands, hidden_kinds),
             *self._schedule_problems(bands),
             *(() if power_problems else self._progress_problems(history)),
+            *_restart_problems(history, bands),
             *(_overdue_problems(history, bands) if expect.ends else ()),
         ]
         if share < expect.answered_share:
@@ -407,6 +408,18 @@ def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[
                 )
                 return [("no-progress", text)]
     return []
+
+
+def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
+    """Report a restarted node that never accepted clients again, unless its data is damaged."""
+    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    for node, log in (end.get("stuck") or {}).items():
+        if not any(keeps_damaged_data(band, node) for band in bands):
+            why = fatal_line(log) or (log[-1] if log else "nothing")
+            yield (
+                "no-progress",
+                f"{node} has not accepted clients since its restart, and its log shows: {why}",
+            )
 
 
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:

@@ -492,7 +492,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         "node-crash": _Entry(
             "node crash",
             "A node exited or failed an assertion without being killed by an injected fault, "
-            "or a node could not restart after a power loss.",
+            "or a node could not restart after a power loss. With the option `strict-nodes`, a "
+            "panic or a sanitizer report in a node's log also counts.",
         ),
         "unhandled-error": _Entry(
             "unhandled client error",

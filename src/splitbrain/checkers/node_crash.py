@@ -15,6 +15,11 @@ incarnations whose exits it expects.
 A power loss does not excuse an exit.  A node that exits on every restart after a power loss, and
 never serves another operation, has lost everything that it acknowledged.  This is reported as a
 single anomaly, with the log line that gives the reason.
+
+A panic, a failed assertion or a sanitizer report in a node's log is recorded as a ``node-panic``
+event with the same value.  If the node exits because of it, it becomes the reason for that crash.
+Otherwise it is an anomaly only for a strict checker.  It is expected during any fault that makes the
+node's disk fail or damages its data.
 """
 
 from __future__ import annotations
@@ -42,6 +47,7 @@ _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate", "stale-block"})
 
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 
+NODE_PANIC = "node-panic"
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
@@ -50,24 +56,46 @@ _NOT_READY = "the database system is"
 _LINE_MAX = 300
 _NOTICE_DELAY_NS = 3_000_000_000
 """How long it can take to notice an exit.  The fault may have ended by then."""
+_EXIT_DELAY_NS = 10_000_000_000
+"""How long a node can take to exit after it has logged a failure."""
 
 
 class NodeCrashChecker:
-    """No node exited unexpectedly or failed an assertion."""
+    """No node exited unexpectedly or failed an assertion.
+
+    Args:
+        strict: whether a logged failure is an anomaly even if the node did not exit.
+    """
+
+    def __init__(self, *, strict: bool = False) -> None:
+        self._strict = strict
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
         bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
         expected_counts = _by_node([op for op in ends if op not in crashes])
-        stats = {"foreseen": expected_counts} if expected_counts else {}
+        stats: dict[str, Any] = {"foreseen": expected_counts} if expected_counts else {}
         summary = "no node crashed unexpectedly"
         if expected_counts:
             counts = ", ".join(f"{node} {count}" for node, count in expected_counts.items())
             summary += f"; exits caused by failing disks: {counts}"
-        if not crashes:
+        panics = [
+            op
+            for op in history
+            if op.process == NEMESIS
+            and op.f == NODE_PANIC
+            and not any(_excuses(band, op) for band in bands)
+        ]
+        survived = [op for op in panics if not any(_led_to(op, end) for end in ends)]
+        logged = tuple(map(_logged_anomaly, survived))
+        if logged and not self._strict:
+            stats["logged"] = [anomaly.explanation for anomaly in logged]
+            summary += f"; {logged[0].explanation}"
+        found = [*_anomalies(crashes, panics, history), *(logged if self._strict else ())]
+        if not found:
             return Result(verdict=VALID, summary=summary, stats=stats)
-        anomalies = tuple(_anomalies(crashes, history))
+        anomalies = tuple(sorted(found, key=lambda anomaly: anomaly.ops))
         more = f" (and {len(anomalies) - 1} more)" if len(anomalies) > 1 else ""
         return Result(
             verdict=INVALID,
@@ -91,17 +119,33 @@ def lines_since_start(log: Sequence[str]) -> Sequence[str]:
     return log[start_lines[-1] + 1 :] if start_lines else log
 
 
+def keeps_damaged_data(band: Band, node: str | None) -> bool:
+    """Whether a fault damaged a node's data, and never restored it."""
+    return (
+        band.fault in _DAMAGING_FAULTS
+        and node in (band.value.get("targets") or ())
+        and not (band.value.get("parameters") or {}).get("alone", True)
+    )
+
+
+def _led_to(panic: Op, end: Op) -> bool:
+    """Whether a node exited soon after it had logged a failure."""
+    return (
+        panic.node == end.node
+        and value_of(panic).get("incarnation") == value_of(end).get("incarnation")
+        and end.time_ns - panic.time_ns <= _EXIT_DELAY_NS
+    )
+
+
 def _excuses(band: Band, end: Op) -> bool:
     """Return whether a fault explains the exit, by failing the node's disk or damaging its data."""
     until_ns = end.time_ns if band.end_ns is None else band.end_ns + _NOTICE_DELAY_NS
-    parameters = band.value.get("parameters") or {}
-    if band.fault in _DAMAGING_FAULTS and not parameters.get("alone", True):
-        # If the node kept running with damaged data, the data was never restored
+    if keeps_damaged_data(band, end.node):
         until_ns = end.time_ns
     is_target = end.node in (band.value.get("targets") or ())
     if not is_target or not band.begin_ns <= end.time_ns <= until_ns:
         return False
-    if band.fault in _DAMAGING_FAULTS:
+    if band.fault in _DAMAGING_FAULTS or end.f == NODE_PANIC:
         return True
     value = value_of(end)
     log = [str(line) for line in value.get("log") or ()]
@@ -110,7 +154,9 @@ def _excuses(band: Band, end: Op) -> bool:
     return DISK_ERROR_TEXTS[band.fault] in output.lower()
 
 
-def _anomalies(crashes: Sequence[Op], history: History) -> Iterator[Anomaly]:
+def _anomalies(
+    crashes: Sequence[Op], panics: Sequence[Op], history: History
+) -> Iterator[Anomaly]:
     """Yield an anomaly for each crash, but only one for a node that cannot restart."""
     losses = [band for band in fault_bands(history) if band.fault == "power"]
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"} if losses else {}
@@ -118,6 +164,7 @@ def _anomalies(crashes: Sequence[Op], history: History) -> Iterator[Anomaly]:
     for op in crashes:
         if op.node in dead_nodes:
             continue
+        panic = next((each for each in panics if _led_to(each, op)), None)
         for band in losses:
             is_target = op.node in (band.value.get("targets") or ())
             restarted_ns = op.time_ns if band.end_ns is None else band.end_ns
@@ -127,23 +174,41 @@ def _anomalies(crashes: Sequence[Op], history: History) -> Iterator[Anomaly]:
                 and served_ns.get(op.node, 0) < restarted_ns
             ):
                 dead_nodes.add(op.node)
-                yield _anomaly(op, lost_power_ns=band.begin_ns)
+                yield _anomaly(op, panic, lost_power_ns=band.begin_ns)
                 break
         else:
-            yield _anomaly(op)
+            yield _anomaly(op, panic)
 
 
-def _anomaly(op: Op, lost_power_ns: int | None = None) -> Anomaly:
+def _logged_anomaly(op: Op) -> Anomaly:
+    value = value_of(op)
+    reason = str(value.get("reason") or "no reason given")
+    log = [str(line) for line in value.get("log") or ()]
+    return Anomaly(
+        kind=NODE_CRASH,
+        explanation=f"node {op.node} logged a failure at {when(op)}: {reason}",
+        ops=(op.index,),
+        picture={"node": op.node, "time_ns": op.time_ns, "log": log, "logged": True},
+        steps=(step(op, f"{op.node} logged: {reason}"),),
+    )
+
+
+def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anomaly:
     value = value_of(op)
     reason = str(value.get("reason") or "no reason given")
     log = [str(line) for line in value.get("log") or ()][-LOG_LINES_MAX:]
     status = value.get("exit")
     status_text = "" if status is None else f" (exit status {status})"
+    fatal = fatal_line(lines_since_start(log))
+    if panic is not None:  # a long stack trace pushes the message out of the log's last lines
+        status_text = f" ({reason.replace(': ', ', ')})"
+        reason = fatal = str(value_of(panic).get("reason"))
+        log = [str(line) for line in value_of(panic).get("log") or ()]
     if lost_power_ns is None:
         text = f"node {op.node} crashed at {when(op)}{status_text}: {reason}"
         steps = (step(op, f"{op.node} crashed{status_text}: {reason}"),)
     else:
-        failure = f"{status_text}: {fatal_line(lines_since_start(log)) or reason}"
+        failure = f"{status_text}: {fatal or reason}"
         text = f"node {op.node} failed to restart after a power loss at {exact(lost_power_ns)}{failure}"
         steps = (step(op, f"{op.node} failed to restart after a power loss{failure}"),)
     return Anomaly(

@@ -81,6 +81,10 @@ def print_finished(finished: RunResult) -> None:
         )
     if stats.get("not_shown"):
         click.echo(f"note    {_unproven_faults_text(stats['not_shown'])}")
+    crashes = finished.result.checkers.get("node-crash")
+    for text in crashes.stats.get("logged", ())[:1] if crashes is not None else ():
+        click.echo(f"note    {visible(shorten(text, _EXCEPTION_MAX))}")
+        click.echo("        to make this an anomaly, add --option strict-nodes=true")
     if finished.exceptions:
         first, *others = finished.exceptions
         others_text = f", and {len(others)} more" if others else ""

@@ -69,6 +69,17 @@ class RunOptions(Options, owner="run"):
         "must be fully replicated, all membership changes must be complete, and every "
         "client operation must have received a response or timed out.",
     )
+    strict_nodes: bool = option(
+        False,
+        "On real nodes, make the verdict invalid if a node logs a panic, a failed assertion or a "
+        "sanitizer report, and unknown if a restarted node does not accept clients again. Hunts "
+        "set this option.",
+    )
+    expected_log: str | None = option(
+        None,
+        "A regular expression for log lines that look like a panic or a failed assertion, but "
+        "are expected.",
+    )
     check_seconds: float = option(60, "Time limit for the checkers, in seconds.")
     trigger_seconds: float = option(
         10,

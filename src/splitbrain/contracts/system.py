@@ -136,6 +136,10 @@ class System:
         data_files: the names or glob patterns (such as ``**/*.log``) of a node's data files,
             relative to its ``data_dir``. The faults ``bit-flip``, ``truncate`` and
             ``stale-block`` corrupt these files.
+        failure_log_lines: regular expressions for log lines that report a bug, in addition to the
+            panics, failed assertions and sanitizer reports that splitbrain recognizes.
+        expected_log_lines: regular expressions for log lines that look like such a report, but are
+            harmless.
         bound: whether each client is served only by the node that it connected to. If True, an
             operation that succeeds while that node is paused shows that the pause had no effect.
         asked_who_leads: whether to poll ``RunningSystem.primaries`` a few times per second, so that
@@ -180,6 +184,8 @@ class System:
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}
     data_files: tuple[str, ...] = ()
+    failure_log_lines: tuple[str, ...] = ()
+    expected_log_lines: tuple[str, ...] = ()
     bound: bool = False
     asked_who_leads: bool = False
     needs_mounts: bool = False

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from splitbrain.checkers.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
@@ -118,6 +119,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         faults: the requested kinds of faults, each of which must be proven effective.
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
+        checks_restarts: whether restarted nodes must accept clients again before the test ends.
+        log_failures: recognizes the failures in the logs of real nodes.
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
@@ -134,6 +137,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     outside: frozenset[Fault] = frozenset()
     serving: tuple[str, ...] = ()
     served_rest: bool = False
+    checks_restarts: bool = False
+    log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     named: frozenset[Fault] = frozenset()
     binaries: Binaries | None = None
     start_client_proxy: Callable[[RunInfo], Awaitable[ClientProxy]] | None = None
@@ -166,6 +171,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             ports=tuple(self.system.ports),
             needs=self.system.needs,
             binaries=self.binaries,
+            log_failures=self.log_failures,
         )
 
 

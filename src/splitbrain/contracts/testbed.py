@@ -23,6 +23,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
+from splitbrain.checkers.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.fault import Cut, Fault, Shape
 from splitbrain.contracts.shared_options import TestbedOptions
@@ -51,7 +52,7 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeCrash(msgspec.Struct, frozen=True, kw_only=True):
-    """A node exit that the nemesis did not cause.
+    """A node exit that the nemesis did not cause, or a failure that a node has logged.
 
     Attributes:
         time_ns: when the exit was detected, in nanoseconds since the test began.
@@ -519,6 +520,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
         binaries: the directories from which the nodes run their server, if the test selects any.
+        log_failures: recognizes the failures in the logs of real nodes.
         visits: the coverage points that the run reaches. Only simulations count them.
     """
 
@@ -534,6 +536,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}
     binaries: Binaries | None = None
+    log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     visits: Visits = msgspec.field(default_factory=Visits)
 
     def intend(self, act: str, target: Any, /, **fields: Any) -> int:

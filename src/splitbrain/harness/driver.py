@@ -25,6 +25,7 @@ from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.invariants import BROKEN
+from splitbrain.checkers.node_crash import NODE_PANIC
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
@@ -47,6 +48,7 @@ from splitbrain.harness.phases import (
     scheduled_faults,
     without_rate,
 )
+from splitbrain.harness.restarts import RestartCheck
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
 from splitbrain.harness.workers import NemesisWorker, Worker, one_line
@@ -213,6 +215,7 @@ class _Driver:
         self._crashes: set[tuple[str, int]] = set()
         """Recorded crashes, by node and incarnation."""
         self._silent_node_logs: Mapping[str, Any] = {}
+        self._stuck_node_logs: Mapping[str, Any] = {}
         self._recorded_violations = 0
         """The number of invariant violations that have been recorded."""
         self._watcher: asyncio.Task[None] | None = None
@@ -231,9 +234,24 @@ class _Driver:
         self._watcher = self._loop.create_task(self._watch(), name="watch")
         if stop is not None:
             self._stopper = self._loop.create_task(self._await_stop(stop))
+        restarts = None
+        if setup.test.checks_restarts and (
+            serves := getattr(setup.test.system, "serves", None)
+        ):
+            restarts = RestartCheck(setup.testbed, serves)
+            await restarts.begin()
         remaining = await self._main()
         await self._heal()
+        recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
+        if restarts is not None and not self.interrupted:
+            stuck = await restarts.stuck_nodes(
+                lambda: self.interrupted or self._now() > recovered_by_ns
+            )
+            if not self.interrupted:
+                self._stuck_node_logs = {
+                    name: await setup.read_log_tail(name) for name in stuck
+                }
 
     async def _main(self) -> Campaign:
         self._begin_phase("main")
@@ -382,6 +400,7 @@ class _Driver:
         self._record_late_completions(failure)
         for op in (self._nemesis_op, *self._concurrent_ops.values()):
             self._record_fault(op, None)
+        self._record_panics(is_last=True)
         await setup.close_clients()
         self._record_crashes(self.setup.testbed.crashes())
         self._record_violations()
@@ -391,8 +410,8 @@ class _Driver:
             for event in setup.system_events():
                 self._recorder.event({"time_ns": self._now(), **event})
         value: dict[str, Any] = {"phase": "end"}
-        if self._silent_node_logs:
-            value["silent"] = self._silent_node_logs
+        logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
+        value |= {state: by_node for state, by_node in logs.items() if by_node}
         if self.interrupted:
             value["interrupted"] = True
         if failure is not None:
@@ -563,6 +582,7 @@ class _Driver:
         try:
             while True:
                 await asyncio.sleep(_WATCH_INTERVAL_S)
+                self._record_panics()
                 self._record_crashes(self.setup.testbed.crashes())
                 self._record_violations()
                 now = self._now()
@@ -608,6 +628,20 @@ class _Driver:
                 value["disk_error"] = crash.disk_error
             op = Op(process=NEMESIS, type="info", f="node-crash", node=crash.node, value=value)
             self._interpreter.record_event(op, self._now())
+
+    def _record_panics(self, *, is_last: bool = False) -> None:
+        """Record the failures that real nodes have logged."""
+        for node in self.setup.testbed.nodes.values():
+            for panic in node.panics(is_last=is_last) if hasattr(node, "panics") else ():
+                value = {
+                    "reason": panic.reason,
+                    "log": list(panic.log),
+                    "incarnation": panic.incarnation,
+                }
+                op = Op(
+                    process=NEMESIS, type="info", f=NODE_PANIC, node=panic.node, value=value
+                )
+                self._interpreter.record_event(op, self._now())
 
     def _record_violations(self) -> None:
         """Record the new invariant violations of simulated nodes."""

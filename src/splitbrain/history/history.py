@@ -18,8 +18,8 @@ an ``int`` use indexes, and on a view they operate on the whole underlying histo
 
 **Pairing.** A completion belongs to the open invocation of its process. All nemesis events have
 type ``info``. They are paired by ``f`` and by the ``id`` in their value, with invocations and
-completions alternating. The events ``node-crash``, ``invariant-broken``, ``phase`` and ``probes``
-are not paired.
+completions alternating. The events ``node-crash``, ``node-panic``, ``invariant-broken``, ``phase``
+and ``probes`` are not paired.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ if TYPE_CHECKING:  # numpy is slow to import, and only columns need it
 TYPE_CODES: Mapping[str, int] = {"invoke": 0, "ok": 1, "fail": 2, "info": 3}
 """The values of ``Columns.type``."""
 
-UNPAIRED_EVENTS = frozenset({"invariant-broken", "node-crash", "phase", "probes"})
+UNPAIRED_EVENTS = frozenset({"invariant-broken", "node-crash", "node-panic", "phase", "probes"})
 """Nemesis events that have no completion."""
 
 

@@ -345,7 +345,8 @@ def _split_object(anomaly: Anomaly) -> tuple[str, str]:
 def _title(anomaly: Anomaly, history: Sequence[Op]) -> str:
     picture = anomaly.picture if isinstance(anomaly.picture, Mapping) else {}
     if anomaly.kind == NODE_CRASH and isinstance(picture.get("node"), str):
-        return f"node {_short_key(picture['node'])} crashed"
+        event = "logged a failure" if picture.get("logged") else "crashed"
+        return f"node {_short_key(picture['node'])} {event}"
     # A non-monotonic view has the shape of a read skew, but its own title is more precise.
     is_named_by_shape = anomaly.kind.startswith("G") and anomaly.kind != "G-monotonic"
     if is_named_by_shape and (name := _CYCLE_NAME.match(anomaly.explanation)):

@@ -126,10 +126,11 @@ def evaluate_run(
     from splitbrain.checkers.durability import DURABILITY
     from splitbrain.checkers.earned import Earned
 
+    run_options = RunOptions.of(parts.catalog.spec_for_builtins(parts.spec))
     checkers: dict[str, Any] = {
         **parts.workload.checkers,
         UNDECODABLE: UndecodableChecker(),
-        "node-crash": NodeCrashChecker(),
+        "node-crash": NodeCrashChecker(strict=run_options.strict_nodes),
         "earned": Earned(expectation(parts)),
         "availability": AvailabilityChecker(),
         "unhandled": UnhandledChecker(),

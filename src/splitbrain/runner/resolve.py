@@ -7,6 +7,7 @@ from functools import partial
 
 import msgspec
 
+from splitbrain.checkers.log_failures import LogFailures
 from splitbrain.contracts.fault import (
     BETWEEN_NODES,
     CLOCK_FAULTS,
@@ -146,6 +147,10 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     }
     outside_model = possible_kinds.difference(fault_model, promised_kinds)
     outside_model |= beyond_size(spec, possible_kinds, fault_model)
+    run_options = RunOptions.of(catalog.spec_for_builtins(spec))
+    log_failures = LogFailures(
+        system.failure_log_lines, system.expected_log_lines, run_options.expected_log or ()
+    )
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
         raise not_installed
@@ -167,7 +172,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         watches_disk=waiting.needs_disk,
         serving=client_nodes,
         binaries=binaries,
-        served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
+        served_rest=run_options.served_clients == "rest",
+        checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
+        log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
 

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.flaky_search import Reduction
-from splitbrain.checkers.kinds import NOT_RECOVERED
+from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
 from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -96,6 +96,8 @@ class Reductions:
         # With a shorter recovery time, a slow cluster would be mistaken for a stuck one.
         is_stuck = not is_invalid or kind == NOT_RECOVERED
         self._unneeded = frozenset() if is_stuck else self._builtin(_BOOKKEEPING)
+        if not is_stuck and kind != NODE_CRASH:
+            self._unneeded |= self._builtin(frozenset(RunOptions.named(strict_nodes=True)))
 
     def _builtin(self, names: frozenset[str]) -> frozenset[str]:
         return names.difference(self._catalog.overridden_options, self._fixed)

@@ -189,7 +189,7 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "files that created it were never synced.",
     ),
     "node-crash": Advice(
-        "A node's process exited, and no injected fault caused it.",
+        "A node's process exited or logged a failure, and no injected fault caused it.",
         "Start with the stack trace. A failed assertion names the broken invariant, but the "
         "state went wrong earlier, so check what the node did after its last restart.",
     ),

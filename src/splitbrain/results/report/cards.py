@@ -527,7 +527,7 @@ def card_text(card: Card) -> str:
         ("Possible states before the offending operation", list(_state_lines(card.reasoning))),
         ("Versions", list(_version_lines(card.versions)) if card.versions else []),
         ("Last responses", [f"{node}: {answer}" for node, answer in card.answers]),
-        (f"End of the log of {card.node}", list(card.log)),
+        (f"From the log of {card.node}", list(card.log)),
         (
             "Node logs and events",
             [f"{clock(s.time_ns)} {s.node}: {s.text}" for s in card.messages[:_LOG_LINES_MAX]],

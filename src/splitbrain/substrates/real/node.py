@@ -36,6 +36,7 @@ from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.clocks.client import ProgramClocks
 from splitbrain.substrates.real.binaries import with_binaries
 from splitbrain.substrates.real.disk import NodeDisk
+from splitbrain.substrates.real.log_watch import LogWatch
 from splitbrain.substrates.tools.child import describe_exit
 
 LIMITS_UNSUPPORTED = (
@@ -298,6 +299,8 @@ class RealNode(Generic[H]):
         self._last_command = ""
         self._lost_data: LostData | None = None
         self._log_start = 0
+        self._log_watch: LogWatch | None = None
+        self._panics: list[NodeCrash] = []
         self._pause_act: int | None = None
         self._throttle_act: int | None = None
         self._launch_lock = asyncio.Lock()
@@ -356,6 +359,7 @@ class RealNode(Generic[H]):
             if self._instance is not None:
                 if self._instance.returncode is None:
                     return
+                self._read_log(is_last=True)
                 await self._instance.kill_leftovers()
             instance = await self._launch(self._program)
         await self._wait_ready(instance, self._program)
@@ -377,6 +381,7 @@ class RealNode(Generic[H]):
         instance = await self._launched_instance()
         if instance is None or instance.returncode is not None:
             return
+        self._read_log(is_last=True)
         self._last_command = "stop"
         await instance.stop(_STOP_S)
         self._mark_killed()
@@ -386,6 +391,7 @@ class RealNode(Generic[H]):
         instance = await self._launched_instance()
         if instance is None:
             return
+        self._read_log(is_last=True)
         if instance.returncode is not None:
             await instance.kill_leftovers()
             return
@@ -459,6 +465,7 @@ class RealNode(Generic[H]):
         if instance is None or instance.returncode is not None:
             return
         act = self._run.intend("starve", self.name, undo="", **instance.journal_fields)
+        self._read_log(is_last=True)
         self._last_command = "kill"
         await self.host.starve()
         self._run.journal.done(act)
@@ -550,6 +557,30 @@ class RealNode(Generic[H]):
         """Return the last lines of the node's log, across all incarnations."""
         return self._tail(lines, 0)
 
+    def panics(self, *, is_last: bool = False) -> Sequence[NodeCrash]:
+        """Return the failures that the node has logged since the previous call."""
+        self._read_log(is_last=is_last)
+        panics, self._panics = self._panics, []
+        return panics
+
+    def _read_log(self, *, is_last: bool) -> None:
+        """Collect logged failures. The last read precedes a stop or a kill, which may cause some."""
+        if self._log_watch is None:
+            return
+        for message, lines in self._log_watch.read(is_last=is_last):
+            if not self.may_exit():
+                self._panics.append(
+                    NodeCrash(
+                        node=self.name,
+                        time_ns=self._time_ns(),
+                        incarnation=self._incarnation,
+                        reason=message,
+                        log=lines,
+                    )
+                )
+        if is_last:
+            self._log_watch = None
+
     async def _launched_instance(self) -> Instance | None:
         """Return the latest instance, after waiting for any launch in progress."""
         async with self._launch_lock:
@@ -572,6 +603,7 @@ class RealNode(Generic[H]):
         self._last_command, self._lost_data = "start", None
         instance = await self.host.launch(program, environment)
         self._incarnation += 1
+        self._log_watch = LogWatch(log, self._log_start, self._run.log_failures)
         self._instance, self._status = instance, "running"
         instance.on_end(lambda: self._on_end(instance))
         return instance
@@ -647,6 +679,7 @@ class RealNode(Generic[H]):
         self._status = "killed" if was_commanded else "exited"
         is_first_start = self._last_command == "start" and self._incarnation == 1
         if was_commanded or is_first_start or self.may_exit():
+            self._log_watch = None
             return  # a failed first start raises NodeFailed
         crash = NodeCrash(
             node=self.name,

@@ -1,0 +1,145 @@
+"""Runs real nodes that log failures, or that hang after a restart."""
+
+import json
+
+import pytest
+
+SERVER = """
+import json, os, signal, socketserver, sys, threading, time
+
+address, data_dir, flaw = sys.argv[1:]
+is_restart = os.path.exists(f"{data_dir}/started")
+open(f"{data_dir}/started", "w").close()
+
+
+def compact():
+    assert not is_restart, "the log has a gap"
+
+
+def shut_down(*_):
+    print("panic: close of closed channel", flush=True)
+    os._exit(2)
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        key, *new = json.loads(self.rfile.readline() or '[""]')
+        if new:
+            values[key] = new[0]
+        self.wfile.write(json.dumps(values.get(key)).encode() + b"\\n")
+
+
+signal.signal(signal.SIGTERM, shut_down)
+if flaw == "asserts":
+    thread = threading.Thread(target=compact)
+    thread.start()
+    thread.join()
+if flaw == "hangs" and is_restart:
+    print("waiting for a snapshot", flush=True)
+    time.sleep(600)
+values = {}
+host, port = address.split(":")
+socketserver.TCPServer.allow_reuse_address, socketserver.TCPServer.request_queue_size = True, 128
+socketserver.TCPServer((host, int(port)), Handler).serve_forever()
+"""
+
+PLUGIN = '''
+import json
+import socket
+
+import splitbrain as sb
+
+
+class Client:
+    def __init__(self, address, timeout_s):
+        host, port = address.split(":")
+        self.address, self.timeout_s = (host, int(port)), timeout_s
+
+    def get(self, key):
+        return self.request(str(key))
+
+    def put(self, key, value):
+        self.request(str(key), value)
+
+    def request(self, *words):
+        with socket.create_connection(self.address, self.timeout_s) as link:
+            link.sendall(json.dumps(words).encode() + b"\\n")
+            with link.makefile() as stream:
+                return json.loads(stream.readline())
+
+
+class Pair(sb.ProgramSystem):
+    """Clients use only n1, so they never notice what happens to n2."""
+
+    name, client = "pair", Client
+
+    def client_nodes(self, spec):
+        return ("n1",)
+
+    def program(self, spec, node, links):
+        return sb.Program(
+            name="pair", argv=(node.python, "-c", SERVER, node.address, node.data_dir, FLAW)
+        )
+
+
+SYSTEMS = {"pair": Pair}
+'''
+STRICT = ("--option", "strict-nodes=true")
+
+
+@pytest.fixture
+def run(tmp_path, invoke):
+    """Test the pair, with one fault that takes n2 down and restarts it."""
+
+    def run(flaw, *arguments, fault="kill", declaration=""):
+        (tmp_path / "pair.py").write_text(
+            f"SERVER, FLAW = {SERVER!r}, {flaw!r}\n{PLUGIN}{declaration}"
+        )
+        faults = [
+            {"time_ns": 200_000_000, "f": f"start-{fault}", "targets": ["n2"], "id": "f"},
+            {"time_ns": 300_000_000, "f": f"stop-{fault}", "id": "f"},
+        ][: 1 if fault == "restart" else 2]
+        (tmp_path / "faults.jsonl").write_text("".join(f"{json.dumps(it)}\n" for it in faults))
+        return invoke(
+            "run", "register", "--load", "pair.py", "--system", "pair", "--nodes", 2,
+            "--time-limit", 1, "--faults", "faults.jsonl", *arguments,
+        )  # fmt: skip
+
+    return run
+
+
+def test_failed_assertion_in_a_surviving_node_is_an_anomaly_with_strict_nodes(run):
+    strict = run("asserts", *STRICT)
+    assert strict.exit_code == 1, strict.output
+    assert "INVALID: node n2 logged a failure" in strict.output
+    assert "AssertionError: the log has a gap" in strict.output
+
+
+def test_plain_run_stays_valid_and_mentions_the_failure(run):
+    plain = run("asserts", "--time-limit", 3)
+    assert plain.exit_code == 0, plain.output
+    assert "note    node n2 logged a failure" in plain.output
+
+
+def test_line_that_the_plugin_expects_is_not_a_failure(run):
+    result = run("asserts", *STRICT, declaration="Pair.expected_log_lines = ('has a gap',)")
+    assert result.exit_code == 0, result.output
+
+
+def test_panic_during_a_requested_shutdown_is_not_a_failure(run, tmp_path):
+    result = run("", *STRICT, fault="restart")
+    assert result.exit_code == 0, result.output
+    assert "panic: close" in (tmp_path / "store/latest/logs/n2.log").read_text()
+
+
+def test_node_that_hangs_after_its_restart_makes_the_verdict_unknown(run):
+    result = run("hangs", *STRICT, "--option", "recovery-seconds=2")
+    assert result.exit_code == 3, result.output
+    assert "n2 has not accepted clients since its restart" in result.output
+    assert "waiting for a snapshot" in result.output
+
+
+def test_malformed_expression_is_rejected(run):
+    result = run("", "--option", "expected-log=(")
+    assert result.exit_code == 2
+    assert "invalid regular expression '('" in result.output
