@@ -117,7 +117,7 @@ JOBS = click.option(
     "--jobs",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Number of simulations to run in parallel. Default: as many as cores and memory allow.",
+    help="Number of runs to execute in parallel. Default: as many as cores and memory allow.",
 )
 SHRINK = click.option(
     "--shrink/--no-shrink",

@@ -41,7 +41,11 @@ if TYPE_CHECKING:
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
 """Settings that a hunt always chooses itself, or that come from shared flags."""
-_DEFAULTS = {"on": "sim", "nemesis": "all", "time_limit": 30}
+_DRAWN_SETTINGS = ("nodes", "concurrency", "rate", "time_limit", "nemesis", "nemesis_interval")
+_DEFAULTS = {
+    "on": "sim if the system can be simulated, otherwise netns or local",
+    **dict.fromkeys(_DRAWN_SETTINGS, "chosen at random for each run"),
+}
 """For the help, the defaults that differ from those of ``splitbrain run``."""
 _TEST_SETTINGS = tuple(
     setting for name, setting in SETTINGS.items() if name not in _EXCLUDED_SETTINGS
@@ -133,15 +137,14 @@ def command(
     store: Path,
     **arguments: Any,
 ) -> None:
-    """Search for bugs by running many short, randomized simulations.
+    """Search for bugs by running many short, randomized tests.
 
-    Each run gets a random workload, cluster configuration and set of faults. To use only certain
-    workloads, name them as arguments. When a run fails, the hunt repeats it, reduces it to a
-    smaller test that still fails, and writes a report.
+    Each run gets a random workload, cluster configuration and set of faults, within what the system
+    promises to withstand. To use only certain workloads, name them as arguments. When a run fails,
+    the hunt reduces it to a smaller test that still fails, and writes a report.
 
-    A simulated hunt chooses most test settings at random, so you can set only --system, --bug,
-    --option and --load. A hunt on real nodes (for example, with --on local) also accepts settings
-    such as --nodes and --nemesis, and runs one test at a time.
+    On real nodes, any setting or option that you specify stays fixed, and several clusters run at
+    once while the CPUs have room. A simulated hunt accepts only --system, --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.configurations import Target
@@ -169,17 +172,16 @@ def command(
     )
     if dask and not target.simulated:
         raise RequestError(
-            "--dask supports only simulated hunts, but --on selects real nodes; remove one "
-            "of them"
+            "--dask supports only simulated hunts, but this hunt uses real nodes. Remove --dask"
         )
     system = settings.get("system", SETTINGS["system"].default)
     print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json)
     for reason in why_slow() if target.simulated else ():
         click.echo(f"note: {reason}", err=True)
-    outcome = run_hunt(
-        target, request, catalogs, screen, jobs=jobs, dask=dask, progress=screen.live
-    )
+    if target.real is not None and "on" not in settings:
+        click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
+    outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
     screen.end(request, outcome, target.places)
     if outcome.lost_scheduler:
         screen.complain(
@@ -213,6 +215,11 @@ class Screen(LiveScreen):
             reached = len(outcome.total.places.keys() & coverage_points)
             self._print(
                 f"coverage   {reached} of {len(coverage_points)} coverage points reached so far"
+            )
+        if knowledge.faults:
+            per_minute = 60 * knowledge.faults / outcome.seconds
+            self._print(
+                f"faults     {knowledge.faults:,} injected, {per_minute:.0f} per minute"
             )
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
@@ -252,6 +259,13 @@ def hunt_output(
         ),
         findings=tuple(knowledge.findings.values()),
         directory=str(request.directory),
+        substrate=outcome.substrate,
+        faults=knowledge.faults,
+        behaviors={
+            kind: len(tallies)
+            for kinds in knowledge.behaviors.values()
+            for kind, tallies in kinds.items()
+        },
     )
 
 
@@ -263,8 +277,12 @@ def figures_text(figures: Figures) -> str:
     '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """
     minutes, seconds = divmod(int(figures.seconds), 60)
-    # Real nodes do not report coverage.
-    coverage = f"{plural(figures.places, 'coverage point')}, " if figures.places else ""
+    counts = {
+        "coverage point": figures.places,
+        "fault": figures.faults,
+        "behavior": figures.behaviors,
+    }
+    coverage = "".join(f"{plural(count, noun)}, " for noun, count in counts.items() if count)
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "
         f"({duration_text(figures.simulated_s)} of test time), "
@@ -279,7 +297,9 @@ def finding_text(finding: Finding) -> str:
     lines = [f"\n{finding.cause}", finding.sentence, *finding.details]
     if finding.small is not None:
         lines.append(f"shrunk  to {shrunk_text(finding.small)}")
-    if finding.failed < finding.tried or finding.spec.substrate != "sim":
+    if finding.failed < finding.tried or (
+        finding.spec.substrate != "sim" and finding.tried > 1
+    ):
         lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
     elif not finding.identical and finding.tried > 1:
         lines.append(
@@ -292,6 +312,11 @@ def finding_text(finding: Finding) -> str:
         lines.append(f"test    {finding.test}")
     if finding.command:
         lines.append(f"repeat  {finding.command}")
-    if finding.spec.substrate != "sim" and finding.kinds and finding.directory:
+    if (
+        finding.spec.substrate != "sim"
+        and finding.kinds
+        and finding.directory
+        and not finding.test
+    ):
         lines.append(f"shrink  splitbrain shrink {finding.directory}")
     return "\n".join(lines)

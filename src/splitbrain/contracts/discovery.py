@@ -39,6 +39,7 @@ class Table(Mapping[str, T]):
         self._name = name
         self._packages = packages
         self._found: dict[str, T] = {}
+        self._names_by_systems: dict[tuple[str, ...], frozenset[str]] = {}
 
     def __getitem__(self, name: str) -> T:
         if name not in self._found:
@@ -63,14 +64,17 @@ class Table(Mapping[str, T]):
         modules = self._modules(each for each in _systems() if _title(each) == system)
         return {name: entry for each in modules for name, entry in self._entries(each).items()}
 
-    def imported(self) -> set[str]:
+    def imported(self) -> frozenset[str]:
         """Return all names, except those of ``ON_DEMAND`` systems that are not yet imported."""
-        systems = [
+        systems = tuple(
             each
             for each in _systems()
             if each not in ON_DEMAND or f"splitbrain.{each}" in sys.modules
-        ]
-        return {name for module in self._modules(systems) for name in self._entries(module)}
+        )
+        if systems not in self._names_by_systems:
+            tables = map(self._entries, self._modules(systems))
+            self._names_by_systems[systems] = frozenset(chain.from_iterable(tables))
+        return self._names_by_systems[systems]
 
     def _namesakes(self, name: str) -> Iterable[str]:
         """Return the modules to search first: most entries are in a module of the same name."""

@@ -100,7 +100,10 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The names of the faults that the shrunk run still needs."""
         scheduled = () if self.small is None else self.small.spec.schedule
         starts = (fault.f for fault in scheduled if fault.f.startswith("start-"))
-        return tuple(sorted({name.removeprefix("start-") for name in starts}))
+        random_faults = () if self.small is None else self.small.spec.nemesis
+        return tuple(
+            sorted({*(name.removeprefix("start-") for name in starts), *random_faults})
+        )
 
 
 def finding_key(cause: Cause, spec: TestSpec) -> str:
@@ -157,12 +160,15 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         runs: the number of runs that were checked.
         simulated_seconds: the total length of all runs, in simulated time (real time on real
             nodes).
-        processor_seconds: the CPU time of all runs.
+        processor_seconds: the CPU time of all runs, including that of their local nodes.
         undecided: the number of undecided runs, by reason.
         places: the number of runs that reached each coverage point.
         never_reached: the coverage points that no hunt in this directory has reached.
         findings: failures grouped by cause, including those of earlier hunts that were rerun.
         directory: the directory in which hunts store their state.
+        substrate: where the nodes ran.
+        faults: the number of faults that were injected into real nodes; 0 in simulation.
+        behaviors: on real nodes, the number of distinct behaviors of each kind that were observed.
     """
 
     exit: int
@@ -177,6 +183,9 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     never_reached: tuple[str, ...]
     findings: tuple[Finding, ...]
     directory: str
+    substrate: str = "sim"
+    faults: int = 0
+    behaviors: Mapping[str, int] = {}
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

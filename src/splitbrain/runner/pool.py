@@ -22,6 +22,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable
 from functools import cache, partial
 from multiprocessing.connection import Connection, Pipe, wait
@@ -251,15 +252,38 @@ _RUN_BYTES = 400 << 20
 _CGROUP = Path("/sys/fs/cgroup")
 
 
-def jobs_here(job_bytes: int = _RUN_BYTES) -> int:
+def jobs_here(job_bytes: int = _RUN_BYTES, *, per_core: int = 1) -> int:
     """Return how many jobs can run in parallel, given the cores, the CPU quota and free memory.
 
     Args:
         job_bytes: the memory that each job needs. The default suits a simulated run.
+        per_core: how many jobs can share a core.
     """
     cores = len(os.sched_getaffinity(0))
     quota = _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores)
-    return max(1, min(cores, quota, _jobs_in_memory(job_bytes)))
+    return max(1, min(per_core * min(cores, quota), _jobs_in_memory(job_bytes)))
+
+
+def cpu_usage() -> tuple[float, float]:
+    """Return the busy and the available CPU seconds of the usable cores, since some fixed time.
+
+    Under a CPU quota, the figures are those of the cgroup. Time that the hypervisor gave to other
+    machines counts as busy.
+    """
+    cores = os.sched_getaffinity(0)
+    quota, _, period = _read_text(_CGROUP / "cpu.max").partition(" ")
+    used = _read_text(_CGROUP / "cpu.stat").split()
+    if quota.isdecimal() and int(quota) < len(cores) * int(period) and "usage_usec" in used:
+        used_s = int(used[used.index("usage_usec") + 1]) / 1e6
+        return used_s, time.monotonic() * int(quota) / int(period)
+    names = {f"cpu{core}" for core in cores}
+    idle = total = 0
+    for name, *ticks in map(str.split, _read_text(Path("/proc/stat")).splitlines()):
+        if name in names:
+            idle += int(ticks[3]) + int(ticks[4])  # including waits for the disk
+            total += sum(map(int, ticks[:8]))
+    per_second = os.sysconf("SC_CLK_TCK")
+    return (total - idle) / per_second, total / per_second
 
 
 def _cgroup_cores(limit: str, cores: int) -> int:

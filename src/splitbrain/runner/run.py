@@ -107,6 +107,7 @@ def run(
     on_directory: Callable[[Path], None] | None = None,
     find_triggers: bool = False,
     stop_on_anomaly: bool = False,
+    report: bool = True,
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -120,6 +121,8 @@ def run(
         find_triggers: repeat an invalid simulation without each of its faults; see ``triggers``.
             The workload and the system are created again for each repetition.
         stop_on_anomaly: stop the run as soon as its history contains a violation.
+        report: whether a stored run gets its report. If not, the result keeps the recording in
+            memory, and ``rewrite_report`` can write the report later.
 
     Raises:
         RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
@@ -154,7 +157,7 @@ def run(
             recording = execution.record_on_disk(
                 directory, handler, stop_on_anomaly=stop_on_anomaly
             )
-            return execution.check(recording, find_triggers=find_triggers)
+            return execution.check(recording, find_triggers=find_triggers, report=report)
     except KeyboardInterrupt as error:
         raise Abandoned(
             f"interrupted; to check the partial history, run splitbrain check {directory}"
@@ -254,8 +257,10 @@ class _Execution:
         self._seconds, self._coverage = end.time_s, info.visits.counts
         self._interrupted = end.interrupted and not (stopper and stopper.stopped)
 
-    def check(self, recording: StoredRun, *, find_triggers: bool) -> RunResult:
-        """Check the history. For a stored run, also write result.json and the report."""
+    def check(
+        self, recording: StoredRun, *, find_triggers: bool, report: bool = False
+    ) -> RunResult:
+        """Check the history. For a stored run, also write result.json, and the report if requested."""
         spec, history, test = recording.spec, recording.history, self._test
         parts = Parts(
             spec=spec, workload=test.workload, system=test.system, catalog=self._catalog
@@ -268,9 +273,10 @@ class _Execution:
         if find_triggers and result.verdict == INVALID:
             result = self._with_triggers(result, recording)
         with rare_garbage_collection():
-            if self._directory is not None:
-                write_run_report(recording, result, parts, self._directory / "report.html")
-            return self._summarize(recording, result, parts)
+            if report:
+                write_run_report(recording, result, parts, recording.path / "report.html")
+            summary = self._summarize(recording, result, parts)
+        return summary if report else msgspec.structs.replace(summary, in_memory=recording)
 
     def _write_result(self, result: Result, recording: StoredRun) -> None:
         if self._directory is not None:
@@ -319,7 +325,6 @@ class _Execution:
             exceptions=tuple(uncaught_exceptions(history, recording.events)),
             places=self._coverage,
             digest=self._digest,
-            in_memory=None if directory else recording,
         )
 
 

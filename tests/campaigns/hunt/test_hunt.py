@@ -13,7 +13,6 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import tasks
 from splitbrain.campaigns.hunt.configurations import Choice, Steering
 from splitbrain.campaigns.hunt.execution import Hunt, Request
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, Tally, finding_of
@@ -21,7 +20,6 @@ from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
-    OneByOne,
     Reply,
     Report,
     Run,
@@ -33,11 +31,10 @@ from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
-from splitbrain.runner.run import Abandoned, BrokenRun
+from splitbrain.runner.run import BrokenRun
 from splitbrain.substrates.tools import procfs
 from splitbrain.systems.minitikv.faults.failpoint import FailPoint
 from splitbrain.systems.minitikv.garbage import GarbageCollector
@@ -227,7 +224,9 @@ def test_stuck_cluster_is_rerun_with_a_longer_recovery_time(tmp_path: Path) -> N
 
 def test_finding_on_real_nodes_reports_its_failure_rate(tmp_path: Path) -> None:
     workers = Scripted({3: STALE}, repeat_cause=STALE)
-    _, watcher = hunt(tmp_path, workers, seconds=20, first=True, substrate="local")
+    _, watcher = hunt(
+        tmp_path, workers, seconds=20, first=True, substrate="local", shrink=False
+    )
     (finding,) = watcher.findings
     assert (finding.failed, finding.tried, finding.small) == (5, 5, None)
     assert all(task.store for task in workers.tasks)
@@ -244,16 +243,6 @@ def test_finding_on_real_nodes_is_gone_after_all_retries_pass(
     tries = [task.spec == finding.spec for task in workers.tasks]
     assert tries[:5] == [True] * 5
     assert sum(tries) == 6, "this hunt's first configuration is the same spec"
-
-
-def test_aborted_run_on_real_nodes_is_not_a_finding(monkeypatch: Any) -> None:
-    def given_up(*_arguments: Any, **_keywords: Any) -> Any:
-        raise Abandoned("ended by a second signal")
-
-    monkeypatch.setattr(tasks, "run", given_up)
-    worker = OneByOne(Catalogs(), Signals(), None)
-    worker.start(Run(1, TestSpec(workload="register"), "store"))
-    assert worker.replies(0) == []
 
 
 def test_selftest_resumes_from_its_earlier_results(tmp_path: Path) -> None:
@@ -311,7 +300,7 @@ def test_failure_to_save_is_reported_once(tmp_path: Path) -> None:
     ("words", "code", "message"),
     [
         (("registr",), 2, "did you mean register"),
-        (("--system", "redis"), 4, "redis"),
+        (("--system", "redis", "--on", "sim"), 4, "redis"),
         (("--bug", "no-such"), 2, "unknown bug"),
         (("--minutes", "0"), 2, "0"),
         (("--minutes", "nan"), 2, "not a number"),

@@ -1,6 +1,11 @@
-"""``splitbrain hunt``: thousands of short simulated runs with random configurations.
+"""``splitbrain hunt``: many short runs with random configurations.
 
-configurations  draws a run configuration from a seed, and chooses the next one to run
+configurations  chooses the next run, and applies the user's settings to it
+simulated       draws the configuration of a simulated run
+real            draws the configuration of a run on real nodes
+observations    summarizes a run on real nodes, using log_templates
+feedback        steers toward the configurations whose summaries were rare
+cluster_workers runs several clusters of real nodes at once
 tasks           the tasks (simulate, rerun with a report, shrink) and the local workers
 dask_workers    runs tasks on a Dask cluster
 code_digest     verifies that Dask workers have the same code as this machine

@@ -1,12 +1,10 @@
 """The run configurations of a hunt: short runs with frequent faults, each drawn from a seed.
 
 A configuration is a plain TestSpec. Every random choice is stored as a flag or an option, so
-``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model. The
-system contributes its own options (``System.world_options``) and its fault preferences
-(``SystemFaults``).
+``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
 
-``Steering`` chooses the next seed, ``Target`` applies the user's settings, and
-``draw_configuration`` draws everything else.
+``Steering`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
+settings. The draws themselves are in ``simulated`` and ``real``.
 """
 
 from __future__ import annotations
@@ -17,21 +15,24 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.campaigns.hunt.feedback import Feedback
 from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
+from splitbrain.campaigns.hunt.real import Hints, RealDraws
+from splitbrain.campaigns.hunt.simulated import draw_configuration
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
-from splitbrain.errors import RequestError, Unsupported
+from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.runner.catalog import Catalog, make_system
-from splitbrain.runner.draws import with_draws
 from splitbrain.runner.resolve import resolve
-from splitbrain.runner.specify import faults_of, make_spec, options_of
+from splitbrain.runner.specify import options_of
+from splitbrain.systems.program import ProgramSystem
 
 _FRESH = 0.5
 """The fraction of configurations that are drawn from scratch."""
 _SEEDS = 1_000_000_000
+_REDRAWS = 20
+"""How often a simulated configuration is drawn again if it conflicts with the user's options."""
 
 
 class Choice(msgspec.Struct, frozen=True):
@@ -40,10 +41,12 @@ class Choice(msgspec.Struct, frozen=True):
     Attributes:
         seed: the seed of both the configuration and its run.
         near: a configuration from which most settings are inherited, or None to start from scratch.
+        hints: what the earlier runs on real nodes contribute.
     """
 
     seed: int
     near: TestSpec | None = None
+    hints: Hints = Hints()
 
 
 class Steering:
@@ -54,9 +57,13 @@ class Steering:
 
     >>> Steering(7).choose(0, HuntTotals()) == Steering(7).choose(0, HuntTotals())
     True
+
+    Args:
+        feedback: on real nodes, the replacement for coverage points.
     """
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, feedback: Feedback | None = None) -> None:
+        self._feedback = feedback
         self._random = Random(seed).child("hunt")
 
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
@@ -67,7 +74,12 @@ class Steering:
         """
         stream = self._random.stream(number)
         seed = stream.randrange(_SEEDS)
-        if stream.random() < _FRESH:
+        is_fresh = stream.random() < _FRESH
+        if self._feedback is not None:
+            if is_fresh:
+                return Choice(seed, None, self._feedback.hints())
+            return Choice(seed, *self._feedback.suggest(stream, knowledge))
+        if is_fresh:
             return Choice(seed)
         rarity = {
             name: 1 / point.runs
@@ -82,8 +94,13 @@ class Steering:
 
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
 """The settings that a simulated hunt accepts. All others are drawn for each run."""
-_REAL: Mapping[str, Any] = {"nemesis": "all", "time_limit": 30.0}
-"""Default settings for runs on real nodes."""
+_IMPLIED_SUBSTRATES = {
+    "endpoints": "local",
+    "compose": "docker",
+    "containers": "docker",
+    "hosts": "ssh",
+    "hosts_file": "ssh",
+}
 
 
 class Target:
@@ -92,7 +109,12 @@ class Target:
     Args:
         workloads: the workloads to choose from. If empty, all that the system and the settings
             support.
-        settings: the ``splitbrain run`` settings that the user specified, by name.
+        settings: the ``splitbrain run`` settings that the user specified, by name. Without
+            ``on``, the best available substrate is used.
+
+    Attributes:
+        real: the draws for real nodes, or None if the hunt is simulated.
+        given_options: the names of the options that the user specified.
 
     Raises:
         RequestError: a setting is malformed, or a name is unknown.
@@ -102,43 +124,69 @@ class Target:
     def __init__(
         self, workloads: Sequence[str], settings: Mapping[str, Any], catalog: Catalog
     ) -> None:
-        self.simulated = settings.get("on", "sim") == "sim"
-        drawn_settings = sorted(settings.keys() - _SIMULATED)
-        if self.simulated and drawn_settings:
-            raise RequestError(
-                f"{SETTINGS[drawn_settings[0]].flag} cannot be used with a simulated hunt, "
-                "which chooses this setting at random for each run. Remove the flag"
-            )
         self.load: tuple[str, ...] = tuple(settings.get("load", ()))
+        self.given_options = frozenset(options_of(settings.get("options", {})))
         self._workloads = tuple(workloads)
         self._settings = settings
         self._catalog = catalog
+        self.real: RealDraws | None = None
+        for name in workloads:
+            if name not in catalog.workloads:
+                raise UnknownName("workload", name, catalog.workloads)
+        if (substrates := self._substrates()) != ("sim",):
+            self.real = self._best_draws(substrates)
+            return
+        if drawn_settings := sorted(settings.keys() - _SIMULATED):
+            raise RequestError(
+                f"{SETTINGS[drawn_settings[0]].flag} cannot be used with a simulated hunt, "
+                "which chooses this setting at random for each run. Remove the flag, or "
+                "select real nodes with --on"
+            )
         for workload in workloads:
-            resolve(self._draw_spec(Choice(0), (workload,)), catalog)
-        if not workloads and not self.simulated:
-            self._workloads = self._accepted_workloads()
+            resolve(self._simulation(Choice(0), (workload,)), catalog)
         resolve(self.configuration(Choice(0)), catalog)
 
-    def _accepted_workloads(self) -> tuple[str, ...]:
-        """Return the default workloads that the settings allow, repeated according to weight.
+    @property
+    def simulated(self) -> bool:
+        return self.real is None
 
-        If there is none, drawing from the empty result raises the error for a default workload.
-        """
-        system = self._settings.get("system", DEFAULTS["system"])
-        spec = TestSpec(workload="", system=system, substrate="sim")
-        weighted = tuple(
-            suitable_workloads(make_system(spec, self._catalog), spec, self._catalog)
+    def _substrates(self) -> tuple[str, ...]:
+        """Return the substrates to consider."""
+        settings = self._settings
+        if "on" in settings:
+            return (settings["on"],)
+        for setting, substrate in _IMPLIED_SUBSTRATES.items():
+            if settings.get(setting):
+                return (substrate,)
+        spec = TestSpec(
+            workload="",
+            system=settings.get("system", DEFAULTS["system"]),
+            substrate="sim",
+            options=options_of(settings.get("options", {})),
+            load=self.load,
         )
-        accepted = set()
-        for workload in dict.fromkeys(weighted):
-            with contextlib.suppress(RequestError, Unsupported):
-                resolve(self._real_spec(workload, seed=0), self._catalog)
-                accepted.add(workload)
-        return tuple(workload for workload in weighted if workload in accepted)
+        system = make_system(spec, self._catalog)
+        if settings.get("client_program") or isinstance(system, ProgramSystem):
+            return "local", "netns"
+        try:
+            with contextlib.suppress(RequestError):  # it is raised again for a complete spec
+                system.validate(spec)
+        except Unsupported:
+            return "local", "netns"
+        return ("sim",)
 
-    def _real_spec(self, workload: str, seed: int) -> TestSpec:
-        settings = {**_REAL, **self._settings, "workload": workload, "seed": seed}
-        return make_spec(settings, self._catalog)
+    def _best_draws(self, substrates: Sequence[str]) -> RealDraws:
+        """Use the substrate that can inject the most of the faults that the system withstands."""
+        candidates, errors = [], []
+        for substrate in substrates:
+            settings = {**self._settings, "on": substrate}
+            try:
+                candidates.append(RealDraws(self._workloads, settings, self._catalog))
+            except (RequestError, Unsupported) as error:
+                errors.append(error)
+        if not candidates:
+            raise errors[0]
+        return max(candidates, key=lambda draws: draws.fault_kinds)
 
     @property
     def places(self) -> tuple[str, ...]:
@@ -150,34 +198,25 @@ class Target:
 
     def configuration(self, choice: Choice) -> TestSpec:
         """Return the configuration that a choice identifies."""
-        return self._draw_spec(choice, self._workloads)
+        if self.real is not None:
+            return self.real.draw(choice.seed, choice.near, choice.hints)
+        spec = self._simulation(choice, self._workloads)
+        for attempt in range(_REDRAWS if self.given_options else 0):
+            with contextlib.suppress(RequestError, Unsupported):
+                resolve(spec, self._catalog)
+                break
+            seed = Random(choice.seed).stream("redraw", attempt).randrange(_SEEDS)
+            spec = self._simulation(Choice(seed), self._workloads)
+        return spec
 
-    def _draw_spec(self, choice: Choice, workloads: Sequence[str]) -> TestSpec:
+    def _simulation(self, choice: Choice, workloads: Sequence[str]) -> TestSpec:
         system = self._settings.get("system", DEFAULTS["system"])
         configuration = draw_configuration(
             choice.seed, self._catalog, workloads=workloads, system=system, near=choice.near
         )
-        if not self.simulated:
-            spec = self._real_spec(configuration.workload, choice.seed)
-            spec = _with_system_options(spec, self._catalog)
-            has_draws = "all" in faults_of({**_REAL, **self._settings}["nemesis"])
-            return with_draws(spec, self._catalog) if has_draws else spec
         return msgspec.structs.replace(
             configuration,
             bugs=tuple(dict.fromkeys(self._settings.get("bugs", ()))),
             load=self.load,
             options={**configuration.options, **options_of(self._settings.get("options", {}))},
         )
-
-
-def _with_system_options(spec: TestSpec, catalog: Catalog) -> TestSpec:
-    """Draw the system's options for a run on real nodes, except those that the user specified.
-
-    A system with ``draws`` is skipped, because ``with_draws`` chooses its options on real nodes.
-    """
-    system = make_system(spec, catalog)
-    if system.draws is not None:
-        return spec
-    choices = Choices(Random(spec.seed).child("world"))
-    options = system.world_options(resolve(spec, catalog).spec, choices)
-    return msgspec.structs.replace(spec, options={**options, **spec.options})

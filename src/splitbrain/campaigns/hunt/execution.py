@@ -1,8 +1,11 @@
 """The main loop of a hunt: assigns runs to workers and follows up on failures.
 
-The first failure with a given cause is rerun with a report and, if it was simulated, shrunk. These
-follow-up tasks take priority over new runs. After the time limit no new run starts, and follow-ups
+The first failure with a given cause is rerun with a report, and shrunk. These follow-up tasks take
+priority over new runs. After the time limit no new run starts, and follow-ups and runs on real nodes
 get a short grace period. Findings from earlier hunts are retried first.
+
+On real nodes, an error or a failure that overload may have caused becomes a finding only if it recurs
+with no other run on the machine.
 """
 
 from __future__ import annotations
@@ -19,8 +22,10 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
+from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     STUCK,
@@ -29,14 +34,16 @@ from splitbrain.campaigns.hunt.findings import (
     finding_of,
     is_violation,
 )
+from splitbrain.campaigns.hunt.observations import KINDS, Kind
+from splitbrain.campaigns.hunt.real import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
-    OneByOne,
     Reply,
     Report,
     Run,
     Shrink,
+    ShrinkConfiguration,
     Task,
     Workers,
     command_of,
@@ -46,7 +53,6 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
-from splitbrain.harness.driver import Progress
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.evaluation import worst_exit
 from splitbrain.runner.pool import jobs_here
@@ -58,10 +64,16 @@ _SAVE_S = 10.0
 _GRACE_S = 20.0
 """How long follow-ups may continue after the hunt's time limit."""
 _SHRINK_S = 300.0
-_RECOVERY_LIMIT_S = 120
-"""A cluster that has not recovered after this time is considered stuck rather than slow."""
 _REAL_ATTEMPTS = 5
 """How many times a failing spec is run on real nodes. In simulation, two runs are enough."""
+_SHRINK_RUNS_MIN = 4
+"""On real nodes, shrinking is skipped if there is time for fewer runs than this."""
+_CONFIRMATIONS_MAX = 3
+"""How many doubtful failures with one cause are rerun alone."""
+_BROKEN_RUNS_MAX = 4
+"""A hunt on real nodes ends if this many runs end with errors before any has a verdict."""
+_OVERLOADED = "failed on an overloaded machine"
+_BROKE_ONCE = "an error that did not recur"
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,6 +85,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         seed: determines which configurations are chosen. Each run has its own seed.
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
+        feedback: the kinds of behaviors that steer a hunt on real nodes.
     """
 
     directory: Path
@@ -82,6 +95,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     first: bool = False
     past_errors: bool = False
     shrink: bool = True
+    feedback: tuple[Kind, ...] = KINDS
 
 
 class Figures(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,6 +104,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         places: the number of coverage points reached, including by earlier hunts.
         followed: the number of findings that are being rerun or shrunk.
+        faults, behaviors: on real nodes, the numbers of injected faults and of distinct behaviors.
     """
 
     seconds: float
@@ -98,6 +113,8 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     places: int
     findings: int
     followed: int = 0
+    faults: int = 0
+    behaviors: int = 0
 
 
 class Reporter(Protocol):
@@ -110,7 +127,7 @@ class Reporter(Protocol):
         """Called once for each cause, after its follow-up tasks have finished."""
 
     def complain(self, text: str) -> None:
-        """Called if the hunt directory cannot be written, or a follow-up task fails."""
+        """Called with a problem that does not end the hunt, such as a skipped workload."""
 
 
 class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,6 +139,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         interrupted: whether the user stopped the hunt early.
         saved: whether all results were written to the directory.
         page: the directory's HTML page, if it was written.
+        substrate: where the nodes ran.
         lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
     """
 
@@ -132,6 +150,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     saved: bool
     page: Path | None = None
     lost_scheduler: bool = False
+    substrate: str = "sim"
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -157,20 +176,21 @@ def run_hunt(
     *,
     jobs: int | None = None,
     dask: str | None = None,
-    progress: Callable[[Progress], None] | None = None,
 ) -> HuntResult:
     """Run a hunt on workers that suit the target, and write the hunt directory's HTML page.
 
     Args:
-        jobs: the number of parallel simulations. The default is as many as this machine allows.
+        jobs: the largest number of runs at once. The default is as many as this machine allows.
         dask: the address of a Dask scheduler. Only simulated targets can use one.
-        progress: called during runs on real nodes.
     """
     with ExitStack() as stack:
         signals = stack.enter_context(Signals(own_process=True).campaign())
-        workers: Workers = OneByOne(catalogs, signals, progress)
+        workers: Workers
         cluster = None
-        if target.simulated:
+        if target.real is not None:
+            jobs = 1 if target.real.has_existing_nodes else jobs or clusters_here()
+            workers = stack.enter_context(ClusterWorkers(jobs))
+        else:
             workers = pool = stack.enter_context(LocalWorkers(jobs or jobs_here()))
             if dask:
                 workers = cluster = stack.enter_context(DaskWorkers(dask, target.load, pool))
@@ -184,6 +204,7 @@ def run_hunt(
             workers=workers,
             reporter=reporter,
             catalogs=catalogs,
+            fixed=target.given_options,
             stopped=lambda: signals.count > 0 or is_scheduler_lost(),
         ).run()
         result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
@@ -202,6 +223,7 @@ class Hunt:
     Args:
         configuration: returns the spec for a choice.
         stopped: returns whether the user has requested a stop.
+        fixed: the options that shrinking must keep.
 
     Raises:
         MalformedFile, NewerStore: the directory is corrupt, or was written by a newer version.
@@ -217,6 +239,7 @@ class Hunt:
         reporter: Reporter,
         catalogs: Catalogs,
         stopped: Callable[[], bool],
+        fixed: frozenset[str] = frozenset(),
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._request = request
@@ -232,7 +255,11 @@ class Hunt:
         self._own_knowledge = HuntTotals()
         self._unsaved = HuntTotals()
         self._save_error = ""
-        self._steering = Steering(request.seed)
+        self._fixed = fixed
+        self._example = configuration(Choice(0))
+        self._is_real = self._example.substrate != "sim"
+        self._feedback = Feedback(self._example.system, request.feedback)
+        self._steering = Steering(request.seed, self._feedback if self._is_real else None)
         self._run_numbers, self._task_numbers = count(1), count(1)
         self._running_tasks: dict[int, Task] = {}
         self._queued_tasks: deque[Task] = deque()
@@ -243,8 +270,11 @@ class Hunt:
         self._pass_counts: Counter[str] = Counter()
         """The number of retries that passed, by finding key."""
         self._reported: set[str] = set()
-        self._real_run_s = 0.0
-        """The longest run on real nodes so far. A new run needs at least half of this time."""
+        self._confirmations: Counter[str] = Counter()
+        """The number of doubtful failures that were rerun alone, by finding key."""
+        self._shrunk_kinds: set[str] = set()
+        self._broken_runs = 0
+        self._is_finishing = False
         self._begin_s = self._saved_s = clock()
 
     @property
@@ -277,31 +307,48 @@ class Hunt:
             seconds=self._seconds,
             interrupted=self._is_stopped(),
             saved=not self._save_error,
+            substrate=self._example.substrate,
         )
 
     def _finish(self) -> None:
-        self._workers.give_up()
+        self._is_finishing = True
+        for reply in self._workers.give_up() or ():
+            self._handle_reply(reply)
         for finding in self._followups.values():
             self._report_finding(finding)
         self._save()
 
     # --- scheduling -------------------------------------------------------------------------------
 
+    @property
+    def _real_run_s(self) -> float:
+        """The mean duration of this hunt's runs on real nodes."""
+        own = self._own_knowledge
+        return own.simulated_s / max(1, own.runs) if self._is_real else 0.0
+
     def _is_time_over(self) -> bool:
+        """Whether it is too late for a new run, which needs at least half of its usual time."""
         is_spent = self._knowledge.processor_s >= self._request.processor_s
-        return is_spent or self._seconds + self._real_run_s / 2 >= self._request.seconds
+        cannot_run = (
+            self._is_real and self._own_knowledge.runs == self._broken_runs >= _BROKEN_RUNS_MAX
+        )
+        is_late = self._seconds + self._real_run_s / 2 >= self._request.seconds
+        return is_spent or cannot_run or is_late
 
     def _is_over(self) -> bool:
         if self._is_stopped():
             return True
+        is_grace_over = self._seconds >= self._request.seconds + _GRACE_S
         if self._followups:
-            return self._seconds >= self._request.seconds + _GRACE_S
+            return is_grace_over
         if self._request.first and any(
             finding.key in self._reported and not finding.gone
             for finding in self._own_knowledge.findings.values()
             if not (self._request.past_errors and finding.cause.checker == HARNESS)
         ):
             return True
+        if self._is_real and (self._running_tasks or self._queued_tasks):
+            return is_grace_over and self._own_knowledge.runs > 0
         return self._is_time_over()
 
     def _assign_tasks(self) -> None:
@@ -316,14 +363,14 @@ class Hunt:
             self._running_tasks[task.number] = task
             self._workers.start(task)
 
-    def _make_run(self, spec: TestSpec, *, report: bool = False) -> Run:
+    def _make_run(self, spec: TestSpec, *, report: bool = False, alone: bool = False) -> Run:
         """Create a ``Run`` task. Runs on real nodes always get a run directory."""
         store = str(self._records.runs) if report or spec.substrate != "sim" else ""
-        return Run(next(self._task_numbers), spec, store)
+        return Run(next(self._task_numbers), spec, store, alone)
 
     def _try_again(self, findings: Iterable[Finding]) -> None:
         """Queue a retry of each earlier finding that has the same target."""
-        target = _target_of(self._configuration(Choice(0)))
+        target = _target_of(self._example)
         for finding in findings:
             if _target_of(finding.spec) == target and not finding.gone:
                 small = finding.small
@@ -334,16 +381,17 @@ class Hunt:
         self._retries[task.number] = finding
         self._queued_tasks.append(task)
 
-    def _next_step(self, finding: Finding) -> Task | None:
+    def _next_step(self, finding: Finding, run: RunResult | None) -> Task | None:
         """Return the next follow-up task for a finding, or None if the follow-up is complete."""
-        is_simulated = finding.spec.substrate == "sim"
-        if finding.tried < (2 if is_simulated else _REAL_ATTEMPTS):
+        if finding.spec.substrate != "sim":
+            return self._next_real_step(finding, run)
+        if finding.tried < 2:
             return self._make_run(finding.spec, report=True)
         if finding.small is not None and not finding.test:
             store = str(self._records.runs)
             return Report(next(self._task_numbers), finding.small, finding.cause.kind, store)
         remaining_s = min(_SHRINK_S, self._request.seconds - self._seconds)
-        is_shrinkable = is_simulated and is_violation(finding.cause) and self._request.shrink
+        is_shrinkable = is_violation(finding.cause) and self._request.shrink
         repeats = finding.failed >= finding.tried
         if is_shrinkable and repeats and finding.small is None and remaining_s > 0:
             return Shrink(
@@ -351,15 +399,41 @@ class Hunt:
             )
         return None
 
+    def _next_real_step(self, finding: Finding, run: RunResult | None) -> Task | None:
+        """Shrink a new violation, or else repeat it to measure how often it fails.
+
+        One bug often shows in several workloads, so each kind of anomaly is followed up only once.
+        """
+        if finding.test or not is_violation(finding.cause):
+            return None
+        if run is not None:
+            kind = f"{finding.cause.kind} {finding.cause.detail}"
+            if kind in self._shrunk_kinds:
+                return None
+            self._shrunk_kinds.add(kind)
+            remaining_s = min(_SHRINK_S, self._request.seconds - self._seconds)
+            if self._request.shrink and remaining_s > _SHRINK_RUNS_MIN * run.seconds:
+                number, store = next(self._task_numbers), str(self._records.runs)
+                return ShrinkConfiguration(
+                    number, run, finding.cause, remaining_s, store, self._fixed
+                )
+        return self._make_run(finding.spec) if finding.tried < _REAL_ATTEMPTS else None
+
     # --- replies ----------------------------------------------------------------------------------
 
     def _handle_reply(self, reply: Reply) -> None:
         task, value = self._running_tasks.pop(reply.number), reply.value
-        if task.spec.substrate != "sim" and isinstance(value, RunResult):
-            self._real_run_s = max(self._real_run_s, value.seconds)
         failure = (
             finding_of(value, task.spec) if isinstance(value, RunResult | BrokenRun) else None
         )
+        is_alone = isinstance(task, Run) and task.alone
+        doubt = self._doubt(reply, failure, is_alone=is_alone) if isinstance(task, Run) else ""
+        if doubt:
+            assert failure is not None
+            self._confirm(failure)
+            failure = None
+        if self._is_real and isinstance(value, RunResult | BrokenRun) and failure is None:
+            self._discard(value, doubt)
         finding = self._followups.pop(reply.number, None)
         if finding is not None:
             self._learn(HuntTotals(processor_s=reply.processor_s))
@@ -369,7 +443,7 @@ class Hunt:
             else:
                 self._advance(_followed_up(finding, reply, failure))
             return
-        self._count_run(task.spec, reply, failure)
+        self._count_run(task.spec, reply, failure, doubt)
         old_finding = self._retries.pop(reply.number, None)
         if old_finding is not None:
             self._pass_counts[old_finding.key] += failure is None
@@ -383,14 +457,52 @@ class Hunt:
             self._learn(HuntTotals(findings={repeated_finding.key: repeated_finding}))
             self._advance(repeated_finding)
         elif failure is not None:
-            self._record_failure(failure)
+            self._record_failure(failure, value if isinstance(value, RunResult) else None)
 
-    def _count_run(self, spec: TestSpec, reply: Reply, failure: Finding | None) -> None:
+    def _doubt(self, reply: Reply, failure: Finding | None, *, is_alone: bool) -> str:
+        """Return why a failure on real nodes does not count as a finding, or ""."""
+        if failure is None or not self._is_real:
+            return ""
+        if reply.observation is not None and reply.observation.overloaded:
+            return _OVERLOADED
+        is_new = failure.key not in self._knowledge.findings
+        return (
+            _BROKE_ONCE if failure.cause.checker == HARNESS and is_new and not is_alone else ""
+        )
+
+    def _confirm(self, failure: Finding) -> None:
+        """Queue a rerun of a doubtful failure, with no other run on the machine."""
+        self._confirmations[failure.key] += 1
+        is_new = failure.key not in self._own_knowledge.findings
+        if is_new and self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
+            self._queued_tasks.append(self._make_run(failure.spec, alone=True))
+
+    def _discard(self, run: RunResult | BrokenRun, doubt: str) -> None:
+        """Delete the directory of a run without a finding, unless it may explain something.
+
+        Doubtful failures are kept, and so is the first run with each reason for an unknown verdict.
+        """
+        if doubt or not isinstance(run, RunResult) or run.directory is None:
+            return
+        if not run.unknown or run.reason in self._own_knowledge.undecided:
+            self._records.discard(run.directory)
+
+    def _count_run(
+        self, spec: TestSpec, reply: Reply, failure: Finding | None, doubt: str
+    ) -> None:
         """Record a run's cost, the coverage points it reached, and any unknown verdict."""
         run_tally = Tally(runs=1, configurations=(spec,))
         counted = HuntTotals(runs=1, processor_s=reply.processor_s)
         run = reply.value
-        if run is None:
+        self._broken_runs += isinstance(run, BrokenRun)
+        if reply.observation is not None:
+            counted += behaviors_of(spec, reply.observation, self._knowledge)
+            if note := self._feedback.learn(spec, reply.observation):
+                self._reporter.complain(note)
+        if doubt:
+            seconds = run.seconds if isinstance(run, RunResult) else 0.0
+            counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})
+        elif run is None:
             counted += HuntTotals(undecided={"its worker was lost": run_tally})
         elif isinstance(run, RunResult):
             # Configurations derived from an expensive one are also expensive, and reach fewer
@@ -408,10 +520,10 @@ class Hunt:
             )
         self._learn(counted)
 
-    def _record_failure(self, failure: Finding) -> None:
+    def _record_failure(self, failure: Finding, run: RunResult | None) -> None:
         """Record a failed run, and follow up on it if it is the first with its cause."""
         spec = failure.spec
-        options = {**spec.options, **RunOptions.named(recovery_seconds=_RECOVERY_LIMIT_S)}
+        options = {**spec.options, **RunOptions.named(recovery_seconds=RECOVERY_LIMIT_S)}
         if failure.cause.kind in STUCK and spec.options != options:
             patient_spec = msgspec.structs.replace(spec, options=options)
             self._queued_tasks.append(self._make_run(patient_spec))
@@ -425,11 +537,16 @@ class Hunt:
         self._learn(HuntTotals(findings={finding.key: finding}))
         open_findings = (*self._followups.values(), *self._retries.values())
         if finding.key not in self._reported | {other.key for other in open_findings}:
-            self._advance(self._knowledge.findings[finding.key])
+            self._advance(self._knowledge.findings[finding.key], run)
 
-    def _advance(self, finding: Finding) -> None:
-        """Queue the next follow-up task for a finding, or report the finding if none is left."""
-        task = None if finding.gone or self._is_stopped() else self._next_step(finding)
+    def _advance(self, finding: Finding, run: RunResult | None = None) -> None:
+        """Queue the next follow-up task for a finding, or report the finding if none is left.
+
+        Args:
+            run: the failed run, if the finding is new.
+        """
+        is_done = finding.gone or self._is_stopped() or self._is_finishing
+        task = None if is_done else self._next_step(finding, run)
         if task is None:
             self._report_finding(finding)
         else:
@@ -471,6 +588,10 @@ class Hunt:
             places=len(self._knowledge.places),
             findings=sum(not finding.gone for finding in self._own_knowledge.findings.values()),
             followed=len(self._followups),
+            faults=self._own_knowledge.faults,
+            behaviors=sum(
+                map(len, self._knowledge.behaviors.get(self._example.system, {}).values())
+            ),
         )
 
 
@@ -480,6 +601,11 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
     if isinstance(value, Shrunk):
         return msgspec.structs.replace(finding, small=value)
     if isinstance(value, SmallRun):
+        if finding.spec.substrate != "sim":
+            rate = value if value.tried else finding  # there may have been no time to measure
+            finding = msgspec.structs.replace(
+                finding, small=value.shrunk, failed=rate.failed, tried=rate.tried
+            )
         return msgspec.structs.replace(
             finding,
             sentence=value.finished.sentence,

@@ -135,6 +135,9 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         undecided: the runs with an unknown verdict, by reason.
         places: the runs that reached each coverage point, by name.
         findings: the findings, by key.
+        faults: the number of faults that were injected into real nodes.
+        behaviors: the runs on real nodes that showed each behavior (see ``observations``), by
+            system, kind and text.
     """
 
     runs: int = 0
@@ -143,6 +146,8 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     undecided: Mapping[str, Tally] = {}
     places: Mapping[str, Tally] = {}
     findings: Mapping[str, Finding] = {}
+    faults: int = 0
+    behaviors: Mapping[str, Mapping[str, Mapping[str, Tally]]] = {}
 
     def __add__(self, newer: HuntTotals) -> HuntTotals:
         return HuntTotals(
@@ -152,7 +157,13 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             undecided=_merge(self.undecided, newer.undecided, operator.add),
             places=_merge(self.places, newer.places, operator.add),
             findings=_merge(self.findings, newer.findings, _merge_findings),
+            faults=self.faults + newer.faults,
+            behaviors=_merge(self.behaviors, newer.behaviors, _merge_kinds),
         )
+
+
+def _merge_kinds(older: Mapping[str, Any], newer: Mapping[str, Any]) -> dict[str, Any]:
+    return _merge(older, newer, lambda old, new: _merge(old, new, operator.add))
 
 
 def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """The hunt directory, which holds the accumulated results and the runs of the findings.
 
-    store/hunt/hunt.json     findings, coverage points and the configurations that reached them
+    store/hunt/hunt.json     findings, coverage points, behaviors, and the configurations behind them
     store/hunt/index.html    the same information as an HTML page
     store/hunt/runs/         run directories with reports, as in any results directory
 
@@ -10,6 +10,8 @@ replaces the file atomically.
 
 from __future__ import annotations
 
+import contextlib
+import shutil
 from collections.abc import Sequence
 from pathlib import Path, PurePath
 from typing import Any
@@ -19,11 +21,12 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, by_cause, is_violation
+from splitbrain.campaigns.hunt.observations import KINDS
 from splitbrain.campaigns.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
-from splitbrain.results.hunt_page import Campaign, ListedFinding, hunt_page
+from splitbrain.results.hunt_page import Campaign, ListedBehaviors, ListedFinding, hunt_page
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
@@ -92,6 +95,13 @@ class Records:
             raise HostError(f"cannot write {self.file}: {error.strerror}") from error
         return total
 
+    def discard(self, run: Path) -> None:
+        """Delete a run directory, and the ``latest`` link if it points there."""
+        shutil.rmtree(run, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            if not (self.runs / "latest").exists():
+                (self.runs / "latest").unlink()
+
 
 # --- the page -----------------------------------------------------------------------------------
 
@@ -146,6 +156,8 @@ def write_page(
         has_violation=any(is_violation(finding.cause) for finding in failing),
         gone=listed([finding for finding in findings if finding.gone]),
         places=coverage(knowledge, catalog),
+        faults=knowledge.faults,
+        behaviors=_listed_behaviors(knowledge, catalogs),
         commands={
             name: command_of(tally.configurations[-1], catalogs)
             for name, tally in rarest
@@ -153,6 +165,22 @@ def write_page(
         },
     )
     write_bytes(records.page, hunt_page(campaign).encode())
+
+
+def _listed_behaviors(knowledge: HuntTotals, catalogs: Catalogs) -> Sequence[ListedBehaviors]:
+    """List the behaviors of each system and kind. The rarest come first, and get a command."""
+    lists = []
+    for system, kinds in sorted(knowledge.behaviors.items()):
+        for kind in filter(kinds.get, KINDS):
+            rarest = sorted(kinds[kind].items(), key=lambda item: (item[1].runs, item[0]))
+            commands = {
+                text: command_of(tally.configurations[-1], catalogs)
+                for text, tally in rarest[:_COMMANDS_MAX]
+                if tally.configurations
+            }
+            runs = {text: tally.runs for text, tally in rarest}
+            lists.append(ListedBehaviors(system, kind, runs, commands))
+    return lists
 
 
 def _report_url(finding: Finding, records: Records) -> str:

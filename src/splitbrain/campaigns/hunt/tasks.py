@@ -4,6 +4,8 @@
     Shrink   search for a smaller run with the same kind of anomaly
     Report   run the shrunk spec with a run directory, a report and a pytest file
 
+On real nodes, ``ShrinkConfiguration`` replaces the last two.
+
 An error in a run never stops a worker. It is returned as a ``BrokenRun``, which counts as a
 finding.
 """
@@ -12,11 +14,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import resource
 import signal
 import sys
 import sysconfig
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import ClassVar, Protocol
@@ -24,14 +27,19 @@ from typing import ClassVar, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.findings import finding_of
+from splitbrain.campaigns.hunt.observations import Observation, Observer
+from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, error_with_origin
 from splitbrain.harness.driver import Progress
-from splitbrain.results.hunts import Shrunk
-from splitbrain.runner.catalog import Catalog
+from splitbrain.results.hunts import Cause, Shrunk
+from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.pool import WorkerExit, WorkerPool
+from splitbrain.runner.report import write_run_report
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
 
@@ -45,11 +53,13 @@ class Run(msgspec.Struct, frozen=True):
     Attributes:
         store: the results directory, on the machine that runs the hunt. If empty, the run writes no
             files.
+        alone: whether no other run may use the machine at the same time.
     """
 
     number: int
     spec: TestSpec
     store: str = ""
+    alone: bool = False
 
 
 class Shrink(msgspec.Struct, frozen=True):
@@ -75,22 +85,43 @@ class Report(msgspec.Struct, frozen=True):
         return self.small.spec
 
 
-Task = Run | Shrink | Report
+class ShrinkConfiguration(msgspec.Struct, frozen=True):
+    """Shrink the configuration of a failed run on real nodes, and measure its failure rate.
+
+    Attributes:
+        fixed: the options that the user specified.
+    """
+
+    number: int
+    first: RunResult
+    cause: Cause
+    seconds: float
+    store: str
+    fixed: frozenset[str]
+
+    @property
+    def spec(self) -> TestSpec:
+        return self.first.spec
+
+
+Task = Run | Shrink | Report | ShrinkConfiguration
 
 
 class Reply(msgspec.Struct, frozen=True):
     """A worker's response to the task with the same number.
 
     Attributes:
-        value: a ``RunResult`` for a ``Run``, a ``Shrunk`` for a ``Shrink`` and a ``SmallRun`` for a
-            ``Report``. It is a ``BrokenRun`` if the task raised an error, and None if a remote
+        value: a ``RunResult`` for a ``Run``, a ``Shrunk`` for a ``Shrink`` and a ``SmallRun`` for the
+            other tasks. It is a ``BrokenRun`` if the task raised an error, and None if a remote
             worker was lost.
-        processor_s: the CPU time that the task took.
+        processor_s: the CPU time that the task took, including that of its child processes.
+        observation: the summary of a finished run on real nodes.
     """
 
     number: int
     value: RunResult | Shrunk | SmallRun | BrokenRun | None
     processor_s: float = 0.0
+    observation: Observation | None = None
 
 
 class HangingRun(BaseException):
@@ -101,30 +132,91 @@ def perform(
     task: Task,
     catalogs: Catalogs,
     *,
-    progress: Callable[[Progress], None] | None = None,
     signals: Signals | None = None,
+    on_phase: Callable[[str], None] = lambda _: None,
 ) -> Reply:
-    """Execute a task in the main thread. Only stored runs use ``progress`` and ``signals``."""
-    began_s = time.process_time()
+    """Execute a task in the main thread. Only real nodes use ``signals`` and ``on_phase``."""
+    began_s = _processor_s()
     value: RunResult | Shrunk | SmallRun | BrokenRun
+    observer, observation = Observer(), None
     try:
         catalog = catalogs.of(task.spec.load)
         if isinstance(task, Shrink):
             value = _shrink(task, catalog)
         elif isinstance(task, Report):
             value = write_small_run(task.small, task.kind, catalog, Path(task.store))
-            value = msgspec.structs.replace(value, finished=value.finished.portable())
+        elif isinstance(task, ShrinkConfiguration):
+            value = _shrink_configuration(task, catalog, signals)
+        elif task.spec.substrate != "sim":
+            value, observation = _run_on_nodes(task, catalog, observer, signals, on_phase)
         elif task.store:
-            store = Path(task.store)
-            value = run(
-                task.spec, catalog, store=store, progress=progress, signals=signals
-            ).portable()
+            value = run(task.spec, catalog, store=Path(task.store)).portable()
         else:
             with _limit_processor_time(_RUN_CPU_S):
                 value = run(task.spec, catalog, store=None).portable()
+        if isinstance(value, SmallRun):
+            value = msgspec.structs.replace(value, finished=value.finished.portable())
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
-        value = broken_run(error)
-    return Reply(task.number, value, time.process_time() - began_s)
+        value = msgspec.structs.replace(broken_run(error), directory=observer.directory)
+    return Reply(task.number, value, _processor_s() - began_s, observation)
+
+
+def _processor_s() -> float:
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + children.ru_utime + children.ru_stime
+
+
+def _run_on_nodes(
+    task: Run,
+    catalog: Catalog,
+    observer: Observer,
+    signals: Signals | None,
+    on_phase: Callable[[str], None],
+) -> tuple[RunResult, Observation]:
+    """Run a spec and observe it. Only a run that fails gets a report."""
+
+    def progress(state: Progress) -> None:
+        observer.progress(state)
+        on_phase(state.phase)
+
+    test = resolve(task.spec, catalog)
+    result = run(
+        test,
+        catalog,
+        store=Path(task.store),
+        progress=progress,
+        signals=signals,
+        on_directory=observer.on_directory,
+        report=False,
+    )
+    recording = result.in_memory
+    assert recording is not None
+    if finding_of(result, task.spec) is not None:
+        report = recording.path / "report.html"
+        write_run_report(recording, result.result, parts_of(recording.spec, catalog), report)
+    return result.portable(), observer.observation(test, recording)
+
+
+def _shrink_configuration(
+    task: ShrinkConfiguration, catalog: Catalog, signals: Signals | None
+) -> SmallRun:
+    def fails(result: RunResult) -> bool:
+        finding = finding_of(result, result.spec)
+        return finding is not None and (
+            finding.cause == task.cause
+            or (not task.cause.detail and task.cause.kind in result.kinds)
+        )
+
+    return shrink_configuration(
+        task.first,
+        fails,
+        task.cause.kind,
+        catalog,
+        Path(task.store),
+        seconds=task.seconds,
+        fixed=task.fixed,
+        signals=signals,
+    )
 
 
 def broken_run(error: BaseException) -> BrokenRun:
@@ -193,8 +285,8 @@ class Workers(Protocol):
     def replies(self, timeout_s: float) -> list[Reply]:
         """Return the replies to finished tasks, waiting up to ``timeout_s`` for the first."""
 
-    def give_up(self) -> None:
-        """Cancel all unfinished tasks."""
+    def give_up(self) -> Sequence[Reply] | None:
+        """Cancel all unfinished tasks. Return the replies that still arrived, if there can be any."""
 
 
 class LocalWorkers(WorkerPool[int]):
@@ -221,37 +313,6 @@ _WORKER_CATALOGS = Catalogs()
 def _perform_in_worker(task: Task) -> Reply:
     logging.getLogger("asyncio").disabled = True  # it would log tracebacks in every run
     return perform(task, _WORKER_CATALOGS)
-
-
-class OneByOne:
-    """Runs tasks one at a time in this process, since real nodes need the whole machine."""
-
-    def __init__(
-        self, catalogs: Catalogs, signals: Signals, progress: Callable[[Progress], None] | None
-    ) -> None:
-        self._catalogs, self._signals, self._progress = catalogs, signals, progress
-        self._task: Task | None = None
-
-    @property
-    def free(self) -> int:
-        return int(self._task is None)
-
-    def start(self, task: Task) -> None:
-        self._task = task
-
-    def replies(self, timeout_s: float) -> list[Reply]:
-        """Execute the task, ignoring the timeout. Drop an interrupted run unless it is invalid."""
-        task, self._task = self._task, None
-        if task is None:
-            return []
-        reply = perform(task, self._catalogs, progress=self._progress, signals=self._signals)
-        match reply.value:
-            case BrokenRun(interrupted=True) | RunResult(interrupted=True, invalid=False):
-                return []
-        return [reply]
-
-    def give_up(self) -> None:
-        self._task = None
 
 
 def why_slow() -> list[str]:

@@ -23,6 +23,20 @@ class ListedFinding(msgspec.Struct, frozen=True):
     report: str
 
 
+class ListedBehaviors(msgspec.Struct, frozen=True):
+    """What the runs on one system's real nodes showed, for one kind of observation.
+
+    Attributes:
+        runs: the number of runs that showed each behavior, rarest first.
+        commands: for the rarest behaviors, the command of a run that showed it.
+    """
+
+    system: str
+    kind: str
+    runs: Mapping[str, int]
+    commands: Mapping[str, str]
+
+
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     """The combined results of all hunts in one directory.
 
@@ -32,6 +46,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
         gone: the findings that no longer fail.
         commands: for each rarely reached coverage point, the command of a run that reached it.
+        faults: the number of faults that were injected into real nodes.
     """
 
     runs: int
@@ -43,6 +58,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     gone: Sequence[ListedFinding]
     places: Sequence[PlaceCoverage]
     commands: Mapping[str, str]
+    faults: int = 0
+    behaviors: Sequence[ListedBehaviors] = ()
 
 
 def hunt_page(campaign: Campaign) -> str:

@@ -145,5 +145,7 @@ def search_path() -> str:
 
 def find_program(name: str) -> str | None:
     """Find a program, also searching Debian's versioned directories (``/usr/lib/*/*/bin``)."""
+    if path := shutil.which(name, path=search_path()):
+        return path
     versions = os.pathsep.join(sorted(glob("/usr/lib/*/*/bin"), reverse=True))
-    return shutil.which(name, path=f"{search_path()}{os.pathsep}{versions}")
+    return shutil.which(name, path=versions)

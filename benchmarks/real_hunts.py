@@ -1,0 +1,89 @@
+"""Measure a hunt on real nodes: the time to its first finding, and its runs and faults per minute.
+
+    python benchmarks/real_hunts.py --system etcd --minutes 3
+    python benchmarks/real_hunts.py --on local --bug append-no-fsync --feedback ""
+
+The hunt stops at its first finding. ``--feedback`` lists the kinds of behaviors that steer it, so
+that hunts with and without a kind can be compared. The script prints one JSON line for each seed,
+and asserts nothing.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import signal
+import tempfile
+from pathlib import Path
+
+from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.configurations import Target
+from splitbrain.campaigns.hunt.execution import Figures, Request, run_hunt
+from splitbrain.campaigns.hunt.observations import KINDS
+from splitbrain.commands.hunt import hunt_output
+from splitbrain.results.hunts import Finding
+
+
+class Stopwatch:
+    """Notes the time of the first finding, and then stops the hunt."""
+
+    found_s: float | None = None
+
+    def progress(self, figures: Figures) -> None:
+        if figures.findings and self.found_s is None:
+            self.found_s = round(figures.seconds, 1)
+            signal.raise_signal(signal.SIGINT)
+
+    def finding(self, finding: Finding) -> None:
+        print(f"# {finding.sentence}\n# {finding.command}")
+
+    def complain(self, text: str) -> None:
+        print(f"# {text}")
+
+
+def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[str, object]:
+    names = ("system", "on", "bugs", "options")
+    settings = {name: value for name in names if (value := getattr(arguments, name))}
+    request = Request(
+        directory=directory,
+        seconds=60 * arguments.minutes,
+        seed=seed,
+        shrink=False,
+        feedback=tuple(kind for kind in KINDS if kind in arguments.feedback.split(",")),
+    )
+    catalogs, stopwatch = Catalogs(), Stopwatch()
+    result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
+    output = hunt_output(request, result, ())
+    return {
+        "seed": seed,
+        "found_s": stopwatch.found_s or (round(result.seconds) if result.findings else None),
+        "findings": [str(finding.cause) for finding in result.findings],
+        "seconds": round(output.seconds),
+        "runs": output.runs,
+        "faults_per_minute": round(60 * output.faults / output.seconds),
+        "behaviors": output.behaviors,
+        "undecided": output.undecided,
+    }
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--system", default="minitikv")
+    parser.add_argument("--on")
+    parser.add_argument("--bug", dest="bugs", action="append")
+    parser.add_argument("--option", dest="options", action="append")
+    parser.add_argument("--minutes", type=float, default=1)
+    parser.add_argument("--seeds", type=int, nargs="+", default=[1])
+    parser.add_argument("--feedback", default=",".join(KINDS))
+    parser.add_argument("--keep", type=Path, help="a directory in which the hunts are kept")
+    arguments = parser.parse_args()
+    if arguments.system == "minitikv":
+        arguments.on = arguments.on or "local"
+    with tempfile.TemporaryDirectory() as scratch:
+        for seed in arguments.seeds:
+            directory = (arguments.keep or Path(scratch)) / f"seed-{seed}"
+            print(json.dumps(measure(arguments, seed, directory)), flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,99 @@
+"""Steers a hunt on real nodes toward the configurations that produced rare behaviors."""
+
+from __future__ import annotations
+
+import statistics
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
+from splitbrain.campaigns.hunt.log_templates import pattern_of
+from splitbrain.campaigns.hunt.observations import Kind, Observation
+from splitbrain.campaigns.hunt.real import Hints
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.random import Stream
+
+_RARE_RUNS = 3
+"""A behavior keeps the configurations of its first runs. After that, it is no longer rare."""
+_BEHAVIORS_MAX = 2000
+"""How many behaviors of one kind are stored for a system, in case its log has random words."""
+_WARM_UP_RUNS = 8
+"""At first, every behavior is new, so it says nothing about its configuration."""
+_TRIGGERED = 0.4
+"""The fraction of derived runs whose faults wait for a rare log line."""
+
+
+def behaviors_of(spec: TestSpec, observation: Observation, known: HuntTotals) -> HuntTotals:
+    """Return the behaviors of one run, as totals that can be added to the known ones."""
+    behaviors: dict[str, dict[str, Tally]] = {}
+    for kind, texts in observation.behaviors.items():
+        old = known.behaviors.get(spec.system, {}).get(kind, {})
+        behaviors[kind] = {
+            text: Tally(runs=1, configurations=() if runs >= _RARE_RUNS else (spec,))
+            for text in sorted(texts)
+            if (runs := old.get(text, Tally()).runs) or len(old) < _BEHAVIORS_MAX
+        }
+    return HuntTotals(faults=observation.faults, behaviors={spec.system: behaviors})
+
+
+class Feedback:
+    """Remembers what a hunt's runs have shown, and suggests where to go next.
+
+    Args:
+        kinds: the kinds of behaviors that steer the hunt.
+    """
+
+    def __init__(self, system: str, kinds: Collection[Kind]) -> None:
+        self._system, self._kinds = system, kinds
+        self._startups_s: list[float] = []
+        self._skipped: set[str] = set()
+
+    def learn(self, spec: TestSpec, observation: Observation) -> str:
+        """Take note of a finished run. Return a message for the user, or ""."""
+        self._startups_s.append(observation.startup_s)
+        if not observation.unimplemented or spec.workload in self._skipped:
+            return ""
+        self._skipped.add(spec.workload)
+        return (
+            f"skipping the workload {spec.workload}, because the client does not implement "
+            f"its {observation.unimplemented} operation"
+        )
+
+    def hints(self, trigger: str = "") -> Hints:
+        return Hints(
+            trigger=trigger,
+            startup_s=statistics.median(self._startups_s or [0.0]),
+            skipped=frozenset(self._skipped),
+        )
+
+    def suggest(self, stream: Stream, known: HuntTotals) -> tuple[TestSpec | None, Hints]:
+        """Choose a configuration that produced a rare behavior, and possibly a log line to wait for."""
+        by_kind = known.behaviors.get(self._system, {})
+        weights = {kind: _rarities(by_kind.get(kind, {})) for kind in self._kinds}
+        kinds = [kind for kind in self._kinds if weights[kind]]
+        if not kinds or known.runs < _WARM_UP_RUNS:
+            return None, self.hints()
+        lines = {
+            text: weight for text, weight in weights.get("log", {}).items() if pattern_of(text)
+        }
+        if lines and stream.random() < _TRIGGERED:
+            text = stream.weighted(lines)
+            near = stream.choice(by_kind["log"][text].configurations)
+            return near, self.hints(f"log({pattern_of(text)})")
+        kind = stream.choice(kinds)
+        text = stream.weighted(weights[kind])
+        return stream.choice(by_kind[kind][text].configurations), self.hints()
+
+
+def _rarities(tallies: Mapping[str, Tally]) -> dict[str, float]:
+    """Weight each behavior by its rarity.
+
+    One event often logs dozens of new lines. The weight of their run grows only with the square
+    root of their number, so that it does not crowd out all other runs.
+    """
+    rare = {text: tally for text, tally in sorted(tallies.items()) if tally.configurations}
+    siblings = Counter((tally.configurations[0].seed, tally.runs) for tally in rare.values())
+    return {
+        text: siblings[tally.configurations[0].seed, tally.runs] ** -0.5 / tally.runs**2
+        for text, tally in rare.items()
+    }

@@ -1,0 +1,186 @@
+"""Summarizes a run on real nodes by what is visible from outside its programs.
+
+A *behavior* is a short text of one of these kinds:
+
+    log       the template of a line that a node logged while the clients were running
+    errors    two successive outcomes of one client, of which at least one is an error
+    leaders   a sequence of leaders, with the nodes renamed in order of appearance
+    disk      a disk call at which a fault was injected
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Literal, get_args
+
+import msgspec
+
+from splitbrain.campaigns.hunt.log_templates import templates_of
+from splitbrain.checkers.bands import phase_marks
+from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.system import fault_model_of
+from splitbrain.contracts.test import Test
+from splitbrain.harness.driver import Progress
+from splitbrain.history.op import NEMESIS, Op
+from splitbrain.nemesis.events import Event, is_event
+from splitbrain.results.runs import StoredRun
+
+Kind = Literal["log", "errors", "leaders", "disk"]
+KINDS: tuple[Kind, ...] = get_args(Kind)
+
+_PER_KIND_MAX = 300
+_LOG_BYTES_MAX = 2 << 20
+"""How much of each log is read. Servers that log every request repeat themselves."""
+_LEADERS_MAX = 4
+_STALL_RANGE_S = 0.5, 1.0
+"""A run is overloaded after a stall of half an election timeout, limited to this range."""
+_PAUSE_MAX_S = 5.0
+"""To a system that tolerates pauses, a stall up to this long is merely another pause."""
+_UNIMPLEMENTED = ("NotImplementedError", "not-supported")
+
+
+class Observation(msgspec.Struct, frozen=True, kw_only=True):
+    """The summary of one run.
+
+    Attributes:
+        behaviors: the distinct behaviors of each kind.
+        faults: the number of faults that were injected.
+        startup_s: the time until the system was ready.
+        overloaded: whether the machine stalled for long enough to act as an unplanned fault.
+        unimplemented: a function of the workload that the client does not implement, or "".
+    """
+
+    behaviors: Mapping[Kind, frozenset[str]] = {}
+    faults: int = 0
+    startup_s: float = 0.0
+    overloaded: bool = False
+    unimplemented: str = ""
+
+
+class Observer:
+    """Watches one run. Pass its methods to ``run`` as ``on_directory`` and ``progress``."""
+
+    def __init__(self) -> None:
+        self.directory: Path | None = None
+        self._first_sizes: Mapping[Path, int] | None = None
+        self._last_sizes: Mapping[Path, int] = {}
+        self._called_s: float | None = None
+        self._stall_s = 0.0
+
+    def on_directory(self, directory: Path) -> None:
+        self.directory = directory
+
+    def progress(self, _state: Progress) -> None:
+        """Note the sizes of the logs, and how late this call is.
+
+        Calls begin when the system is ready and end before it is stopped, so the lines of the first
+        startup and of the shutdown are left out.
+        """
+        now_s = time.monotonic()
+        self._stall_s = max(self._stall_s, now_s - (self._called_s or now_s))
+        self._called_s = now_s
+        assert self.directory is not None
+        with contextlib.suppress(OSError):
+            logs = (self.directory / "logs").glob("*.log")
+            self._last_sizes = {path: path.stat().st_size for path in logs}
+        if self._first_sizes is None:
+            self._first_sizes = self._last_sizes
+
+    def observation(self, test: Test, run: StoredRun) -> Observation:
+        """Summarize the finished run."""
+        least_s, most_s = _STALL_RANGE_S
+        tolerated_s = min(most_s, max(least_s, test.system.election_timeout_s(run.spec) / 2))
+        if Fault.PAUSE in fault_model_of(test.system, run.spec):
+            tolerated_s = _PAUSE_MAX_S
+        completions = [
+            op for op in run.history if op.process != NEMESIS and op.type != "invoke"
+        ]
+        starts = [
+            fault.parameters
+            for fault in run.faults
+            if fault.f.startswith("start-") and fault.parameters.get("struck_ns", 0) is not None
+        ]
+        behaviors: dict[Kind, Iterable[str]] = {
+            "log": templates_of(self._log_lines(run.spec.nodes), _PER_KIND_MAX),
+            "errors": error_pairs(completions, run.spec.concurrency),
+            "leaders": leader_sequences(run.events),
+            "disk": _disk_calls(starts),
+        }
+        return Observation(
+            behaviors={
+                kind: frozenset(sorted(set(texts))[:_PER_KIND_MAX])
+                for kind, texts in behaviors.items()
+            },
+            faults=len(starts),
+            startup_s=phase_marks(run.history).get("main", 0) / 1e9,
+            overloaded=self._stall_s > tolerated_s,
+            unimplemented=_unimplemented(completions),
+        )
+
+    def _log_lines(self, nodes: Sequence[str]) -> Iterator[str]:
+        for path, end in sorted(self._last_sizes.items()):
+            if path.stem not in nodes:
+                continue
+            start = (self._first_sizes or {}).get(path, 0)
+            with contextlib.suppress(OSError), path.open("rb") as file:
+                file.seek(max(0, start - 1))
+                data = file.read(min(end - start + 1, _LOG_BYTES_MAX))
+                # The first and the last line may be incomplete.
+                yield from data.decode(errors="replace").split("\n")[bool(start) : -1]
+
+
+def _code(op: Op) -> str:
+    return "ok" if op.type == "ok" else f"{op.type} {str(op.error).partition(':')[0][:60]}"
+
+
+def error_pairs(completions: Iterable[Op], concurrency: int) -> set[str]:
+    """Return each change in the outcome of a worker's operations.
+
+    >>> timeout = Op(process=5, type="info", f="write", error="timeout: 2 s")
+    >>> error_pairs([Op(process=0, type="ok", f="read"), timeout], 5)
+    {'ok, then info timeout'}
+    """
+    previous: dict[int, str] = {}
+    pairs = set()
+    for op in completions:
+        worker, code = op.process % concurrency, _code(op)
+        if previous.setdefault(worker, code) != code:
+            pairs.add(f"{previous[worker]}, then {code}")
+            previous[worker] = code
+    return pairs
+
+
+def leader_sequences(events: Iterable[Mapping[str, Any]]) -> set[str]:
+    """Return each sequence of up to four successive leaders, ignoring the names of the nodes.
+
+    >>> sorted(leader_sequences({"kind": "leader", "node": node} for node in ("n3", "n1", "n3")))
+    ['A, B', 'A, B, A']
+    """
+    leaders = [event.get("node") for event in events if event.get("kind") == "leader"]
+    sequences = set()
+    for end in range(2, len(leaders) + 1):
+        window = leaders[max(0, end - _LEADERS_MAX) : end]
+        order = list(dict.fromkeys(window))
+        sequences.add(", ".join(chr(ord("A") + order.index(node)) for node in window))
+    return sequences
+
+
+def _disk_calls(starts: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    for parameters in starts:
+        point = parameters.get("at")
+        if isinstance(point, str) and is_event(point) and Event.parse(point).is_disk_call:
+            yield point
+
+
+def _unimplemented(completions: Sequence[Op]) -> str:
+    """Return a function that never succeeded because the client does not implement it."""
+    succeeded = {op.f for op in completions if op.type == "ok"}
+    functions = (
+        op.f
+        for op in completions
+        if op.f not in succeeded and any(name in str(op.error) for name in _UNIMPLEMENTED)
+    )
+    return next(functions, "")

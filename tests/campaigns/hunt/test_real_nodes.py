@@ -1,0 +1,222 @@
+"""A hunt on real nodes: its draws, its feedback, and how it shares the machine."""
+
+import json
+import re
+from collections import Counter
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt import cluster_workers
+from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
+from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
+from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
+from splitbrain.campaigns.hunt.observations import KINDS, Observation
+from splitbrain.campaigns.hunt.real import Hints
+from splitbrain.campaigns.hunt.records import Records, write_page
+from splitbrain.campaigns.hunt.tasks import Reply, Run
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.nemesis.events import Event, split_points
+from splitbrain.results.hunts import Cause
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.resolve import resolve
+from splitbrain.runner.run import Abandoned, BrokenRun
+from tests.campaigns.hunt.test_hunt import STALE, Scripted, hunt, run_with
+
+OWN_SERVICE = str(Path(__file__).parents[3] / "examples/own_service/own_service.py")
+SPEC = TestSpec(workload="register", substrate="local")
+
+# --- draws ----------------------------------------------------------------------------------------
+
+
+def draws(count, **settings):
+    target = Target([], {"on": "local", **settings}, builtin())
+    return [target.configuration(Choice(seed)) for seed in range(count)]
+
+
+def test_draws_vary_every_setting_within_the_fault_model():
+    specs = draws(80)
+    assert not any(resolve(spec, builtin()).outside for spec in specs)
+    assert {len(spec.nemesis) for spec in specs} == {0, 1, 2, 3}
+    assert {0, 100} < {spec.rate_hz for spec in specs if spec.nemesis}
+    for name in ("workload", "nodes", "concurrency", "nemesis_interval_s", "time_limit_s"):
+        assert len({getattr(spec, name) for spec in specs}) > 2, name
+    for name in ("keys", "key-life", "txn-length", "rotation", "targets", "at", "shapes"):
+        assert len({spec.options.get(name) for spec in specs}) > 2, name
+
+
+def test_the_settings_of_the_user_stay_fixed():
+    given = {"nodes": 4, "rate": 7.0, "time_limit": 9.0, "nemesis": "pause"}
+    for spec in draws(20, **given, options={"keys": 2, "rotation": "storm"}):
+        assert spec.nodes[:4] == ("n1", "n2", "n3", "n4")
+        assert "n5" not in spec.nodes
+        assert (spec.rate_hz, spec.time_limit_s, spec.nemesis) == (7, 9, ("pause",))
+        assert (spec.options["keys"], spec.options["rotation"]) == (2, "storm")
+
+
+def test_a_plugin_is_hunted_with_the_workloads_that_its_client_supports():
+    catalog = Catalogs().of((OWN_SERVICE,))
+    target = Target([], {"system": "own-service", "load": (OWN_SERVICE,)}, catalog)
+    assert not target.simulated
+    workloads = {target.configuration(Choice(seed)).workload for seed in range(40)}
+    assert {"own-kv", "register"} <= workloads
+    assert "append" not in workloads
+    hints = Hints(skipped=frozenset(workloads - {"own-kv"}))
+    assert target.configuration(Choice(1, None, hints)).workload == "own-kv"
+
+
+# --- feedback -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        (
+            "2026-01-05 10:15:02.123 I | rafthttp: lost the connection with peer 8e9e05c5 (reader)",
+            "2026-02-11 09:00:41.007 I | rafthttp: lost the connection with peer 91bc3c39 (writer)",
+        ),
+        (
+            '2026-01-05 10:15:02 UTC [412] LOG:  restored log file "00000001" from archive',
+            '2026-01-05 10:15:09 UTC [77] LOG:  restored log file "0000000A" from archive',
+        ),
+        (
+            '{"t":{"$date":"2026-01-05"},"msg":"Starting rollback now","attr":{"id":1}}',
+            '{"t":{"$date":"2026-01-06"},"msg":"Starting rollback now","attr":{"to":"n2"}}',
+        ),
+    ],
+)
+def test_lines_of_one_statement_share_a_template_whose_trigger_matches_them(lines):
+    (template,) = set(map(template_of, lines))
+    (point,) = split_points(f"log({pattern_of(template)})")
+    assert all(re.search(Event.parse(point).pattern, line) for line in lines)
+
+
+def totals_after(runs):
+    """Return the totals of runs that each logged one line. A run's seed is its position."""
+    totals = HuntTotals()
+    for seed, line in enumerate(runs):
+        spec = msgspec.structs.replace(SPEC, seed=seed)
+        seen = Observation(behaviors={"log": frozenset({line})}, faults=2)
+        totals += HuntTotals(runs=1) + behaviors_of(spec, seen, totals)
+    return totals
+
+
+def test_feedback_varies_the_run_with_a_rare_log_line_and_waits_for_that_line():
+    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"])
+    steering = Steering(1, Feedback(SPEC.system, KINDS))
+    derived = [it for number in range(200) if (it := steering.choose(number, totals)).near]
+    assert 70 < len(derived) < 130
+    assert Counter(choice.near.seed for choice in derived)[20] > 0.9 * len(derived)
+    choice = next(it for it in derived if it.hints.trigger)
+    spec = Target([], {"on": "local"}, builtin()).configuration(choice)
+    assert spec.options["at"] == "log(truncated +the +log +tail)"
+    assert spec.nemesis
+    unsteered = Steering(1, Feedback(SPEC.system, ()))
+    assert not any(unsteered.choose(number, totals).near for number in range(50))
+
+
+def test_the_page_lists_behaviors_as_text(tmp_path):
+    records = Records(tmp_path)
+    totals = records.add(totals_after(["<b>rare</b> line", "usual line", "usual line"]))
+    write_page(records, records.read(), builtin(), Catalogs())
+    page = records.page.read_text()
+    assert totals.faults == 6
+    assert "6 faults injected" in page
+    assert page.index("&lt;b&gt;rare&lt;/b&gt; line") < page.index("usual line")
+
+
+# --- overload -------------------------------------------------------------------------------------
+
+
+class Crowded(Scripted):
+    """Fake workers whose first run fails with ``cause``. Its rerun does so only if ``recurs``."""
+
+    def __init__(self, cause, *, overloaded, recurs):
+        super().__init__({})
+        self.cause, self.overloaded, self.recurs = cause, overloaded, recurs
+
+    def start(self, task):
+        self.tasks.append(task)
+        fails = task.spec.seed == 1 and (len(self.tasks) == 1 or self.recurs)
+        seen = Observation(overloaded=self.overloaded and not task.alone)
+        value = run_with(self.cause if fails else None, task)
+        self.reply, self.free = Reply(task.number, value, 1, seen), 0
+
+
+@pytest.mark.parametrize("recurs", [False, True])
+@pytest.mark.parametrize(
+    ("cause", "overloaded"),
+    [(STALE, True), (Cause("AssertionError", HARNESS, "register"), False)],
+)
+def test_a_doubtful_failure_counts_only_if_it_recurs_alone(cause, overloaded, recurs, tmp_path):
+    workers = Crowded(cause, overloaded=overloaded, recurs=recurs)
+    result, _ = hunt(tmp_path, workers, seconds=12, substrate="local", shrink=False)
+    assert (workers.tasks[1].spec.seed, workers.tasks[1].alone) == (1, True)
+    assert [finding.cause.kind for finding in result.findings] == [cause.kind] * recurs
+    assert result.own.undecided
+
+
+class Pool:
+    """A worker pool whose tasks end when the test says so."""
+
+    free = 1
+
+    def __init__(self, _jobs):
+        self.running, self.ended = [], []
+
+    def submit(self, number, *_):
+        self.running.append(number)
+
+    def status(self, _number):
+        return "main"
+
+    def replies(self, _timeout_s):
+        replies, self.ended = self.ended, []
+        self.running = [n for n in self.running if n not in {it.number for it in replies}]
+        return replies
+
+
+def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
+    monkeypatch.setattr(cluster_workers, "LocalWorkers", Pool)
+    now_s = busy_s = 0.0
+    workers = cluster_workers.ClusterWorkers(
+        4, usage=lambda: (busy_s, now_s), clock=lambda: now_s
+    )
+    pool = workers._pool
+
+    def free_after(seconds, load):
+        nonlocal now_s, busy_s
+        for _ in range(seconds):
+            now_s, busy_s = now_s + 1, busy_s + load
+            workers.replies(0)
+        return workers.free
+
+    workers.start(Run(1, SPEC))
+    assert [free_after(1, 0.1), free_after(4, 0.9), free_after(4, 0.1)] == [0, 0, 1]
+    workers.start(Run(2, SPEC, alone=True))
+    assert (free_after(4, 0.1), pool.running) == (0, [1])
+    pool.ended = [Reply(1, BrokenRun.of(Abandoned("ended by a second signal"), ""))]
+    assert workers.replies(0) == [], "an aborted run is not a finding"
+    assert (free_after(4, 0.1), pool.running) == (0, [2])
+
+
+# --- real processes -------------------------------------------------------------------------------
+
+
+@pytest.mark.processes
+def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
+    child = tool.start(
+        *("hunt", "--load", OWN_SERVICE, "--system", "own-service", "--option", "stale=true"),
+        *("--on", "local", "--time-limit", 2, "--jobs", 2, "--seed", 1),
+        *("--first", "--no-shrink", "--json"),
+    )
+    out, err = child.communicate(timeout=200)
+    row = json.loads(out)
+    assert (child.returncode, row["substrate"]) == (1, "local"), err
+    finding = row["findings"][0]
+    assert "--option stale=true" in finding["command"]
+    assert (tool.directory / finding["directory"] / "report.html").exists()
+    assert row["processor_seconds"] > 0
