@@ -8,13 +8,14 @@ import logging
 import re
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, Literal
 
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, NotInstalled, Undetermined
 from splitbrain.substrates.addresses import split_address
@@ -32,6 +33,11 @@ logging.getLogger("nats").addHandler(logging.NullHandler())
 
 class NatsOptions(Options, owner="nats"):
     storage: Literal["file", "memory"] = option("file", "Where NATS stores its streams.")
+    stream_retention: Literal["limits", "workqueue"] = option(
+        "limits",
+        "The retention policy of the NATS stream. With workqueue, the server deletes each "
+        "message when it is acknowledged.",
+    )
     sync_interval: str | None = option(
         None,
         "How often NATS syncs messages to disk: 'always' (after every write), or an interval "
@@ -142,6 +148,18 @@ def _version(program: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", version.stdout)[:3]))
 
 
+def _since(*version: int) -> Callable[[TestSpec], bool]:
+    """Return a condition that holds if the server is known to have at least this version."""
+
+    def holds(spec: TestSpec) -> bool:
+        program = selected_program(spec, "nats-server") or find_program("nats-server")
+        return bool(
+            spec.substrate in ON_THIS_MACHINE and program and _version(program) >= version
+        )
+
+    return holds
+
+
 class Nats(ProgramSystem):
     """A NATS JetStream cluster that splitbrain starts."""
 
@@ -149,6 +167,16 @@ class Nats(ProgramSystem):
     ports, same_addresses, data_files = ("routes",), True, ("**/*.blk",)
     needs: Mapping[str, str] = {"nats-server": "nats-server"}
     drivers: Mapping[str, str] = {"nats": "splitbrain[nats]"}
+    hunt_options: Mapping[str, Values] = {
+        "sync-interval": OnlyIf(_since(*_SYNC_INTERVAL_SINCE), "always"),
+        "stream-retention": ("workqueue",),
+    }
+    hunt_settings: Mapping[str, Values] = {
+        "ping_interval": ("1s",),
+        "write_deadline": ("1s",),
+        "jetstream.max_outstanding_catchup": OnlyIf(_since(2, 9), "1KB", "16KB"),
+        "jetstream.key": OnlyIf(_since(2, 3), "splitbrain"),  # encrypts the files
+    }
 
     def level(self, spec: TestSpec) -> str:
         return "at-least-once"
@@ -173,8 +201,14 @@ class Nats(ProgramSystem):
                 )
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        storage, replicas = NatsOptions.of(spec).storage, min(len(spec.nodes), 5)
-        return Session(address, self.op_timeout_s(spec), storage=storage, num_replicas=replicas)
+        options = NatsOptions.of(spec)
+        return Session(
+            address,
+            self.op_timeout_s(spec),
+            storage=options.storage,
+            retention=options.stream_retention,
+            num_replicas=min(len(spec.nodes), 5),
+        )
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
@@ -191,9 +225,14 @@ class Nats(ProgramSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         lines = [f"server_name: {node.name}", f'listen: "{node.address}"']
-        interval = NatsOptions.of(spec).sync_interval
-        sync = f", sync_interval: {interval}" if interval is not None else ""
-        lines.append(f'jetstream {{ store_dir: "{node.data_dir}"{sync} }}')
+        jetstream = [f'store_dir: "{node.data_dir}"']
+        if (interval := NatsOptions.of(spec).sync_interval) is not None:
+            jetstream.append(f"sync_interval: {interval}")
+        for name, value in self.settings_for(spec).items():
+            block, _, key = name.rpartition(".")
+            text = value if value.removesuffix("KB").isdecimal() else f'"{value}"'
+            (jetstream if block else lines).append(f"{key}: {text}")
+        lines.append(f"jetstream {{ {', '.join(jetstream)} }}")
         if routes := [f'"nats-route://{address}"' for address in links.at("routes").values()]:
             listen = f'listen: "{node.ports["routes"]}"'
             lines.append(f"cluster {{ name: test, {listen}, routes: [{', '.join(routes)}] }}")
@@ -217,4 +256,4 @@ class Nats(ProgramSystem):
 
 
 SYSTEMS = {"nats": Nats}
-OPTIONS = NatsOptions.declarations()
+OPTIONS = NatsOptions.declarations() | Nats.setting_options()

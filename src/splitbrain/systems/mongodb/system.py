@@ -42,10 +42,13 @@ def _has_transactions(spec: TestSpec) -> bool:
     return spec.vocabulary == "txn"
 
 
+def _is_replica_set(spec: TestSpec) -> bool:
+    return not MongoOptions.of(spec).shards and not has_endpoints(spec)
+
+
 def _has_one_snapshot(spec: TestSpec) -> bool:
     """Whether a transaction reads from one snapshot with every read concern."""
-    is_replica_set = not MongoOptions.of(spec).shards and not has_endpoints(spec)
-    return _has_transactions(spec) and is_replica_set
+    return _has_transactions(spec) and _is_replica_set(spec)
 
 
 def _can_shard(spec: TestSpec) -> bool:
@@ -81,18 +84,19 @@ class MongoDB(NamespacedSystem):
         "read-concern": OnlyIf(_has_one_snapshot, "local", "majority"),
     }
     # The first two belong to the replica set's configuration. The others are server parameters.
+    # Those that add much work would overload a sharded cluster.
     hunt_settings: Mapping[str, Values] = {
         _ELECTION: (600,),
         _CATCH_UP: (10,),  # causes more rollbacks
         "enableElectionHandoff": (False,),
         "enableFlowControl": (False,),
-        "syncdelay": (1,),  # seconds between checkpoints
-        "replBatchLimitOperations": (1, 5),
+        "syncdelay": OnlyIf(_is_replica_set, 1),  # seconds between checkpoints
+        "replBatchLimitOperations": OnlyIf(_is_replica_set, 1, 5),
         "replWriterThreadCount": (1, 2),
-        "bgSyncOplogFetcherBatchSize": (2, 10),
+        "bgSyncOplogFetcherBatchSize": OnlyIf(_is_replica_set, 2, 10),
         "internalQueryExecYieldIterations": (1, 2),
         "wiredTigerCursorCacheSize": (0,),
-        "logicalSessionRefreshMillis": (1000,),
+        "logicalSessionRefreshMillis": OnlyIf(_is_replica_set, 1000),
         "periodicNoopIntervalSecs": (1,),
         "maxNumberOfTransactionOperationsInSingleOplogEntry": OnlyIf(_has_transactions, 1, 2),
         "maxTransactionLockRequestTimeoutMillis": OnlyIf(_has_transactions, 1, 100),

@@ -15,5 +15,9 @@ from splitbrain.systems.mysql.system import MySql, MySqlOptions
 
 SYSTEMS = {"mysql": MySql, "mariadb": MySql, "oracle-mysql": OracleMySql}
 OPTIONS = (
-    MySqlOptions.declarations() | OracleOptions.declarations() | FailoverOptions.declarations()
+    MySqlOptions.declarations()
+    | OracleOptions.declarations()
+    | FailoverOptions.declarations()
+    | MySql.setting_options()
+    | OracleMySql.setting_options()
 )

@@ -38,7 +38,7 @@ GALERA_PORTS: Final = ("galera", "ist", "sst")
 """The ports for group communication, incremental state transfer and full state transfer."""
 SUSPECT_S: Final = 1.5
 """The value of ``evs.suspect_timeout``. The default of 5 s would make tests slow."""
-_PROVIDER: Final = "/usr/lib/galera/libgalera_smm.so"
+GALERA_PROVIDER: Final = "/usr/lib/galera/libgalera_smm.so"
 _STATUS: Final = (
     "SELECT variable_name, variable_value FROM information_schema.global_status "
     "WHERE variable_name IN ('wsrep_cluster_size', 'wsrep_local_state_comment')"
@@ -143,7 +143,7 @@ def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
         "--innodb-flush-log-at-trx-commit=2",  # data in the page cache survives a kill
         "--wsrep-slave-threads=4",  # with fewer, a rejoining node may never catch up
         "--wsrep-on=ON",
-        f"--wsrep-provider={_PROVIDER}",
+        f"--wsrep-provider={GALERA_PROVIDER}",
         "--wsrep-cluster-name=splitbrain",
         f"--wsrep-cluster-address=gcomm://{members}",
         f"--wsrep-node-name={node.name}",

@@ -6,10 +6,11 @@ injects only faults between clients and servers. It writes to a new table, and d
 
 from __future__ import annotations
 
+import os
 import re
 import secrets
 import subprocess
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Mapping, Sequence
 from itertools import cycle
 from typing import Final, Literal
 
@@ -20,6 +21,7 @@ from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
@@ -42,6 +44,7 @@ from splitbrain.systems.mysql.oracle.launch import find_server
 from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.replication import (
     GALERA_PORTS,
+    GALERA_PROVIDER,
     Cluster,
     Replicas,
     galera_settings,
@@ -62,7 +65,7 @@ from splitbrain.systems.sql.guarantees import (
 )
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.variants import WithVariants
+from splitbrain.systems.sql.variants import WithVariants, may_vary_isolation
 
 _FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(
     {
@@ -162,6 +165,34 @@ def require_snapshot_isolation_support(server: str | None = None) -> None:
         )
 
 
+def _is_galera(spec: TestSpec) -> bool:
+    return replication_of(spec) == _GALERA
+
+
+def _has_replicas(spec: TestSpec) -> bool:
+    return replication_of(spec) not in ("", _GALERA)
+
+
+def _has_binary_log(spec: TestSpec) -> bool:
+    return _has_replicas(spec) or MySqlOptions.of(spec).log_bin == "on"
+
+
+def _other_replication(spec: TestSpec) -> Sequence[str]:
+    """Return the kinds of replication that are available besides the default."""
+    if len(spec.nodes) == 1:
+        return ()
+    has_galera = spec.substrate not in ON_THIS_MACHINE or os.path.exists(GALERA_PROVIDER)
+    return _REPLICATION[1:] if has_galera else _REPLICATION[1:-1]
+
+
+def _other_isolation(spec: TestSpec) -> Sequence[str]:
+    """Return the other isolation levels whose guarantee the server keeps with its settings."""
+    if not may_vary_isolation(spec):
+        return ()
+    has_snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation == "on"
+    return ("repeatable-read", "read-committed") if has_snapshots else ("read-committed",)
+
+
 class MySql(WithVariants, DatabaseSystem):
     """MariaDB servers that splitbrain starts, or any MySQL-compatible database (--endpoints)."""
 
@@ -175,6 +206,30 @@ class MySql(WithVariants, DatabaseSystem):
     same_addresses = True
     data_files = ("database/ib_logfile0", "database/splitbrain_*/*.ibd")
     fault_model = FAULT_MODEL
+    hunt_options: Mapping[str, Values] = {
+        "replication": _other_replication,
+        "wsrep-sync-wait": OnlyIf(_is_galera, 1, 15),
+        "log-bin": OnlyIf(lambda spec: len(spec.nodes) == 1, "on"),
+        "innodb-snapshot-isolation": OnlyIf(
+            lambda spec: spec.substrate in ON_THIS_MACHINE, "on"
+        ),
+    }
+    hunt_client_options: Mapping[str, Values] = {"isolation": _other_isolation}
+    hunt_settings: Mapping[str, Values] = {
+        "innodb-buffer-pool-size": ("8M",),
+        "innodb-log-file-size": ("4M",),
+        "innodb-log-buffer-size": ("2M",),
+        "innodb-max-dirty-pages-pct": (0,),
+        "innodb-purge-batch-size": (1,),
+        "innodb-adaptive-hash-index": ("ON",),
+        "innodb-rollback-on-timeout": ("ON",),
+        "innodb-default-row-format": ("redundant",),
+        "table-open-cache": (10,),
+        "thread-handling": ("pool-of-threads",),
+        "max-binlog-size": OnlyIf(_has_binary_log, 4096, 65536),
+        "sync-binlog": OnlyIf(_has_binary_log, 1),
+        "slave-parallel-threads": OnlyIf(_has_replicas, 2, 8),
+    }
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
@@ -190,6 +245,13 @@ class MySql(WithVariants, DatabaseSystem):
             return ""
         is_selected = BinariesOptions.of(spec).binaries
         return "oracle-mysql" if is_selected or not find_program("mariadbd") else ""
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        return 1, 3
+
+    def _setting_flags(self, spec: TestSpec) -> list[str]:
+        """Return flags for the test's settings. A version without a setting only logs a warning."""
+        return [f"--loose-{name}={value}" for name, value in self.settings_for(spec).items()]
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """Return roughly how long it takes after a failure until clients are served again."""
@@ -259,6 +321,7 @@ class MySql(WithVariants, DatabaseSystem):
                 "rpl-semi-sync-source-timeout apply only to Oracle MySQL servers that splitbrain "
                 "starts. Remove them, or use --system oracle-mysql without --endpoints"
             )
+        self._reject_unused_settings(spec)
         if servers_of(spec):
             reject_faults(spec)
             return
@@ -306,6 +369,7 @@ class MySql(WithVariants, DatabaseSystem):
             index = spec.nodes.index(node.name)
             semi_synchronous = replication == "semi-synchronous"
             settings += replica_settings(index, semi_synchronous=semi_synchronous)
+        settings += self._setting_flags(spec)
         return Program(
             name="mariadb",
             argv=command(node.data_dir, self._password, settings, first=first_start),

@@ -10,4 +10,4 @@ from splitbrain.systems.rabbitmq.settings import RabbitOptions
 from splitbrain.systems.rabbitmq.system import RabbitMQ
 
 SYSTEMS = {"rabbitmq": RabbitMQ}
-OPTIONS = RabbitOptions.declarations()
+OPTIONS = RabbitOptions.declarations() | RabbitMQ.setting_options()

@@ -6,13 +6,14 @@ import base64
 import hashlib
 import json
 import secrets
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
@@ -58,10 +59,21 @@ class RabbitMQ(DatabaseSystem):
     same_addresses = True
     needs: Mapping[str, str] = {"rabbitmq-server": "rabbitmq-server"}
     data_files = ("mnesia/*/quorum/*/*.wal",)
+    hunt_options: Mapping[str, Values] = {"net-ticktime-s": (1,)}
+    hunt_settings: Mapping[str, Values] = {
+        "raft.wal_max_size_bytes": (32_000, 256_000),
+        "raft.wal_max_batch_size": (1, 4),
+        "raft.segment_max_entries": (8, 128),
+        "raft.snapshot_chunk_size": (256,),
+    }
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
         self._cookie = secrets.token_hex(16)
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        """Rarely use five brokers, which take long to start."""
+        return 3, 3, 3, 3, 3, 5
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """Return the time to detect a partition plus the time for a broker to rejoin."""
@@ -113,6 +125,7 @@ class RabbitMQ(DatabaseSystem):
             Unsupported: a requested fault cannot be injected.
         """
         need_driver("aiormq", "rabbitmq")
+        self._reject_unused_settings(spec)
         if endpoints_of(spec, _SCHEMES):
             reject_faults(spec)
             return
@@ -145,6 +158,7 @@ class RabbitMQ(DatabaseSystem):
             "disk_free_limit.absolute": "1MB",
             "log.console": "true",
             "log.file": "false",
+            **self.settings_for(spec),
         }
         data = node.data_dir
         return Program(

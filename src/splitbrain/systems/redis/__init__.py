@@ -10,4 +10,4 @@ running.py     servers that the test started, and existing servers
 from splitbrain.systems.redis.system import Redis, RedisOptions, Valkey
 
 SYSTEMS = {"redis": Redis, "valkey": Valkey}
-OPTIONS = RedisOptions.declarations()
+OPTIONS = RedisOptions.declarations() | Redis.setting_options()

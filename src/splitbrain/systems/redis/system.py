@@ -14,6 +14,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values, has_several_nodes
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
@@ -101,6 +102,12 @@ def _why_no_switchover(spec: TestSpec) -> str | None:
     return _unless_older_than(6, 2)(spec)
 
 
+def _can_load_diskless(spec: TestSpec) -> bool:
+    """Whether the test has replicas that are known to be Redis 6 or later, or Valkey."""
+    is_known = spec.system != "redis" or spec.substrate in ON_THIS_MACHINE
+    return len(spec.nodes) > 1 and is_known and _unless_older_than(6, 0)(spec) is None
+
+
 class Redis(DatabaseSystem):
     """Redis servers that splitbrain starts (with Sentinel), or an existing one (--endpoints)."""
 
@@ -114,11 +121,33 @@ class Redis(DatabaseSystem):
     needs: Mapping[str, str] = {"redis-server": "redis-server"}
     data_files = ("appendonlydir/*.aof",)
     also_withstands = ("rewrite-aof", "transfer", "upgrade")
+    # A shorter failover-after-s could cause a failover, which may lose writes, without any fault.
+    hunt_options: Mapping[str, Values] = {
+        "appendfsync": ("always",),
+        "targets": OnlyIf(has_several_nodes, "follower"),  # only replicas may fail
+    }
+    hunt_settings: Mapping[str, Values] = {
+        "auto-aof-rewrite-min-size": ("1kb", "32kb"),
+        "auto-aof-rewrite-percentage": (1, 20),
+        "aof-use-rdb-preamble": ("no",),
+        "rdbcompression": ("no",),
+        "hz": (100,),
+        "activerehashing": ("no",),
+        "lazyfree-lazy-server-del": ("yes", "no"),  # Redis and Valkey have different defaults
+        "repl-backlog-size": OnlyIf(has_several_nodes, "16kb"),
+        "repl-diskless-sync": OnlyIf(has_several_nodes, "yes", "no"),
+        "repl-diskless-load": OnlyIf(_can_load_diskless, "swapdb"),
+        "repl-ping-replica-period": OnlyIf(has_several_nodes, 1),
+    }
     _successor_programs = ("valkey-server",)
 
     def __init__(self) -> None:
         self._password = secrets.token_urlsafe(16)
         self.login = {"REDISCLI_AUTH": self._password}
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        """Prefer a single server, because a failover may lose acknowledged writes."""
+        return 1, 1, 3
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """Return roughly how long it takes after a failure until clients are served again."""
@@ -183,6 +212,7 @@ class Redis(DatabaseSystem):
         from splitbrain.systems.redis.running import servers_of
 
         reject_read_from(spec, "Redis")
+        self._reject_unused_settings(spec)
         if servers_of(spec):
             reject_faults(spec)
             return
@@ -222,7 +252,7 @@ class Redis(DatabaseSystem):
             files=nodes.files(
                 node.name,
                 addresses,
-                options.server_settings(),
+                options.server_settings() | self.settings_for(spec),
                 password=self._password,
                 failover_s=options.failover_after_s,
             ),

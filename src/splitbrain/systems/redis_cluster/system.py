@@ -12,6 +12,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import Definite, RequestError, Undetermined, Unsupported
@@ -91,7 +92,16 @@ class RedisCluster(Redis):
     name = "redis-cluster"
     ports = ("bus",)
     also_withstands = ("rewrite-aof", "transfer", *_MIGRATIONS)  # type: ignore[assignment]
+    hunt_options: Mapping[str, Values] = {
+        "appendfsync": ("always",),
+        "targets": OnlyIf(lambda spec: _replica_count(spec) > 0, "follower"),
+    }
     _admin: Admin
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        """Return the counts for no replicas, and for one replica of each primary."""
+        primaries = ClusterOptions.of(spec).primaries
+        return primaries, 2 * primaries
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
         """Return the faults that cannot cause an automatic failover, which may lose writes."""
@@ -163,6 +173,7 @@ class RedisCluster(Redis):
         options = RedisOptions.of(spec)
         settings = {
             **options.server_settings(),
+            **self.settings_for(spec),
             "cluster-enabled": "yes",
             "cluster-announce-ip": split_address(node.address)[0],
             "cluster-port": split_address(node.ports["bus"])[1],

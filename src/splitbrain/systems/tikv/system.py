@@ -9,10 +9,13 @@ compared. Invariants that depend on these are listed as not checked.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
@@ -57,6 +60,9 @@ class Tikv(System):
     vocabularies = frozenset({"kv", "txn"})
     election_s = 10.0
     """TiKV's default Raft election timeout."""
+    hunt_client_options: Mapping[str, Values] = {
+        "lock-ttl-ms": OnlyIf(lambda spec: spec.vocabulary == "txn", 100, 500),
+    }
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return _OP_TIMEOUT_S

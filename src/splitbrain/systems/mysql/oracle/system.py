@@ -11,6 +11,7 @@ from splitbrain import Fault, Limit, Program, RequestError, TestSpec, Unsupporte
 from splitbrain.contracts.fault import BETWEEN_NODES
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Testbed
+from splitbrain.contracts.variation import OnlyIf, Values, has_several_nodes
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled
@@ -38,6 +39,7 @@ from splitbrain.systems.mysql.system import (
 from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
 from splitbrain.systems.sql.guarantees import by_isolation, is_late, isolation_of
 from splitbrain.systems.sql.running import Started
+from splitbrain.systems.sql.variants import may_vary_isolation
 
 if TYPE_CHECKING:
     from splitbrain.contracts.test import RunContext
@@ -62,6 +64,10 @@ def _why_no_transfer(spec: TestSpec) -> str | None:
     return None
 
 
+def _is_group(spec: TestSpec) -> bool:
+    return replication_of(spec) == _GROUP
+
+
 class OracleMySql(MySql):
     """Oracle MySQL servers: a single one, a primary with replicas, or Group Replication."""
 
@@ -70,6 +76,35 @@ class OracleMySql(MySql):
     ports = ("group",)
     data_files = ("database/#innodb_redo/#ib_redo*[0-9]", "database/splitbrain_*/*.ibd")
     also_withstands = ("transfer",)
+    hunt_options: Mapping[str, Values] = {
+        "replication": OnlyIf(has_several_nodes, _SEMI, _GROUP),
+        "group-replication-mode": OnlyIf(_is_group, "multi-primary"),
+        "group-replication-consistency": OnlyIf(_is_group, "before-and-after"),
+        "failover-after-s": OnlyIf(lambda spec: replication_of(spec) == _SEMI, 1.0),
+    }
+    # MySQL documents that repeatable-read is weaker than the snapshot isolation that is checked.
+    hunt_client_options: Mapping[str, Values] = {
+        "isolation": OnlyIf(may_vary_isolation, "read-committed"),
+    }
+    hunt_settings: Mapping[str, Values] = {
+        "innodb-buffer-pool-size": ("16M",),
+        "innodb-redo-log-capacity": ("8M",),
+        "innodb-log-buffer-size": ("1M",),
+        "innodb-log-writer-threads": ("ON", "OFF"),  # the default depends on the version
+        "innodb-adaptive-hash-index": ("ON", "OFF"),
+        "innodb-max-dirty-pages-pct": (0,),
+        "innodb-purge-batch-size": (1,),
+        "innodb-rollback-on-timeout": ("ON",),
+        "max-binlog-size": (4096, 65536),
+        "binlog-group-commit-sync-delay": (500, 5000),  # microseconds
+        "binlog-transaction-compression": ("ON",),
+        "replica-parallel-workers": OnlyIf(has_several_nodes, 1, 16),
+        "group-replication-compression-threshold": OnlyIf(_is_group, 1),
+        "group-replication-communication-max-message-size": OnlyIf(_is_group, 256),
+    }
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        return 1, 3, 3
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         if replication_of(spec) == _GROUP:
@@ -150,6 +185,7 @@ class OracleMySql(MySql):
             Unsupported: the substrate or the server's version is not supported.
         """
         _reject_unused_options(spec)
+        self._reject_unused_settings(spec)
         if has_endpoints(spec):
             return super().validate(spec)
         need_driver("pymysql", "mysql")
@@ -194,6 +230,7 @@ class OracleMySql(MySql):
             settings += group_settings(spec, node, links)
         elif replication:
             settings += replica_settings(spec, semi_synchronous=replication == _SEMI)
+        settings += self._setting_flags(spec)
         return server_program(node.data_dir, self._password, settings)
 
     async def start(
