@@ -55,6 +55,26 @@ def test_search_removes_most_unneeded_settings_and_no_needed_one(rate, runs, lef
     assert sum(left) / len(left) < left_max
 
 
+class Lengths:
+    """Configurations are the lengths of runs, and a reduction halves the length."""
+
+    def of(self, length):
+        return [Reduction(setting="length", value=length / 2, risk=0.3, dilutes=length <= 32)]
+
+    def apply(self, _length, reductions):
+        return reductions[0].value
+
+
+def test_search_does_not_shorten_a_run_until_it_hardly_ever_fails():
+    rates = []
+    for seed in range(200):
+        chance, search = random.Random(seed), FlakySearch(256.0, Lengths())
+        while (length := search.propose()) is not None:
+            search.record(failed=chance.random() < length / 16)
+        rates.append(min(1.0, search.best / 16))
+    assert 0.6 < sum(rates) / len(rates) < 1
+
+
 class Store(ProgramSystem):
     """Each of the options sync, quorum and acks is needed for a different kind of promise."""
 

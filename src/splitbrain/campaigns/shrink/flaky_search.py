@@ -23,6 +23,8 @@ _RISK_MAX = 0.9
 """A reduction with a higher risk is no longer tried."""
 _RATE_TO_SPARE = 0.5
 """Reductions that make the failure rarer are tried only if its rate is at least this high."""
+_DILUTION = 0.6
+"""The factor by which such a reduction is assumed to lower the rate that earlier runs showed."""
 _PRIOR_FAILURES, _PRIOR_RUNS = 1.0, 2.5
 
 
@@ -107,6 +109,7 @@ class FlakySearch(Generic[T]):
         candidate, batch = self._proposal
         if failed:
             self.best = candidate
+            self._failures *= _DILUTION ** sum(reduction.dilutes for reduction in batch)
             self._failures += 1
             self._runs += 1
             return

@@ -62,6 +62,8 @@ _LOCATIONS = frozenset(
 _SYSTEM_DRAWS = 20
 """The number of draws from which the options that a system lets vary are determined."""
 _LENGTH_MIN_S = 3.0
+_LONG_S = 15.0
+"""Halving a run that stays this long gives about as many failures per minute as before."""
 _INTERVALS_MIN = 3
 """A shortened run lasts at least this many nemesis intervals."""
 
@@ -156,7 +158,9 @@ class Reductions:
             interval_s = spec.nemesis_interval_s or election_s
         length_s = round(max(spec.time_limit_s / 2, _LENGTH_MIN_S, _INTERVALS_MIN * interval_s))
         if length_s <= 0.75 * spec.time_limit_s:
-            yield Reduction(setting="length", value=length_s, risk=0.3, gain=3.0, dilutes=True)
+            yield Reduction(
+                setting="length", value=length_s, risk=0.3, gain=3.0, dilutes=length_s < _LONG_S
+            )
 
     def _counted_nodes(self, spec: TestSpec) -> tuple[str, ...]:
         further_nodes = make_system(spec, self._catalog).further_nodes(spec)
