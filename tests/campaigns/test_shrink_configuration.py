@@ -128,6 +128,7 @@ class Nodes:
         self.store, self.rate, self.verdict = store, rate, verdict
         self.now_s, self.runs = 0.0, []
         monkeypatch.setattr(configuration, "run", self.run)
+        monkeypatch.setattr(configuration, "write_run_report", lambda *each: each[-1].touch())
         monkeypatch.setattr(
             configuration, "time", SimpleNamespace(monotonic=lambda: self.now_s)
         )
@@ -186,6 +187,7 @@ def test_result_is_a_short_command_whose_rate_is_measured_in_separate_runs(
     assert small.finished.seed not in {run.seed for run in measured}
 
     assert small.finished.invalid
+    assert small.finished.report.exists()
     assert "--seed" not in shlex.split(small.finished.again)
     assert "seed=" not in small.test.read_text()
     assert set(tmp_path.glob("register/*")) == {nodes.first.directory, small.test.parent}

@@ -6,6 +6,7 @@ import pytest
 
 SERVER = """
 import json, os, signal, socketserver, sys, threading, time
+from pathlib import Path
 
 address, data_dir, flaw = sys.argv[1:]
 is_restart = os.path.exists(f"{data_dir}/started")
@@ -23,10 +24,12 @@ def shut_down(*_):
 
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
-        key, *new = json.loads(self.rfile.readline() or '[""]')
+        key, *new = json.loads(self.rfile.readline() or '["none"]')
+        path = Path(data_dir, key)
         if new:
-            values[key] = new[0]
-        self.wfile.write(json.dumps(values.get(key)).encode() + b"\\n")
+            Path(data_dir, "new").write_text(json.dumps(new[0]))
+            Path(data_dir, "new").replace(path)
+        self.wfile.write((path.read_bytes() if path.exists() else b"null") + b"\\n")
 
 
 signal.signal(signal.SIGTERM, shut_down)
@@ -37,7 +40,6 @@ if flaw == "asserts":
 if flaw == "hangs" and is_restart:
     print("waiting for a snapshot", flush=True)
     time.sleep(600)
-values = {}
 host, port = address.split(":")
 socketserver.TCPServer.allow_reuse_address, socketserver.TCPServer.request_queue_size = True, 128
 socketserver.TCPServer((host, int(port)), Handler).serve_forever()

@@ -28,7 +28,8 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import point_latest
-from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.report import write_run_report
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, run
 
@@ -178,6 +179,7 @@ class ConfigurationShrinker:
                 progress=lambda _state: self._progress(self._shrunk()),
                 signals=self._signals,
                 on_directory=self._directories.append,
+                report=False,
             )
         except Abandoned as error:
             raise KeyboardInterrupt from error
@@ -194,6 +196,10 @@ class ConfigurationShrinker:
         if is_expected or not self._fails(result):
             return False
         if not measures or self.smallest is self._first:
+            assert result.in_memory is not None
+            assert result.report is not None
+            parts = parts_of(result.spec, self._catalog)
+            write_run_report(result.in_memory, result.result, parts, result.report)
             self.smallest, self._size = result, size_of(result, result.spec)
         return True
 
