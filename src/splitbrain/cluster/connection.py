@@ -30,7 +30,6 @@ import msgspec
 from splitbrain.cluster.client.backoff import RetriesExhausted
 from splitbrain.cluster.client.gc import GarbageDriver
 from splitbrain.cluster.client.options import ClientOptions, TxnOptions
-from splitbrain.cluster.client.pd_client import FOLLOW_WAIT_S, PdClient, follow
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import Transaction, TxnClient
@@ -298,9 +297,9 @@ class Client:
 
     def __init__(self, cluster: DiscoveredCluster, options: ClientOptions) -> None:
         self._options = options
-        self._caller = caller = cluster.caller()
-        self._pacer = pacer = RealPacer()
-        self._members = members = tuple(cluster.members)
+        caller = cluster.caller()
+        pacer = RealPacer()
+        members = tuple(cluster.members)
         random = Random(secrets.randbits(63))
         stream, stores = random.stream("client"), tuple(cluster.stores)
         self._regions = RegionClient(caller, pacer, members, stream, options, encoded=False)
@@ -357,12 +356,7 @@ class Client:
 
     def follow(self) -> None:
         """Subscribe to region splits, merges and moves, to keep the region cache up to date."""
-        regions, caches = self._regions, (self._regions.cache, self.txn.regions.cache)
-        wait_s = FOLLOW_WAIT_S + self._options.pd_timeout_s
-        pd = PdClient(self._caller, self._pacer, self._members, timeout_s=wait_s)
-        regions.background.start(
-            follow(pd, caches, self._pacer, lambda: regions.new_budget(FOLLOW_WAIT_S + wait_s))
-        )
+        self._regions.follow(self.txn.regions.cache)
 
     async def close(self) -> None:
         """Wait for background work to finish, then close the client.

@@ -6,18 +6,21 @@ The system contributes its own options (``System.world_options``) and its fault 
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.settings import DEFAULTS
-from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.testbed import TOPOLOGIES
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
-from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.errors import NotInstalled, RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
@@ -53,7 +56,13 @@ _WORKLOADS: Mapping[str, int] = {
 
 ``queue`` is excluded, because draining the queue at the end can take as long as twenty other runs.
 """
+_OWN_WORKLOADS: Mapping[str, Mapping[str, int]] = {
+    "minitikv": {"edge": 2, "mysql-front-end": 2, "mongodb-front-end": 2},
+}
+"""The additional workloads that test a component of one system, with their weights."""
 _NODES = (3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 1, 2, 6, 7)
+_TOPOLOGIES = (*("",) * 7, "3dc")
+_SITE_DELAYS_MS = (1.0, 5.0)
 _CONCURRENCY = (2, 5, 10, 10, 20)
 _LOCK_CONCURRENCY_MAX = 5
 """Every client must acquire a lock before the run ends, and more clients mean longer waits."""
@@ -157,6 +166,7 @@ def draw_configuration(
     )
     workload = make_workload(spec, catalog)
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
+    spec = _with_sites(spec, target, choices)
     if _takes_locks(spec):
         concurrency = min(spec.concurrency, _LOCK_CONCURRENCY_MAX)
         spec = msgspec.structs.replace(spec, concurrency=concurrency)
@@ -178,6 +188,17 @@ def draw_configuration(
 
 def _with_options(spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
     return msgspec.structs.replace(spec, options={**spec.options, **options})
+
+
+def _with_sites(spec: TestSpec, target: System, choices: Choices) -> TestSpec:
+    """Sometimes spread the nodes over sites, which affects where a system places its replicas."""
+    topology = choices.choice("topology", _TOPOLOGIES)
+    is_possible = topology and len(spec.nodes) >= len(TOPOLOGIES[topology])
+    if not is_possible or Fault.DELAY not in fault_model_of(target, spec):
+        return spec
+    delay_ms = choices.choice("site-delay-ms", _SITE_DELAYS_MS)
+    spec = _with_options(spec, TestbedOptions.named(site_delay_ms=delay_ms))
+    return msgspec.structs.replace(spec, topology=topology)
 
 
 def _takes_locks(spec: TestSpec) -> bool:
@@ -313,6 +334,10 @@ def suitable_workloads(system: System, spec: TestSpec, catalog: Catalog) -> Iter
             if any(each not in system.vocabularies for each in needed):
                 continue
         yield from (name,) * weight
+    for name, weight in _OWN_WORKLOADS.get(spec.system, {}).items():
+        with contextlib.suppress(NotInstalled):
+            system.validate(msgspec.structs.replace(spec, workload=name, vocabulary="txn"))
+            yield from (name,) * weight
 
 
 def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
@@ -327,6 +352,7 @@ def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
         **spec.options,
         "workload": spec.workload,
         "nodes": len(spec.nodes) - len(system.further_nodes(spec)),
+        "topology": spec.topology,
         "concurrency": spec.concurrency,
         "rate": spec.rate_hz,
         **dict.fromkeys(_FAULTS, spec.nemesis),

@@ -53,7 +53,7 @@ from splitbrain.cluster.client.backoff import (
 from splitbrain.cluster.client.balancer import Balancer, Breaker
 from splitbrain.cluster.client.options import ClientOptions, ReadFrom
 from splitbrain.cluster.client.outcome import Fate, Outcome, classify_attempt, region_error
-from splitbrain.cluster.client.pd_client import PdClient, PdFailed
+from splitbrain.cluster.client.pd_client import FOLLOW_WAIT_S, PdClient, PdFailed, follow
 from splitbrain.cluster.client.region_cache import (
     STALE_REGION_ERRORS,
     RegionCache,
@@ -166,6 +166,7 @@ class RegionClient:
         limit_s = options.rpc_timeout_s
         self.rpc_timeout_s = options.op_timeout_s / 4 if limit_s is None else limit_s
         self.attempts: dict[str, int] = {}
+        self._caller, self._members = caller, members
         self._stream = stream
         self._encoded = encoded
         self._breakers: dict[int, Breaker] = {}
@@ -180,6 +181,15 @@ class RegionClient:
             Backoff(self._stream, options.backoff),
             timeout_s=options.op_timeout_s if timeout_s is None else timeout_s,
             budget_s=options.budget_s,
+        )
+
+    def follow(self, *other_caches: RegionCache) -> None:
+        """Keep this client's cache and the given ones up to date, until the client is closed."""
+        wait_s = FOLLOW_WAIT_S + self.options.pd_timeout_s
+        pd = PdClient(self._caller, self.pacer, self._members, timeout_s=wait_s)
+        caches = (self.cache, *other_caches)
+        self.background.start(
+            follow(pd, caches, self.pacer, lambda: self.new_budget(FOLLOW_WAIT_S + wait_s))
         )
 
     async def close(self) -> None:

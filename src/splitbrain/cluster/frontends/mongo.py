@@ -10,12 +10,10 @@ import asyncio
 import contextlib
 import socket
 import ssl
-import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends import messages
 from splitbrain.cluster.frontends.collections import COMMANDS, Reply
 from splitbrain.cluster.frontends.messages import Login, Password
@@ -42,7 +40,14 @@ from splitbrain.cluster.frontends.mql.errors import (
 from splitbrain.cluster.frontends.mql.values import DOCUMENT_BYTES_MAX
 from splitbrain.cluster.frontends.sockets import streams
 from splitbrain.cluster.frontends.sql.errors import CONFLICTS, MALFORMED, SqlError
-from splitbrain.cluster.frontends.tables import Table, Tables, Transactions, purge
+from splitbrain.cluster.frontends.tables import (
+    Backend,
+    Table,
+    Tables,
+    Transactions,
+    now_s,
+    purge,
+)
 from splitbrain.errors import Definite, Undetermined
 
 _MECHANISM: Final = "SCRAM-SHA-256"
@@ -60,7 +65,7 @@ class MongoServer:
     """
 
     def __init__(
-        self, client: Client, *, password: str = "", tls: ssl.SSLContext | None = None
+        self, client: Backend, *, password: str = "", tls: ssl.SSLContext | None = None
     ) -> None:
         self._client = client
         self._password = Password(password) if password else None
@@ -71,10 +76,16 @@ class MongoServer:
         """Serve one connection until it closes."""
         host, port, *_ = connection.getsockname()
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        with contextlib.suppress(OSError, EOFError, ValueError):
+            await self.serve_streams(*await streams(connection, self._tls), address)
+
+    async def serve_streams(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str
+    ) -> None:
+        """Serve an established connection. ``address`` is the server's own HOST:PORT."""
         # An unknown outcome also closes the connection, which makes the driver retry.
         with contextlib.suppress(OSError, EOFError, ValueError, Undetermined):
             login = None if self._password is None else Login(self._password)
-            reader, writer = await streams(connection, self._tls)
             try:
                 while True:
                     header = await reader.readexactly(messages.HEADER)
@@ -196,14 +207,14 @@ async def _check_names(command: Command, tables: Tables) -> None:
 def _statement(command: Command, name: str) -> Statement:
     """Wrap a command as a statement that fails before committing if it exceeds ``maxTimeMS``."""
     limit_ms = command.get("maxTimeMS")
-    deadline_s = time.monotonic() + limit_ms / 1000 if limit_ms else None
+    deadline_s = now_s() + limit_ms / 1000 if limit_ms else None
 
     async def statement(tables: Tables) -> Reply:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(deadline_s and deadline_s - time.monotonic()):
+            async with asyncio.timeout(deadline_s and deadline_s - now_s()):
                 await _check_names(command, tables)
                 reply = await COMMANDS[name](command, tables, "autocommit" in command)
-            if deadline_s is None or time.monotonic() <= deadline_s:
+            if deadline_s is None or now_s() <= deadline_s:
                 return reply
         raise MongoError(_TIME_EXPIRED, "operation exceeded time limit")
 

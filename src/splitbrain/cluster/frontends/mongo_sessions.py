@@ -11,20 +11,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
-from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends.collections import Reply
 from splitbrain.cluster.frontends.mongo_fields import WRITES, Command
 from splitbrain.cluster.frontends.mql.errors import INVALID_OPTIONS, MongoError, Unsupported
 from splitbrain.cluster.frontends.mql.values import encoded
-from splitbrain.cluster.frontends.tables import SNAPSHOT, Row, Tables, Transactions
-from splitbrain.errors import Definite
+from splitbrain.cluster.frontends.tables import (
+    SNAPSHOT,
+    Backend,
+    Row,
+    Tables,
+    Transactions,
+    now_s,
+)
+from splitbrain.errors import Definite, Undetermined
 
 Statement: TypeAlias = Callable[[Tables], Awaitable[Reply]]
 
@@ -45,7 +50,7 @@ class _Session:
         lock: serializes the session's commands, even across connections.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Backend) -> None:
         self.number = -1
         self.state: Literal["write", "open", "committed", "aborted", "unknown"] = "aborted"
         self.transactions = Transactions(client)
@@ -53,7 +58,7 @@ class _Session:
         self.read_level = "local"
         self.api_fields: Command = {}
         self.lock = asyncio.Lock()
-        self.used_s = time.monotonic()
+        self.used_s = now_s()
 
     async def abort(self) -> None:
         if self.state == "open":
@@ -74,7 +79,7 @@ class _Session:
 class Sessions:
     """All sessions on one server. The methods take validated commands."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Backend) -> None:
         self._client = client
         self._sessions: OrderedDict[bytes, _Session] = OrderedDict()
         """The least recently used session comes first."""
@@ -83,7 +88,7 @@ class Sessions:
     async def _checked_out(self, command: Command) -> AsyncIterator[tuple[_Session, int]]:
         session_id, number = command["lsid"]["id"], command["txnNumber"]
         session = self._sessions.pop(session_id, None) or _Session(self._client)
-        self._sessions[session_id], session.used_s = session, time.monotonic()
+        self._sessions[session_id], session.used_s = session, now_s()
         expired_s = session.used_s - IDLE_MINUTES_MAX * 60
         while next(iter(self._sessions.values())).used_s < expired_s:
             await self._sessions.popitem(last=False)[1].abort()
@@ -190,7 +195,12 @@ class Sessions:
             session.number, session.state = number, "committed"
 
     async def _find_commit(self, command: Command) -> None:
-        """Return if the transaction committed. Otherwise prevent it from committing and raise."""
+        """Return if the transaction committed. Otherwise prevent it from committing and raise.
+
+        Raises:
+            MongoError: the transaction did not commit, and never will.
+            Undetermined: the last-write record is inaccessible, so an earlier attempt may commit.
+        """
         number = command["txnNumber"]
 
         async def decide(tables: Tables) -> bool:
@@ -200,7 +210,11 @@ class Sessions:
             tables.note_write(command["lsid"]["id"], {"number": number})
             return False
 
-        if not await Transactions(self._client).run(decide):
+        try:
+            has_committed = await Transactions(self._client).run(decide)
+        except Definite as error:
+            raise Undetermined(error.code, error.detail) from error
+        if not has_committed:
             raise _no_such_transaction(number)
 
     async def end(self, session_ids: Sequence[bytes]) -> None:

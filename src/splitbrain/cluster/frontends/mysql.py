@@ -24,7 +24,6 @@ from typing import Final
 
 from pymysql.constants import CLIENT, COMMAND, ER, SERVER_STATUS
 
-from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends import mysql_packets as packets
 from splitbrain.cluster.frontends.sockets import exactly, streams
 from splitbrain.cluster.frontends.sql.errors import (
@@ -39,6 +38,7 @@ from splitbrain.cluster.frontends.sql.sessions import Session
 from splitbrain.cluster.frontends.sql.syntax import parsed
 from splitbrain.cluster.frontends.sql.values import ANY
 from splitbrain.cluster.frontends.sql.variables import VERSION
+from splitbrain.cluster.frontends.tables import Backend
 from splitbrain.errors import Definite, Undetermined
 
 _LOGIN_TIMEOUT_S: Final = 10.0
@@ -71,7 +71,7 @@ class MySqlConnection:
 
     def __init__(
         self,
-        client: Client,
+        client: Backend,
         *,
         password: str = "",
         tls: ssl.SSLContext | None = None,
@@ -95,10 +95,22 @@ class MySqlConnection:
                 async with asyncio.timeout(_LOGIN_TIMEOUT_S):
                     nonce, login = await self._greet(connection)
                     tls = self._tls if login.starts_tls else None
-                    self._reader, self._writer = await streams(connection, tls)
+                    reader, writer = await streams(connection, tls)
             except BaseException:
                 connection.close()
                 raise
+            await self.serve_streams(reader, writer, login, nonce)
+
+    async def serve_streams(
+        self,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        login: packets.Login,
+        nonce: bytes = b"",
+    ) -> None:
+        """Serve a client that has responded to the greeting with ``login``."""
+        self._reader, self._writer = reader, writer
+        with contextlib.suppress(*_CONNECTION_ERRORS):
             try:
                 async with asyncio.timeout(_LOGIN_TIMEOUT_S):
                     is_open = await self._log_in(login, nonce)

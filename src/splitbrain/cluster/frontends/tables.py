@@ -31,10 +31,9 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Final, Literal, TypeAlias, TypeVar
+from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 import bson
 import msgspec
@@ -43,7 +42,6 @@ from msgspec.structs import replace
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.client.txn_state import RETRYABLE
-from splitbrain.cluster.connection import Client
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.errors import Definite, Undetermined
 
@@ -346,6 +344,22 @@ READ_COMMITTED: Final = TxnOptions(
 )
 
 
+class TxnSource(Protocol):
+    async def begin(self, options: TxnOptions) -> Transaction: ...
+
+
+class Backend(Protocol):
+    """The part of ``connection.Client`` that the front ends use."""
+
+    @property
+    def txn(self) -> TxnSource: ...
+
+
+def now_s() -> float:
+    """Return the event loop's monotonic time, which is virtual in a simulation."""
+    return asyncio.get_running_loop().time()
+
+
 class Transactions:
     """Manages one session's transactions, running one statement at a time.
 
@@ -357,7 +371,7 @@ class Transactions:
         is_open: whether statements join one transaction until ``commit`` or ``roll_back``.
     """
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Backend) -> None:
         self._client = client
         self._options = SNAPSHOT
         self._tables: Tables | None = None
@@ -377,7 +391,7 @@ class Transactions:
         """
         if self._tables is not None:
             return await self._run_next(self._tables, statement)
-        deadline_s = time.monotonic() + _RETRY_S
+        deadline_s = now_s() + _RETRY_S
         # An autocommitted statement runs optimistically, and takes locks only after a conflict.
         options = self._options if self.is_open else replace(options, pessimistic=False)
         while True:
@@ -385,7 +399,7 @@ class Transactions:
             try:
                 return await self._run_first(tables, statement)
             except Definite as failure:
-                if failure.code not in RETRYABLE or time.monotonic() > deadline_s:
+                if failure.code not in RETRYABLE or now_s() > deadline_s:
                     self.is_open = False
                     raise
             options = replace(options, pessimistic=True)
@@ -489,7 +503,7 @@ def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
 
 
 async def keep_placed(
-    client: Client, labels: Labels, tell: Callable[[Rules], Awaitable[None]]
+    client: Backend, labels: Labels, tell: Callable[[Rules], Awaitable[None]]
 ) -> None:
     """Send the rules to the placement driver periodically, until canceled."""
 

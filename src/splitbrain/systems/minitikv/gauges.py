@@ -123,6 +123,7 @@ class ReaderSession:
         self._retention = retention
         self._holder = holder
         self.replicas = inner.replicas
+        self.begin = inner.begin
         self.peek = inner.peek
         self.timestamp = inner.timestamp
         self.safe_timestamp = inner.safe_timestamp

@@ -18,6 +18,7 @@ from splitbrain.env.random import Random
 from splitbrain.nemesis.faults.clock import DriftOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
 from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
+from splitbrain.systems.minitikv.workloads.front_ends import MONGODB, MYSQL
 
 _NON_DEFAULT_FRACTION = 0.25
 """The fraction of runs in which a knob differs from its default."""
@@ -125,6 +126,11 @@ def _op_timeout(seconds: float) -> dict[str, Scalar]:
     return RunOptions.named(op_timeout=round(seconds, 3))
 
 
+def _rarely(*values: Scalar) -> tuple[Scalar | None, ...]:
+    """Return choices that keep an option's default in five runs out of six."""
+    return *values, *(None,) * (5 * len(values))
+
+
 _HUNT: Mapping[str, tuple[Scalar | None, ...]] = {
     "scale": (None, None, 0.2),
     "entries-per-append": (64, 64, 1, 2, 8),
@@ -139,6 +145,8 @@ _HUNT: Mapping[str, tuple[Scalar | None, ...]] = {
     "read-from": ("leader", "leader", "follower"),
     "requests": (None, "varied", "varied"),
     "share-client": (False, False, True),
+    "max-pending": _rarely(2, 5),
+    "retry": _rarely("fixed", "decorrelated-jitter", "5-tries"),
 }
 _HUNT_RAW: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd": (None, None, None, None, "beside", "apart"),
@@ -163,6 +171,8 @@ _HUNT_PD: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd-snapshot-every": (5, 50, 1000),
     "pd-snapshot-tail": (0, 0, 100),
     "store-down-s": (10.0, 60.0),
+    "balance-leaders": _rarely(False),
+    "balance-regions": _rarely(False),
 }
 _SPARE_STORES_MIN = 4
 """The minimum number of stores for which one may be a spare that joins later."""
@@ -177,7 +187,40 @@ _HUNT_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "gc-life-s": (None, None, 3.0),
     "safe-ts-s": (0.1, 0.5),
     "conflict-retries": (0, 0, 3),
+    "gc-keys": (None, 1, 3),
+    "gc-hold-s": _rarely(1, 5),
+    "split-bytes": _rarely(5000),
+    "prewrite-bytes": (None, None, 1, 100),
+    "lock-wait-ms": _rarely(-1, 20),
+    "group-size": (None, 2, 3),
+    "follow-topology": _rarely(True),
+    "breaker": _rarely("share"),
+    "health-s": (None, None, 0.1),
 }
+_READ_COMMITTED = {"isolation": (*_HUNT_TXN["isolation"] * 2, "read-committed")}
+"""Only for workloads that tolerate lost updates."""
+_FRONT_END_WORKLOADS = ("append", "append", "append", "bank", "mini", "txn-set", "write-skew")
+_FRONT_END = {
+    "front-end-drops": (0.0, 0.02, 0.1),
+    # A front end chooses these itself.
+    **dict.fromkeys(("commit-path", "read-from", "requests", "conflict-retries"), (None,)),
+}
+_HUNT_WORKLOADS: Mapping[str, Mapping[str, tuple[Scalar | None, ...]]] = {
+    **dict.fromkeys(("append", "mix", "txn-kv"), _READ_COMMITTED),
+    "edge": {
+        "link-share": (0.3, 0.7, 1.0),
+        "link-period-s": (0.2, 1.0, 3.0),
+        "max-age-s": (0.1, 1.0, 10.0),
+        "gather-s": (0.0, 0.05, 0.5),
+        "restart-share": (0.02, 0.05, 0.2),
+    },
+    MYSQL: {
+        **_FRONT_END,
+        "front-end-workload": (*_FRONT_END_WORKLOADS, "predicate", "predicate"),
+    },
+    MONGODB: {**_FRONT_END, "front-end-workload": _FRONT_END_WORKLOADS, "isolation": (None,)},
+}
+"""The choices that are added or replaced for some workloads."""
 
 
 def hunt_options(
@@ -189,7 +232,10 @@ def hunt_options(
     """
     transactional = spec.vocabulary == "txn"
     table = {**_HUNT, **(_HUNT_TXN if transactional else _HUNT_RAW)}
+    table |= _HUNT_WORKLOADS.get(spec.workload, {})
     options = {name: choices.choice(name, values) for name, values in table.items()}
+    if split_bytes := options.get("split-bytes"):  # otherwise regions split and merge forever
+        options |= PdOptions.named(merge_bytes=int(split_bytes) // 2)
     config = StoreConfig(
         node=stores[0], nodes=tuple(stores), scale=RunOptions.of(options).scale or scale
     )

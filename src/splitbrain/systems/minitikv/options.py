@@ -14,7 +14,7 @@ import msgspec
 
 from splitbrain.cluster.client.backoff import RETRIES, Policy
 from splitbrain.cluster.client.balancer import BalancingStrategy, Trip
-from splitbrain.cluster.client.options import SAFE_WINDOW_MS
+from splitbrain.cluster.client.options import SAFE_WINDOW_MS, ClientOptions, TxnOptions
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.option import NUMBER_MAX, Options, option
@@ -89,6 +89,28 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
         "one-phase commit may be ahead of the placement driver's clock. If a store would "
         "have to choose a later timestamp, the client falls back to two-phase commit.",
         between=(0, 3_600_000),
+    )
+    prewrite_bytes: int = option(
+        TxnOptions().batch_bytes,
+        "Maximum size of one prewrite request, in bytes of keys and values. A request always "
+        "contains at least one key.",
+        between=(1, NUMBER_MAX),
+    )
+    lock_wait_ms: int = option(
+        0,
+        "Milliseconds for which a pessimistic lock request may wait at a store (0: the default "
+        "of one second; -1: do not wait).",
+        between=(-1, 3_600_000),
+    )
+    group_size: int = option(
+        ClientOptions().group_members_max,
+        "Maximum number of transactions that commit together with commit-path=group.",
+        between=(1, 10_000),
+    )
+    follow_topology: bool = option(
+        False,
+        "Let transactional clients subscribe to region changes from the placement driver, "
+        "instead of learning of a change only when a store rejects a request.",
     )
     gc_life_s: float | None = option(
         None,
@@ -191,6 +213,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         }
 
 
+_TXN_CLIENT_OPTIONS = ("prewrite-bytes", "lock-wait-ms", "group-size", "follow-topology")
 _GC_OPTIONS = ("gc-life-s", "gc-hold-s")
 _TRANSACTION_OPTIONS = (
     "breaker", "breaker-share", "breaker-open-s", "health-s", "balancer", "balancer-weights",
@@ -217,6 +240,10 @@ def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
         return (
             f"the {name.split('-')[0]} options apply only to transactions, but the workload "
             f"{spec.workload} uses raw keys"
+        )
+    if name in _TXN_CLIENT_OPTIONS and spec.vocabulary != "txn":
+        return (
+            f"it applies only to transactions, but the workload {spec.workload} uses raw keys"
         )
     if name == "call-timeout" and (options.call_timeout or 0) > op_timeout_s:
         return f"it exceeds op-timeout, which is {op_timeout_s:g} s"

@@ -247,6 +247,8 @@ class RunningMinitikv:
         if client is None:
             client = self._txn_client(self._op_timeout_s, home=node, coordinator=coordinator)
             self._sessions.append(client)
+            if self._options.follow_topology:
+                client.regions.follow()
         if self._options.share_client:
             self._shared_clients[node] = client
         session = TxnSession(
@@ -259,6 +261,10 @@ class RunningMinitikv:
             compare=self._compare,
             shared=self._options.share_client,
             retries=retries,
+            tuning={
+                "batch_bytes": self._options.prewrite_bytes,
+                "wait_ms": self._options.lock_wait_ms,
+            },
             record=SessionTxn
             if self._requests_random is None
             else self._varied_txns(self._requests_random),
@@ -344,6 +350,7 @@ class RunningMinitikv:
                 home=home,
                 labels=labels_of(self._spec, home) if home else (),
                 safe_window_ms=self._options.safe_window_ms,
+                group_members_max=self._options.group_size,
                 **self._resilience.client_fields(),
             ),
             committer=with_bugs(Committer, bugs),

@@ -14,6 +14,8 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
+import msgspec
+
 from splitbrain.checkers.transactions.evidence import Dump, Footprint, Part, Step
 from splitbrain.cluster.client.options import ClientOptions, CommitPath
 from splitbrain.cluster.client.options import TxnOptions as ClientTxnOptions
@@ -154,6 +156,7 @@ class TxnSession:
         prefix: prepended to every key, for clusters that also hold other data.
         shared: other sessions also use the client, so closing this session leaves it open.
         retries: how many times a transaction is retried after a conflict.
+        tuning: further fields of the client's ``TxnOptions``, which apply to every transaction.
         record: wraps each transaction for the workload, and records its operations.
     """
 
@@ -169,6 +172,7 @@ class TxnSession:
         prefix: str = "",
         shared: bool = False,
         retries: int = 0,
+        tuning: Mapping[str, Any] = {},
         record: RecordTxn | None = None,
     ) -> None:
         self._client = client
@@ -181,6 +185,7 @@ class TxnSession:
         self._prefix = prefix
         self._shared = shared
         self._retries = retries
+        self._tuning = tuning
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
         """Run ``body`` in one transaction and commit it."""
@@ -202,6 +207,7 @@ class TxnSession:
             lock_ttl_ms=self._lock_ttl_ms,
             limit_s=self._limit_s,
             **retry_options,
+            **self._tuning,
             read_from=options.read_from,
         )
         attempts: list[Transaction] = []
@@ -217,6 +223,15 @@ class TxnSession:
         finally:
             if attempts:
                 _record_facts(footprint, attempts[-1], self._prefix)
+
+    async def begin(self, options: ClientTxnOptions) -> Transaction:
+        """Begin a transaction for a front end, with the test's lock settings and time limit."""
+        limit_s = min(options.limit_s, self._limit_s)
+        return await self._client.begin(
+            msgspec.structs.replace(
+                options, lock_ttl_ms=self._lock_ttl_ms, limit_s=limit_s, **self._tuning
+            )
+        )
 
     async def peek(self, key: str) -> Any:
         """Return the current value of a key, without recording the read."""
@@ -331,6 +346,7 @@ def _record_facts(footprint: Footprint, txn: Transaction, prefix: str) -> None:
 
 # -- varied requests ---------------------------------------------------------------------------
 
+_READS = ("get", "batch", "scan", "reverse", "limit")
 _RECENT_MAX = 8
 _OTHER_KEY_COUNTS = (0, 1, 1, 3)
 _UNREAD = b"~"
@@ -374,13 +390,15 @@ class VariedKvSession(KvSession):
         client, stored_key = self._client, self._stored_key(key)
         keys = self._recent_keys.with_others(stored_key)
         first, end = min(keys), max(keys) + b"\0"
-        match self._recent_keys.choice("get", "batch", "scan", "reverse"):
+        match self._recent_keys.choice(*_READS):
             case "batch":
                 values = await client.batch_get(keys)
             case "scan":
                 values = dict(await client.scan(first, end))
             case "reverse":
                 values = dict(await client.scan(end, first, reverse=True))
+            case "limit":
+                values = dict(await client.scan(stored_key, end, limit=1))
             case _:
                 return await super().get(key)
         return decoded(values.get(stored_key), key)
@@ -418,13 +436,18 @@ class VariedTxn(SessionTxn):
     async def _read(self, stored_key: bytes) -> Values:
         keys = self._recent_keys.with_others(stored_key)
         first, end = min(keys), max(keys) + b"\0"
-        match self._recent_keys.choice("get", "batch", "scan", "reverse"):
+        match self._recent_keys.choice(*_READS):
             case "batch":
                 values = await self._txn.batch_get(keys)
             case "scan":
                 values = dict(await self._txn.scan(first, end))
             case "reverse":
                 values = dict(await self._txn.scan(end, first, reverse=True))
+            case "limit":  # the key is the first in the range, in either direction
+                reverse = stored_key != first
+                bounds = (stored_key + b"\0", first) if reverse else (first, end)
+                values = dict(await self._txn.scan(*bounds, limit=1, reverse=reverse))
+                keys = [stored_key]
             case _:
                 return await super()._read(stored_key)
         return {key: values.get(key) for key in keys}

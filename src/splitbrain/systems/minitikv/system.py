@@ -42,6 +42,7 @@ from splitbrain.systems.minitikv.options import (
     StoreOptions,
     check_client_options,
 )
+from splitbrain.systems.minitikv.workloads.front_ends import check_installed
 
 if TYPE_CHECKING:  # imported lazily, so that listing systems stays fast
     from splitbrain.systems.minitikv.running import NodePlan
@@ -98,7 +99,7 @@ class Minitikv(System):
     """The bundled Raft key-value cluster, modeled on TiKV."""
 
     name = "minitikv"
-    vocabularies = frozenset({"kv", "txn"})
+    vocabularies = frozenset({"kv", "txn", "front-end"})
     checks = frozenset({"replicas"})
     faults_of = "minitikv"
     admin_actions = frozenset(
@@ -193,6 +194,7 @@ class Minitikv(System):
         check_client_options(spec, self.op_timeout_s(spec))
         for node in spec.nodes:
             self._plan(spec, node)
+        check_installed(spec)
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None

@@ -10,7 +10,6 @@ from pymysql.constants import ER
 from sqlglot import exp
 
 from splitbrain.cluster.client.options import TxnOptions
-from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends.sql import schema
 from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.errors import (
@@ -45,6 +44,7 @@ from splitbrain.cluster.frontends.tables import (
     READ_COMMITTED,
     SERIALIZABLE,
     SNAPSHOT,
+    Backend,
     Name,
     Tables,
     Transactions,
@@ -74,7 +74,7 @@ class Session:
         database: the selected database, which may be empty.
     """
 
-    def __init__(self, client: Client, user: str, number: int, database: str = "") -> None:
+    def __init__(self, client: Backend, user: str, number: int, database: str = "") -> None:
         self._client = client
         self.user, self._connection_id = user, number
         self.variables = Variables()

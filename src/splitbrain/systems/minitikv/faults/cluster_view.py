@@ -143,6 +143,10 @@ class MinitikvFaults(SystemFaults):
         "move-peer": 6,
         "change-members": 8,
         "unplanned-change": 8,
+        "resize": 24,  # few runs have the spare store that it needs
+        "add-store": 4,
+        "remove-store": 2,
+        "replace-store": 2,
     }
     election_moment = "raft-elected"
 
