@@ -394,6 +394,22 @@ def test_deadlocked_transaction_writes_nothing_afterwards(server: Running, own: 
     asyncio.run(main())
 
 
+@pytest.mark.processes
+def test_session_lowers_a_lock_timeout_that_exceeds_half_of_its_own(server: Running) -> None:
+    async def lock_timeout(timeout_s: float) -> int:
+        connection = await server.open(timeout_s)
+        ((seconds,),) = (await connection.ask("SELECT @@innodb_lock_wait_timeout")).rows
+        await connection.close()
+        return int(seconds)
+
+    assert asyncio.run(lock_timeout(10)) == 1
+    server.ask("SET GLOBAL innodb_lock_wait_timeout = 50")
+    try:
+        assert asyncio.run(lock_timeout(10)) == 5
+    finally:
+        server.ask("SET GLOBAL innodb_lock_wait_timeout = 1")
+
+
 def run(*args: str) -> tuple[str, ...]:
     return ("run", "register", "--system", "mysql", "--time-limit", "3", *args)
 

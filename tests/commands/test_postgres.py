@@ -222,6 +222,95 @@ def test_commit_is_undetermined_if_its_wait_for_standbys_is_canceled(
     asyncio.run(main())
 
 
+@pytest.mark.processes
+def test_connection_handles_large_and_concurrent_statements(
+    server: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from splitbrain.systems.postgres.session import Connection
+
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    large = "é" * 8_000_000  # more than the socket's buffers hold
+
+    async def main() -> None:
+        connection = await Connection.open(server, 60)
+        answers = await asyncio.gather(
+            connection.ask("SELECT %s::text", large),
+            connection.ask("SELECT %s %% 4, %s::text, NULL, true", 2**40 + 3, "%s"),
+            connection.ask("SELECT 1 WHERE false"),
+        )
+        assert answers == [([(large,)], 1), ([(3, "%s", None, True)], 1), ([], 0)]
+        await connection.ask("BEGIN")
+        assert await outcome_of(connection.ask("SELECT 1 / 0")) == "Definite refused"
+        assert await outcome_of(connection.commit()) == "Definite aborted"
+        await connection.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.processes
+def test_interrupted_statement_is_undetermined_and_closes_its_connection(
+    server: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from splitbrain.systems.postgres.session import Connection
+
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+
+    async def main() -> None:
+        # Each connection reuses the file descriptor of the one before it.
+        for timeout_s, statement, code in (
+            (20, "SELECT pg_terminate_backend(pg_backend_pid())", "interrupted"),
+            (1, "SELECT pg_sleep(4)", "timeout"),
+            (20, "COPY (SELECT 1) TO STDOUT", "connection-lost"),
+        ):
+            connection = await Connection.open(server, timeout_s)
+            assert await outcome_of(connection.ask(statement)) == f"Undetermined {code}"
+            assert connection.closed
+            assert await outcome_of(connection.commit()) == "Undetermined connection-lost"
+
+        connection = await Connection.open(server, 20)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(connection.ask("SELECT pg_sleep(4)"), 0.05)
+        assert connection.closed
+
+        idle, other = await Connection.open(server, 20), await Connection.open(server, 20)
+        ((pid,),) = (await idle.ask("SELECT pg_backend_pid()")).rows
+        await other.ask("SELECT pg_terminate_backend(%s)", pid)
+        while (await other.ask("SELECT 1 FROM pg_stat_activity WHERE pid = %s", pid)).rows:
+            pass
+        assert (await outcome_of(idle.ask("SELECT 1"))).startswith("Undetermined")
+        assert idle.closed
+        await other.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.processes
+def test_lock_timeout_ends_deadlocks_on_an_existing_server_unless_the_user_has_set_one(
+    server: str, tool: Any
+) -> None:
+    with psycopg.connect(server, password=PASSWORD, autocommit=True) as connection:
+        connection.execute(f"CREATE USER ordinary PASSWORD '{PASSWORD}'")
+        connection.execute("GRANT CREATE ON DATABASE postgres TO ordinary")
+    url = server.replace(f"//{launch.USER}@", "//ordinary@")
+
+    def errors(endpoint: str) -> set[str]:
+        completed = tool.call(
+            "run", "append", "--system", "postgres", "--endpoints", endpoint, "--rate", 0,
+            "--time-limit", 1, "--option", "isolation=read-committed", "--option", "keys=3",
+            "--option", "op-timeout=30", "--option", "read-share=0.1", "--concurrency", 4, "--json",
+            PGPASSWORD=PASSWORD,
+        )  # fmt: skip
+        result = json.loads(completed.stdout)
+        assert result["verdict"] == "valid", result["summary"]
+        lines = max(tool.store.glob("append/2*/history.jsonl")).read_text().splitlines()
+        ops = [op for op in map(json.loads, lines) if op["f"] == "txn" and op.get("error")]
+        assert {op["type"] for op in ops} == {"fail"}
+        return {op["error"].partition(":")[0] for op in ops}
+
+    assert "lock-timeout" in errors(url)
+    assert errors(f"{url}?options=-clock_timeout%3D1min") == {"deadlock"}
+
+
 def run(*args: str) -> tuple[str, ...]:
     return ("run", "register", "--system", "postgres", "--time-limit", "3", *args)
 

@@ -113,8 +113,10 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         work = self.work.update(test, clients, event)
         final_generator = self.final_generator.update(test, clients, event)
         unserved_mask = self.unserved_mask
-        if event.type == "ok":
+        if unserved_mask and event.type == "ok":
             unserved_mask &= ~thread_bit(ctx.thread(event.process))
+        elif work is self.work and final_generator is self.final_generator:
+            return self
         return self._copy_with(work, self.faults, final_generator, unserved_mask)
 
 

@@ -10,6 +10,7 @@ and if its client has crashed, only a read that resolves locks can complete it.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -38,6 +39,11 @@ DrawTxn = Callable[[Stream, tuple[int, ...], int], tuple[str, Any, Any, int]]
 """Draws (f, key, value, next unique integer) for an operation on the keys in use."""
 
 
+@functools.lru_cache(maxsize=8)
+def _window(first: int, width: int) -> tuple[int, ...]:
+    return tuple(range(first, first + width))
+
+
 class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
     """Generates endless random transactions on the window, and periodically retires its oldest key.
 
@@ -61,7 +67,7 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
         if process is None:
             return PENDING
         count = hot_key_count(self.width, self.skew, ctx.random)
-        keys = tuple(range(self.first, self.first + count))
+        keys = _window(self.first, self.width)[:count]
         f, key, value, unique = self.draw(ctx.random, keys, self.unique)
         op = Op(time_ns=ctx.time_ns, process=process, type="invoke", f=f, key=key, value=value)
         retires_key = self.age + 1 >= self.life

@@ -93,6 +93,7 @@ _GROUP_VIEW: Final = """SELECT view_id FROM performance_schema.replication_group
     WHERE member_id = @@server_uuid AND member_state = 'ONLINE' AND NOT EXISTS (SELECT 1
     FROM performance_schema.replication_group_members WHERE member_state = 'UNREACHABLE')"""
 """Returns an identifier of the group's membership, or no row if the member may be leaving."""
+_LOCK_WAIT: Final = "SHOW VARIABLES LIKE 'innodb_lock_wait_timeout'"
 _ROLLED_BACK_BY_GROUP: Final = 3101
 
 
@@ -214,14 +215,14 @@ class Connection:
             return inner
 
         try:
-            return await _run(thread, lambda: cls(connect(), thread)._prepare())
+            return await _run(thread, lambda: cls(connect(), thread)._prepare(timeout_s))
         except BaseException as error:
             thread.shutdown(wait=False)
             if isinstance(error, pymysql.Error | OSError):
                 raise _connection_error(error) from None
             raise
 
-    def _prepare(self) -> Connection:
+    def _prepare(self, timeout_s: float) -> Connection:
         """Record the membership of a Galera cluster or a group, and disable Galera's retries."""
         with self._inner.cursor() as cursor:
             cursor.execute(_IS_GALERA)
@@ -231,7 +232,23 @@ class Connection:
                 self._membership = cursor.fetchone()
             elif cursor.execute(_IS_GROUP):
                 self._view = self._group_view()
+        self._limit_lock_waits(max(1, int(timeout_s / 2)))
         return self
+
+    def _limit_lock_waits(self, seconds: int) -> None:
+        """Lower the session's lock timeout, which needs no privilege. The default is 50 s.
+
+        Otherwise a statement would keep waiting after the client's timeout, and its transaction
+        would keep its locks.
+        """
+        try:
+            with self._inner.cursor() as cursor:
+                cursor.execute(_LOCK_WAIT)
+                if any(float(value) > seconds for _, value in cursor.fetchall()):
+                    cursor.execute(f"SET SESSION innodb_lock_wait_timeout = {seconds}")
+        except pymysql.Error:
+            if self.closed:  # a compatible database may merely reject the setting
+                raise
 
     def _group_view(self) -> object:
         """Return the group's membership, or None if it is changing or cannot be read."""

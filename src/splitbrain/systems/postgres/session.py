@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import socket
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import psycopg
 from psycopg import ProgrammingError, sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq.abc import PGresult
 
 from splitbrain.contracts.clients import ROUTE, proxied_host
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.timeouts import ReusableTimeout
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined, Unsupported
 from splitbrain.systems.endpoints import addresses_of, password_error
 from splitbrain.systems.existing_system import client_faults_of
+from splitbrain.systems.postgres.statements import Statements
 from splitbrain.systems.sql.driver import Answer
 from splitbrain.systems.sql.table import Dialect
 
@@ -72,6 +74,10 @@ DIALECT: Final = Dialect(
         "CREATE INDEX ON KV (sk)",
     ),
     merge=True,
+    # Only a superuser may lower deadlock_timeout. SET LOCAL takes no snapshot, and does not affect
+    # other clients of a connection pooler.
+    lock_timeout="; SET LOCAL lock_timeout = {}",
+    has_lock_timeout="SELECT 1 WHERE current_setting('lock_timeout') <> '0'",
     server_name=lambda version: version.partition(" on ")[0].partition(" (")[0],
     time="SELECT extract(epoch FROM clock_timestamp())",
     settings="SELECT name, setting FROM pg_settings WHERE name IN ('server_version', 'fsync', "
@@ -127,7 +133,9 @@ class Connection:
         self, inner: psycopg.AsyncConnection[Any], timeout_s: float, *, confirms: bool = False
     ) -> None:
         self._inner = inner
-        self._timeout_s = timeout_s
+        self._statements = Statements(inner)
+        self._lock = asyncio.Lock()
+        self._timeout = ReusableTimeout(timeout_s)
         self._confirms = confirms
         self._warnings: list[str] = []
         inner.add_notice_handler(self._record_warning)
@@ -166,39 +174,39 @@ class Connection:
         return self._inner.closed
 
     async def ask(self, statement: str | sql.Composed, *values: object) -> Answer:
-        cursor = await self._execute(statement, *values)
-        return Answer(await cursor.fetchall() if cursor.description else (), cursor.rowcount)
+        result = await self._execute(statement, values)
+        count = result.ntuples if result.nfields else result.command_tuples
+        return Answer(self._statements.rows_of(result), -1 if count is None else count)
 
     async def commit(self) -> None:
-        cursor = await self._execute("COMMIT")
-        if cursor.statusmessage != "COMMIT":
+        status = (await self._execute("COMMIT", ())).command_status or b""
+        if status != b"COMMIT":
             raise Definite(
                 "aborted",
                 "the transaction did not commit: the server responded to COMMIT with "
-                f"{cursor.statusmessage}",
+                f"{status.decode()}",
             )
 
     async def _execute(
-        self, statement: str | sql.Composed, *values: object
-    ) -> psycopg.AsyncCursor[Any]:
-        self._warnings.clear()
-        execution = asyncio.ensure_future(self._inner.execute(statement, values))
+        self, statement: str | sql.Composed, values: Sequence[object]
+    ) -> PGresult:
+        await self._lock.acquire()
         try:
-            async with asyncio.timeout(self._timeout_s):
-                cursor = await asyncio.shield(execution)
+            self._warnings.clear()
+            with self._timeout:
+                result = await self._statements.execute(statement, values)
         except TimeoutError:
-            raise Undetermined("timeout", f"no response within {self._timeout_s:g} s") from None
+            raise Undetermined(
+                "timeout", f"no response within {self._timeout.seconds:g} s"
+            ) from None
         except psycopg.Error as error:
             raise outcome(error) from None
         finally:
-            if not execution.done():
-                self._shut_down_socket()
-                await asyncio.wait([execution])
-                execution.exception()  # retrieve the error, so that asyncio does not log it
+            self._lock.release()
         if self._warnings:
-            await self._inner.close()
+            await self.close()
             raise Undetermined("warning", "; ".join(self._warnings))
-        return cursor
+        return result
 
     def _record_warning(self, notice: psycopg.errors.Diagnostic) -> None:
         """Record a warning, which can mean that a successful commit has not reached the standbys.
@@ -221,16 +229,8 @@ class Connection:
         if self._confirms:
             await self.ask(_CONFIRM)
 
-    def _shut_down_socket(self) -> None:
-        """Close the connection while a statement is running.
-
-        Cancelling the statement would wait for a response from the server, which may be paused.
-        """
-        with socket.socket(fileno=os.dup(self._inner.fileno())) as sock:
-            sock.shutdown(socket.SHUT_RDWR)
-
     async def close(self) -> None:
-        await self._inner.close()
+        await self._statements.close()
 
 
 def _tcp_servers(parts: Mapping[str, object]) -> list[tuple[str, int]]:

@@ -18,6 +18,7 @@ from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
 from splitbrain.contracts.clients import proxied_host
+from splitbrain.env.timeouts import ReusableTimeout
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.redis.node import PRIMARY
@@ -174,6 +175,7 @@ class ReconnectingConnection:
         self.retries = retries
         self._connect = connect
         self._timeout_s = timeout_s
+        self._timeout = ReusableTimeout(timeout_s)
         self._holds = holds
         self._connection: Connection | None = None
 
@@ -276,7 +278,7 @@ class ReconnectingConnection:
             raise Definite("connection-lost", "the connection was lost during the transaction")
         replies: list[Any] = []
         try:
-            async with asyncio.timeout(self._timeout_s):
+            with self._timeout:
                 await connection.send_packed_command(connection.pack_commands(commands))
                 while len(replies) < len(commands):
                     replies.append(await _next_reply(connection))

@@ -59,12 +59,15 @@ class Layout:
 
     def locate(self, key: str) -> tuple[Table, str | int]:
         """Return the statements for a key's table, by a random access path, and its value of ``k``."""
-        tables = self._tables[self._stream.choice(self.variant.accesses)]
-        table = tables[zlib.crc32(key.encode()) % len(tables)]
+        tables = self._tables[self._draw(self.variant.accesses)]
+        table = tables[zlib.crc32(key.encode()) % len(tables) if len(tables) > 1 else 0]
         return table, self._integers.number_of(key) if self._integers else key
 
     def draw_upsert(self) -> str:
-        return self._stream.choice(self.variant.upserts)
+        return self._draw(self.variant.upserts)
+
+    def _draw(self, choices: Sequence[str]) -> str:
+        return self._stream.choice(choices) if len(choices) > 1 else choices[0]
 
     async def pause(self) -> None:
         if self.variant.pause_ms:

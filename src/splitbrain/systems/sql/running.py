@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
@@ -20,6 +21,7 @@ from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.driver import Connection
 from splitbrain.systems.sql.guarantees import isolation_of
 from splitbrain.systems.sql.layout import Layout
+from splitbrain.systems.sql.lock_waits import LockWaits
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect
 from splitbrain.systems.sql.trial import try_variant
@@ -58,6 +60,8 @@ class _Running(program.Running):
         variant = variant_of(system._for_builtins(spec), dialect)
         self._layout = Layout(dialect, f"splitbrain_{secrets.token_hex(6)}", variant, spec.seed)
         self._table = self._layout.first
+        self._lock_wait_max_s = system.op_timeout_s(spec) / 2
+        self._lock_waits: LockWaits | None = None
 
     async def _make_table(self) -> None:
         """Create the test's table on the primary, or on the first server if the primary is unknown.
@@ -106,7 +110,7 @@ class _Running(program.Running):
 
     async def txn(self, node: str) -> Transactions:
         return await TxnSession(
-            partial(self._connect, node), self._layout, self._isolation
+            partial(self._connect, node), self._layout, self._isolation, self._lock_waits
         ).open()
 
     async def settings(self) -> Mapping[str, str]:
@@ -236,6 +240,29 @@ class ExistingServers(_Running):
         except Definite as error:
             raise HostError(f"{next(iter(self._addresses.values()))}: {error.detail}") from None
         await self._await_table()
+        dialect = self._table.dialect
+        if self._spec.vocabulary == "txn" and dialect.begin and dialect.lock_timeout:
+            with contextlib.suppress(Definite, Undetermined):  # the test also works without it
+                self._lock_waits = await self._try_lock_timeout()
+
+    async def _try_lock_timeout(self) -> LockWaits | None:
+        """Check that the first server accepts a lock timeout. Return None if the user has set one."""
+        dialect = self._table.dialect
+        async with closing(await self._connect(next(iter(self._addresses)))) as connection:
+            if (
+                dialect.has_lock_timeout
+                and (await connection.ask(dialect.has_lock_timeout)).rows
+            ):
+                return None
+            waits = LockWaits(
+                dialect.lock_timeout,
+                pause_s=self._layout.variant.pause_ms / 1000,
+                max_s=self._lock_wait_max_s,
+            )
+            for statement in waits.limited(self._table.begin(self._isolation)):
+                await connection.ask(statement)
+            await connection.ask("ROLLBACK")
+        return waits
 
     async def stop(self) -> None:
         """Drop the table, and leave the servers running.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
@@ -11,6 +12,7 @@ from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.sessions import WithoutTimestamps, decoded
 from splitbrain.systems.sql.driver import Answer, Connection
 from splitbrain.systems.sql.layout import Layout, layout_of
+from splitbrain.systems.sql.lock_waits import LockWaits
 from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.sql.upserts import Write, upsert
 from splitbrain.systems.sql.variants import DELETE_INSERT
@@ -83,6 +85,7 @@ class TxnSession(WithoutTimestamps):
     Args:
         connect: opens a connection. A lost connection is replaced before the next transaction.
         isolation: the isolation level, such as ``read-committed``.
+        lock_waits: chooses each transaction's lock timeout. With None, the server's settings apply.
     """
 
     def __init__(
@@ -90,7 +93,9 @@ class TxnSession(WithoutTimestamps):
         connect: Callable[[], Awaitable[Connection]],
         table: Table | Layout,
         isolation: str,
+        lock_waits: LockWaits | None = None,
     ) -> None:
+        self._lock_waits = lock_waits
         self._connect = connect
         self._layout = layout_of(table)
         self._table = self._layout.first
@@ -110,10 +115,10 @@ class TxnSession(WithoutTimestamps):
             )
         if self._connection is None or self._connection.closed:
             self._connection = await self._connect()
-        connection = self._connection
+        connection, waits = self._connection, self._lock_waits
         txn = _Txn(connection, self._layout)
         try:
-            for statement in self._begin:
+            for statement in waits.limited(self._begin) if waits else self._begin:
                 await connection.ask(statement)
             result = await body(txn)
             if txn.first_error:
@@ -131,11 +136,14 @@ class TxnSession(WithoutTimestamps):
             if isinstance(failure, Definite) and txn.depends_on_data:
                 await self._confirm(connection)
             raise
+        start_s = time.monotonic()
         try:
             await connection.commit()
         except BaseException:
             await self._disconnect()
             raise
+        if waits:
+            waits.record_commit(time.monotonic() - start_s)
         return result
 
     async def _roll_back(self, connection: Connection) -> None:

@@ -81,6 +81,11 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
         merge: whether the database has the standard ``MERGE`` statement, for ``sql-upsert=merge``.
         for_update: the clause that makes a ``SELECT`` lock its rows. Set it to "" only if ``begin``
             already excludes all other writers.
+        lock_timeout: optional SQL that limits one transaction's lock waits to ``{}`` milliseconds,
+            for a database that is slow to detect deadlocks. With ``--endpoints``, it is appended to
+            the last statement of ``begin``, unless the server rejects it.
+        has_lock_timeout: an optional query that returns a row if the session already has a lock
+            timeout. ``lock_timeout`` is then not used.
     """
 
     system: str
@@ -100,6 +105,8 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     concat: str = ""
     merge: bool = False
     for_update: str = "FOR UPDATE"
+    lock_timeout: str = ""
+    has_lock_timeout: str = ""
 
 
 class Table:
