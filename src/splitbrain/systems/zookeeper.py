@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import re
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.
 _JVM_FLAGS: Final = "-Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xbootclasspath/a:"
 _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simple.jar"
 _TICK_MS: Final = 500
+_CONNECT_POLL_S: Final = 0.1
 _INITIAL_SYNC_MS: Final = 10_000
 _SETTINGS: Final = {
     "tickTime": _TICK_MS,
@@ -63,6 +65,18 @@ class Session(Versioned):
             command_retry={"max_tries": -1, "deadline": 2 * timeout_s},
         )
 
+    def _connect(self) -> None:
+        """Reconnect if necessary. kazoo's ``start`` would idle after a failed attempt."""
+        deadline_s = time.monotonic() + self._timeout_s
+        connected = self._zk.start_async()
+        while not connected.wait(_CONNECT_POLL_S):
+            if time.monotonic() > deadline_s:
+                self.close()
+                raise TimeoutError("cannot connect to the server")
+            if self._zk._connection.connection_stopped.is_set():
+                self.close()
+                connected = self._zk.start_async()
+
     def _call(self, send: Callable[..., Any], *arguments: Any) -> Any:
         def attempt() -> Any:
             return send(*arguments).get(timeout=self._timeout_s)
@@ -73,7 +87,7 @@ class Session(Versioned):
         from kazoo.exceptions import NoNodeError
 
         with outcome(Definite):
-            self._zk.start(self._timeout_s)  # reconnects if necessary
+            self._connect()
             if self._synced:
                 self._call(self._zk.sync_async, key)
             with contextlib.suppress(NoNodeError):
@@ -83,7 +97,7 @@ class Session(Versioned):
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
         with outcome(Definite):
-            self._zk.start(self._timeout_s)
+            self._connect()
             self._call(self._zk.ensure_path_async, key)
         data = b"" if value is None else encoded(value)
         attempt_count = 0

@@ -33,6 +33,7 @@ from splitbrain.campaigns.hunt.findings import (
     Tally,
     finding_of,
     is_violation,
+    without_numbers,
 )
 from splitbrain.campaigns.hunt.observations import KINDS, Kind
 from splitbrain.campaigns.hunt.real import RECOVERY_LIMIT_S
@@ -273,6 +274,7 @@ class Hunt:
         self._confirmations: Counter[str] = Counter()
         """The number of doubtful failures that were rerun alone, by finding key."""
         self._shrunk_kinds: set[str] = set()
+        self._complaints: set[str] = set()
         self._broken_runs = 0
         self._is_finishing = False
         self._begin_s = self._saved_s = clock()
@@ -495,6 +497,8 @@ class Hunt:
         counted = HuntTotals(runs=1, processor_s=reply.processor_s)
         run = reply.value
         self._broken_runs += isinstance(run, BrokenRun)
+        if isinstance(run, RunResult) and run.unknown and run.cause:
+            self._complain_once(f"a run had no verdict: {run.cause}")
         if reply.observation is not None:
             counted += behaviors_of(spec, reply.observation, self._knowledge)
             if note := self._feedback.learn(spec, reply.observation):
@@ -519,6 +523,11 @@ class Hunt:
                 places={name: coverage_tally for name, count in run.places.items() if count},
             )
         self._learn(counted)
+
+    def _complain_once(self, text: str) -> None:
+        if without_numbers(text) not in self._complaints:
+            self._complaints.add(without_numbers(text))
+            self._reporter.complain(text)
 
     def _record_failure(self, failure: Finding, run: RunResult | None) -> None:
         """Record a failed run, and follow up on it if it is the first with its cause."""

@@ -101,7 +101,9 @@ _INTERVALS_MIN = 4
 _STARTUPS_MIN = 2
 """A run lasts at least this many nemesis intervals, and this many times as long as its startup."""
 
-_RUN_OPTIONS = RunOptions.named(recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20)
+_RUN_OPTIONS = RunOptions.named(
+    recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20, strict_nodes=True
+)
 _FAULT_OPTIONS: Mapping[str, Scalar] = {
     **RotationOptions.named(required_faults="none"),
     **RunOptions.named(answered_share=0.0, unproven_share=1.0),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
@@ -12,17 +13,18 @@ import grpc
 import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Inhabited, Testbed
+from splitbrain.contracts.testbed import Inhabited, Links, Testbed
 from splitbrain.contracts.workload import Transactions
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, end_of
-from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
+from splitbrain.systems.etcd.settings import PEER, EtcdOptions, numbers_of, peer_url
 from splitbrain.systems.etcd.watch import WatchSession
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
-from splitbrain.systems.program import Prefixed, ProgramSystem, Running
+from splitbrain.systems.program import ON_THIS_MACHINE, Prefixed, ProgramSystem, Running
 from splitbrain.systems.sessions import closing
 
 _MIN_VERSION: Final = (3, 3)
@@ -35,6 +37,7 @@ _USER: Final = "ETCDCTL_USER"
 
 
 _STATUS_TIMEOUT_S: Final = 0.5
+_HEAD_START_S: Final = 3.0
 
 
 class Sessions:
@@ -108,6 +111,28 @@ async def status_of(member: Member, place: str) -> pb.StatusResponse:
             "later"
         )
     return status
+
+
+async def start_first_member(system: ProgramSystem, spec: TestSpec, testbed: Testbed) -> None:
+    """Start the member that the others contact first, and wait briefly until it responds.
+
+    A new member queries its peers in the order of their URLs, and waits a second for each one that
+    is itself still querying. Members that all start at once would therefore wait for each other.
+    """
+    if spec.substrate not in ON_THIS_MACHINE:
+        return
+    node = min(testbed.nodes.values(), key=peer_url)
+    await node.start(system.program(spec, node, Links.direct(testbed.nodes, node.name)))
+
+    async def responds() -> bytes:
+        reader, writer = await asyncio.open_connection(*split_address(node.ports[PEER]))
+        with contextlib.closing(writer):
+            writer.write(b"GET /members HTTP/1.0\r\n\r\n")
+            return await reader.read()
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_HEAD_START_S):
+            await Running(system, spec, testbed).wait_until(responds)
 
 
 class Started(Sessions, Running):

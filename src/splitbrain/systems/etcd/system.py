@@ -222,10 +222,11 @@ class Etcd(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.etcd.cluster import Cluster, Started
+        from splitbrain.systems.etcd.cluster import Cluster, Started, start_first_member
 
         if has_endpoints(spec):
             return Cluster(self._for_builtins(spec), self.op_timeout_s(spec))
+        await start_first_member(self, spec, testbed)
         await self.launch(spec, testbed)
         return Started(self, self._for_builtins(spec), testbed)
 
