@@ -49,7 +49,7 @@ class _ChainPlan(TurnPlan):
             draft.fault == "partition" and not self._overrides.shapes
         )
         is_free = has_targets and can_retarget(draft, injector) and not self._overrides.targets
-        if target == _RECOVERING and injector.kind in self._overrides.minority_kinds:
+        if target == _RECOVERING and self._overrides.limits(injector):
             target = ""
         if position and target and is_free:
             parameters = {k: v for k, v in draft.parameters.items() if k != "shape"}

@@ -175,6 +175,10 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
     moment_options: TriggerPointOptions = TriggerPointOptions()
     minority_kinds: frozenset[Fault] = frozenset()
 
+    def limits(self, injector: FaultInjector) -> bool:
+        """Whether the fault may target only a minority."""
+        return bool(self.minority_kinds) and injector.kind in self.minority_kinds
+
     @classmethod
     def from_options(
         cls,
@@ -287,7 +291,7 @@ class TurnPlan:
     ) -> PlannedFault:
         """Apply the user's options to a fault that was drawn in the given round."""
         draft, overrides = fault.draft, self._overrides
-        if injector.kind in overrides.minority_kinds and {"majority", "all"} & {*draft.targets}:
+        if overrides.limits(injector) and {"majority", "all"} & {*draft.targets}:
             draft = replace(draft, targets=("minority",))
         if overrides.targets and draft.targets and can_retarget(draft, injector):
             target = self._choose_in_turn(

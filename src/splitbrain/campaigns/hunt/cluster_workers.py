@@ -21,7 +21,7 @@ _BUSY_MAX = 0.7
 """No cluster is added while the CPUs are busier than this."""
 _WINDOW_S = 1.5
 """How long the CPUs are observed. It is also the least time between two starts."""
-_SLOW_RECOVERY_S = 20.0
+_SLOW_RECOVERY_S = 60.0
 """A cluster that has been recovering for this long gets the machine to itself."""
 _STOP_WAITS_S = (8.0, 60.0)
 """How long to wait for the runs after the signal that ends them, and after the one that aborts them."""

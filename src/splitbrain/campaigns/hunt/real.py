@@ -104,6 +104,8 @@ _STARTUPS_MIN = 2
 _RUN_OPTIONS = RunOptions.named(
     recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20, strict_nodes=True
 )
+_RESTING = RunOptions.named(served_clients="rest")
+"""Under heavy contention, busy clients can starve the others, which would look like an outage."""
 _FAULT_OPTIONS: Mapping[str, Scalar] = {
     **RotationOptions.named(required_faults="none"),
     **RunOptions.named(answered_share=0.0, unproven_share=1.0),
@@ -240,6 +242,8 @@ class RealDraws:
         drawn: dict[str, Any] = {"seed": seed, "nodes": nodes}
         drawn["concurrency"] = max(choices.choice("concurrency", _CONCURRENCY), nodes)
         options = self._builtin({**_RUN_OPTIONS, **_workload_options(workload, choices)})
+        if "lock" not in (workload, plain.vocabulary):  # an idle client might hold the lock
+            options |= self._builtin(_RESTING)
         resolved = resolve(self._spec(workload, drawn, options), self._catalog).spec
         own = self._catalog.stored_options(system.world_options(resolved, choices))
         options |= own if plain.system in self._catalog.plugin_systems else self._builtin(own)

@@ -35,7 +35,11 @@ _DEFAULT = TestSpec(workload="")
 _BOOKKEEPING = frozenset(
     {
         **RunOptions.named(
-            answered_share=0, unproven_share=0, check_seconds=0, recovery_seconds=0
+            answered_share=0,
+            unproven_share=0,
+            check_seconds=0,
+            recovery_seconds=0,
+            served_clients="",
         ),
         **RotationOptions.named(required_faults=""),
     }
