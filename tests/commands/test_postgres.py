@@ -285,6 +285,44 @@ def test_interrupted_statement_is_undetermined_and_closes_its_connection(
 
 
 @pytest.mark.processes
+def test_conflict_at_commit_has_no_effect_and_keeps_the_connection(
+    server: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from splitbrain.systems.postgres.session import DIALECT, Connection
+
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    table, logins = Table(DIALECT, "skew"), []
+
+    async def connect() -> Connection:
+        logins.append(await Connection.open(server, 20))
+        return logins[-1]
+
+    async def main() -> None:
+        other = await Connection.open(server, 20)
+        for statement in table.make:
+            await other.ask(statement)
+        session = TxnSession(connect, table, "serializable")
+
+        async def write_skew(txn: Any) -> None:
+            await other.ask("BEGIN ISOLATION LEVEL SERIALIZABLE")
+            await other.ask(table.get, "a")
+            await txn.get("b")
+            await other.ask(table.add, "b", "1")
+            await txn.insert("a", 2)
+            await other.commit()
+
+        outcome = await outcome_of(session.transact(write_skew, TxnOptions(), Footprint()))
+        assert outcome == "Definite write-conflict"
+        rows = await session.transact(lambda txn: txn.scan("", ""), TxnOptions(), Footprint())
+        assert (rows, len(logins)) == ([("b", 1)], 1)
+        await session.close()
+        await other.ask(table.drop)
+        await other.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.processes
 def test_lock_timeout_ends_deadlocks_on_an_existing_server_unless_the_user_has_set_one(
     server: str, tool: Any
 ) -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import ProgrammingError, sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq import TransactionStatus
 from psycopg.pq.abc import PGresult
 
 from splitbrain.contracts.clients import ROUTE, proxied_host
@@ -172,6 +173,10 @@ class Connection:
     @property
     def closed(self) -> bool:
         return self._inner.closed
+
+    @property
+    def is_idle(self) -> bool:
+        return self._inner.info.transaction_status == TransactionStatus.IDLE
 
     async def ask(self, statement: str | sql.Composed, *values: object) -> Answer:
         result = await self._execute(statement, values)

@@ -81,12 +81,11 @@ class Statements:
             raise
         finally:
             self._response = None
-        # A server that ends the session sends the reason first.
-        errors = [result for result in results if result.status == _ERROR]
         if failure is not None:
             await self.close()
-        if errors:
-            raise error_from_result(errors[0])
+        for result in results:  # a server that ends the session sends the reason first
+            if result.status == _ERROR:
+                raise error_from_result(result)
         if failure is not None:
             raise failure
         return results[0]

@@ -23,6 +23,9 @@ class Connection(Protocol):
 
     Opening one raises ``Definite("no-login")`` if the server rejects the login, and
     ``Definite("no-connection")`` if the server does not respond.
+
+    A connection may have the attribute ``is_idle``, which is true if it is usable and certainly has
+    no open transaction. Without it, the connection is replaced after a conflict at commit.
     """
 
     @property

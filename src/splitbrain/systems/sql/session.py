@@ -139,8 +139,11 @@ class TxnSession(WithoutTimestamps):
         start_s = time.monotonic()
         try:
             await connection.commit()
-        except BaseException:
-            await self._disconnect()
+        except BaseException as failure:
+            # Conflicts are frequent, and a login costs as much as many transactions.
+            is_conflict = isinstance(failure, Definite) and failure.code == "write-conflict"
+            if not (is_conflict and getattr(connection, "is_idle", False)):
+                await self._disconnect()
             raise
         if waits:
             waits.record_commit(time.monotonic() - start_s)
