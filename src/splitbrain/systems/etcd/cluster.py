@@ -127,8 +127,8 @@ async def start_first_member(system: ProgramSystem, spec: TestSpec, testbed: Tes
     async def responds() -> bytes:
         reader, writer = await asyncio.open_connection(*split_address(node.ports[PEER]))
         with contextlib.closing(writer):
-            writer.write(b"GET /members HTTP/1.0\r\n\r\n")
-            return await reader.read()
+            writer.write(b"GET /members HTTP/1.1\r\nHost: etcd\r\n\r\n")
+            return await reader.readline()
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_HEAD_START_S):
