@@ -59,7 +59,6 @@ class RabbitMQ(DatabaseSystem):
     same_addresses = True
     needs: Mapping[str, str] = {"rabbitmq-server": "rabbitmq-server"}
     data_files = ("mnesia/*/quorum/*/*.wal",)
-    hunt_options: Mapping[str, Values] = {"net-ticktime-s": (1,)}
     hunt_settings: Mapping[str, Values] = {
         "raft.wal_max_size_bytes": (32_000, 256_000),
         "raft.wal_max_batch_size": (1, 4),
