@@ -3,27 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import threading
 from collections.abc import AsyncIterator, Callable, Generator
-from concurrent.futures import Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+_Outcome = asyncio.Future[tuple[Any, BaseException | None]]
+"""The result of a call, and its exception. A ``concurrent.futures.Future`` is much slower."""
 
 
 class CallThread:
     """A daemon thread that runs calls in order. A hung call does not keep the process alive."""
 
     def __init__(self) -> None:
-        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[_Outcome, Callable[[], Any]] | None] = SimpleQueue()
         threading.Thread(target=self._work, name="client", daemon=True).start()
 
-    async def call(self, function: Callable[[], Any]) -> Any:
+    async def call(self, function: Callable[[], T]) -> T:
         """Run ``function`` in the thread. Cancellation does not stop a call that has started."""
-        result: Future[Any] = Future()
-        self._calls.put((result, function))
-        return await asyncio.wrap_future(result)
+        outcome: _Outcome = asyncio.get_running_loop().create_future()
+        self._calls.put((outcome, function))
+        result: T
+        result, error = await outcome
+        if error is not None:
+            raise error
+        return result
 
     async def iterate(self, items: Generator[Any, None, None]) -> AsyncIterator[Any]:
         """Yield the items of a blocking generator, which runs and is closed in the thread."""
@@ -36,17 +44,29 @@ class CallThread:
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
-            result, function = call
-            if not result.set_running_or_notify_cancel():
-                continue
-            try:
-                result.set_result(function())
-            except BaseException as error:  # noqa: BLE001  # re-raised in the caller
-                result.set_exception(error)
+            _run(*call)
+            del call  # an idle thread must not keep the function's object alive
 
     def end(self) -> None:
         """Stop the thread after all queued calls have finished."""
         self._calls.put(None)
+
+
+def _run(outcome: _Outcome, function: Callable[[], Any]) -> None:
+    if outcome.cancelled():
+        return
+    result = failure = None
+    try:
+        result = function()
+    except BaseException as error:  # noqa: BLE001  # re-raised in the caller
+        failure = error
+    with contextlib.suppress(RuntimeError):  # the event loop is closed
+        outcome.get_loop().call_soon_threadsafe(_deliver, outcome, result, failure)
+
+
+def _deliver(outcome: _Outcome, result: Any, error: BaseException | None) -> None:
+    if not outcome.cancelled():
+        outcome.set_result((result, error))
 
 
 async def call_plugin(function: Callable[..., Any], *arguments: Any) -> Any:

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import re
 import socket
-from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, TypeVar
+import weakref
+from collections.abc import Mapping
+from typing import Any, Final
 
 import msgspec
 import pymysql
 from pymysql.constants import CLIENT
 
 from splitbrain.contracts.clients import proxied_host
+from splitbrain.env.threads import CallThread
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.sql.driver import Answer
@@ -78,7 +78,6 @@ _UNDETERMINED: Final[Mapping[int, str]] = {
 }
 
 
-T = TypeVar("T")
 _COLUMNS: Final = "(k VARBINARY(255) PRIMARY KEY, v LONGBLOB NOT NULL)"
 """The columns are binary, because text comparisons ignore case and trailing spaces."""
 _IS_GALERA: Final = "SHOW VARIABLES LIKE 'wsrep_on'"
@@ -173,9 +172,10 @@ class Connection:
     certification, and for one that was still undecided when the member left the group.
     """
 
-    def __init__(self, inner: pymysql.Connection[Any], thread: ThreadPoolExecutor) -> None:
+    def __init__(self, inner: pymysql.Connection[Any], thread: CallThread) -> None:
         self._inner = inner
         self._thread = thread
+        self._end_thread = weakref.finalize(self, thread.end)
         self._membership: object = None
         self._view: object = None
 
@@ -187,7 +187,7 @@ class Connection:
             Definite: the server does not respond, or rejects the login.
         """
         address = await proxied_host(server.host, server.port)
-        thread = ThreadPoolExecutor(1, "mysql")
+        thread = CallThread()
         create = functools.partial(
             pymysql.connect,
             host=server.host,
@@ -215,9 +215,9 @@ class Connection:
             return inner
 
         try:
-            return await _run(thread, lambda: cls(connect(), thread)._prepare(timeout_s))
+            return await thread.call(lambda: cls(connect(), thread)._prepare(timeout_s))
         except BaseException as error:
-            thread.shutdown(wait=False)
+            thread.end()
             if isinstance(error, pymysql.Error | OSError):
                 raise _connection_error(error) from None
             raise
@@ -261,17 +261,16 @@ class Connection:
 
     @property
     def closed(self) -> bool:
-        return not self._inner.open
+        return not (self._inner.open and self._end_thread.alive)
 
     async def ask(self, statement: str, *values: object) -> Answer:
-        return await _run(self._thread, functools.partial(self._ask, statement, values))
+        if not self._end_thread.alive:
+            raise _not_sent()
+        return await self._thread.call(functools.partial(self._ask, statement, values))
 
     def _ask(self, statement: str, values: tuple[object, ...]) -> Answer:
         if self.closed:
-            raise Definite(
-                "no-connection",
-                "the statement was not sent, because the connection was already lost",
-            )
+            raise _not_sent()
         try:
             with self._inner.cursor() as cursor:
                 matched_rows = cursor.execute(statement, values or None)
@@ -311,13 +310,15 @@ class Connection:
     async def close(self) -> None:
         try:
             if not self.closed:
-                await _run(self._thread, self._inner.close)
+                await self._thread.call(self._inner.close)
         finally:
-            self._thread.shutdown(wait=False)
+            self._end_thread()
 
 
-async def _run(thread: ThreadPoolExecutor, function: Callable[[], T]) -> T:
-    return await asyncio.get_running_loop().run_in_executor(thread, function)
+def _not_sent() -> Definite:
+    return Definite(
+        "no-connection", "the statement was not sent, because the connection was already lost"
+    )
 
 
 def _text(cell: object) -> object:
