@@ -212,7 +212,7 @@ _HUNT_WORKLOADS: Mapping[str, Mapping[str, tuple[Scalar | None, ...]]] = {
         "link-period-s": (0.2, 1.0, 3.0),
         "max-age-s": (0.1, 1.0, 10.0),
         "gather-s": (0.0, 0.05, 0.5),
-        "restart-share": (0.02, 0.05, 0.2),
+        "restart-share": (0.0, 0.1, 0.2),
     },
     MYSQL: {
         **_FRONT_END,

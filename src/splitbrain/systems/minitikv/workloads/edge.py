@@ -311,7 +311,7 @@ def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
         final_generator=final_by_key("read", 0),
         client=lambda opener: EdgeClient(opener, _Fleet(opener, options, deliver)),
         checkers={"edge": EdgeChecker()},
-        functions=("write", "read", "restart"),
+        functions=("write", "read", *(("restart",) if options.restart_share else ())),
         answers=frozenset({"no-link"}),
         wait_s=_DELIVERY_TIMEOUT_S,
     )
