@@ -105,7 +105,10 @@ _RUN_OPTIONS = RunOptions.named(
     recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20, strict_nodes=True
 )
 _RESTING = RunOptions.named(served_clients="rest")
-"""Under heavy contention, busy clients can starve the others, which would look like an outage."""
+"""Under heavy contention, busy clients can starve the others, which would look like an outage.
+
+This suits only clients that do not depend on each other, as a watcher depends on the writers.
+"""
 _FAULT_OPTIONS: Mapping[str, Scalar] = {
     **RotationOptions.named(required_faults="none"),
     **RunOptions.named(answered_share=0.0, unproven_share=1.0),
@@ -242,7 +245,7 @@ class RealDraws:
         drawn: dict[str, Any] = {"seed": seed, "nodes": nodes}
         drawn["concurrency"] = max(choices.choice("concurrency", _CONCURRENCY), nodes)
         options = self._builtin({**_RUN_OPTIONS, **_workload_options(workload, choices)})
-        if "lock" not in (workload, plain.vocabulary):  # an idle client might hold the lock
+        if workload in _WORKLOADS and plain.vocabulary in ("kv", "txn"):
             options |= self._builtin(_RESTING)
         resolved = resolve(self._spec(workload, drawn, options), self._catalog).spec
         own = self._catalog.stored_options(system.world_options(resolved, choices))
