@@ -174,6 +174,7 @@ _HUNT_PD: Mapping[str, tuple[Scalar | None, ...]] = {
     "balance-leaders": _rarely(False),
     "balance-regions": _rarely(False),
 }
+_BALANCERS = (None, None, "weighted", "random", "outstanding", "latency", "topology")
 _SPARE_STORES_MIN = 4
 """The minimum number of stores for which one may be a spare that joins later."""
 _HUNT_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
@@ -274,4 +275,6 @@ def hunt_options(
             # expire.
             longest_t = max(_HUNT_OP_TIMEOUT_T["txn"])
             options |= _op_timeout(longest_t * config.election_timeout_s)
+    if transactional and options["read-from"] in ("follower", "closest"):
+        options["balancer"] = choices.choice("balancer", _BALANCERS)
     return {name: value for name, value in options.items() if value is not None}
