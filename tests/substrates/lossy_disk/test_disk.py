@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.disk import LossyDisk, Lost
+from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk, Lost
 from splitbrain.substrates.lossy_disk.inode import DirEntry, Inode
 
 NAMES = ["/a", "/b", "/c", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"]
@@ -297,3 +297,15 @@ def test_a_read_only_file_can_be_saved_without_root(tmp_path, monkeypatch) -> No
         os.seteuid(user)
     assert Path("cookie").read_bytes() == b"secret"
     assert Path("cookie").stat().st_mode == mode
+
+
+def test_an_overlapping_fault_keeps_the_error_that_explains_an_exit() -> None:
+    faults = Faults()
+    faults.fail("ENOSPC")
+    with pytest.raises(OSError, match="No space"):
+        faults.check_space()
+    faults.fail("EIO")
+    assert "No space" in faults.counts.error
+    faults.fail(None)
+    faults.fail("EIO")
+    assert faults.counts.error == ""

@@ -406,8 +406,11 @@ class Faults:
             self._delay_changed.notify_all()
 
     def fail(self, error: str | None) -> None:
-        """Make operations fail with EIO or ENOSPC. None heals the fault."""
-        if error is not None:
+        """Make operations fail with EIO or ENOSPC. None heals the fault.
+
+        An overlapping fault keeps the last error, which may be why the program is about to exit.
+        """
+        if error is not None and self._error is None:
             self.counts.error = ""
         self._error = error
 
