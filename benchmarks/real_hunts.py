@@ -3,7 +3,8 @@
     python benchmarks/real_hunts.py --system etcd --minutes 3
     python benchmarks/real_hunts.py --on local --bug append-no-fsync --feedback ""
 
-The hunt stops at its first finding. ``--feedback`` lists the kinds of behaviors that steer it, so
+The hunt stops at its first finding, or with ``--until``, at the first whose kind matches a regular
+expression. ``--feedback`` lists the kinds of behaviors that steer it, so
 that hunts with and without a kind can be compared. The script prints one JSON line for each seed,
 and asserts nothing.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import signal
 import tempfile
 from pathlib import Path
@@ -25,12 +27,14 @@ from splitbrain.results.hunts import Finding
 
 
 class Stopwatch:
-    """Notes the time of the first finding, and then stops the hunt."""
+    """Notes the time of the first finding of a wanted kind, and then stops the hunt."""
 
-    found_s: float | None = None
+    def __init__(self, wanted: str) -> None:
+        self._wanted = re.compile(wanted)
+        self.found_s: float | None = None
 
     def progress(self, figures: Figures) -> None:
-        if figures.findings and self.found_s is None:
+        if self.found_s is None and any(map(self._wanted.search, figures.kinds)):
             self.found_s = round(figures.seconds, 1)
             signal.raise_signal(signal.SIGINT)
 
@@ -51,12 +55,12 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         shrink=False,
         feedback=tuple(kind for kind in KINDS if kind in arguments.feedback.split(",")),
     )
-    catalogs, stopwatch = Catalogs(), Stopwatch()
+    catalogs, stopwatch = Catalogs(), Stopwatch(arguments.until)
     result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
     output = hunt_output(request, result, ())
     return {
         "seed": seed,
-        "found_s": stopwatch.found_s or (round(result.seconds) if result.findings else None),
+        "found_s": stopwatch.found_s,
         "findings": [str(finding.cause) for finding in result.findings],
         "seconds": round(output.seconds),
         "runs": output.runs,
@@ -75,6 +79,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=1)
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--feedback", default=",".join(KINDS))
+    parser.add_argument("--until", default="")
     parser.add_argument("--keep", type=Path, help="a directory in which the hunts are kept")
     arguments = parser.parse_args()
     if arguments.system == "minitikv":

@@ -108,6 +108,7 @@ def run(
     find_triggers: bool = False,
     stop_on_anomaly: bool = False,
     report: bool = True,
+    is_decided: Callable[[], bool] | None = None,
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -123,6 +124,7 @@ def run(
         stop_on_anomaly: stop the run as soon as its history contains a violation.
         report: whether a stored run gets its report. If not, the result keeps the recording in
             memory, and ``rewrite_report`` can write the report later.
+        is_decided: called after ``progress``. The run stops early once it returns True.
 
     Raises:
         RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
@@ -136,7 +138,7 @@ def run(
         test = resolve(test, catalog)
     if stop_on_anomaly:
         register_of(test.workload)
-    execution = _Execution(test, catalog, progress)
+    execution = _Execution(test, catalog, progress, is_decided)
     if store is None:
         if test.spec.substrate != "sim":
             raise Unsupported(
@@ -171,8 +173,13 @@ class _Execution:
     """The two steps of a run: recording a history, and checking it."""
 
     def __init__(
-        self, test: Test, catalog: Catalog, progress: Callable[[Progress], None] | None
+        self,
+        test: Test,
+        catalog: Catalog,
+        progress: Callable[[Progress], None] | None,
+        is_decided: Callable[[], bool] | None,
     ) -> None:
+        self._is_decided, self._was_decided = is_decided, False
         self._test = test
         self._catalog = catalog
         self._progress = progress
@@ -239,9 +246,9 @@ class _Execution:
             )
 
             async def main(stop: asyncio.Event) -> Progress:
-                progress = (
-                    stopper.wrap_progress(self._progress, stop) if stopper else self._progress
-                )
+                progress = partial(self._watch, stop) if self._is_decided else self._progress
+                if stopper:
+                    progress = stopper.wrap_progress(progress, stop)
                 return await drive(
                     test, info, recorder, stop=stop, progress=progress, read_marks=read_marks
                 )
@@ -255,7 +262,15 @@ class _Execution:
                     "all faults were healed"
                 ) from error
         self._seconds, self._coverage = end.time_s, info.visits.counts
-        self._interrupted = end.interrupted and not (stopper and stopper.stopped)
+        stopped_itself = self._was_decided or (stopper and stopper.stopped)
+        self._interrupted = end.interrupted and not stopped_itself
+
+    def _watch(self, stop: asyncio.Event, state: Progress) -> None:
+        if self._progress is not None:
+            self._progress(state)
+        if self._is_decided is not None and self._is_decided():
+            self._was_decided = True
+            stop.set()
 
     def check(
         self, recording: StoredRun, *, find_triggers: bool, report: bool = False

@@ -11,6 +11,7 @@ import pytest
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
 from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
@@ -19,6 +20,7 @@ from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import Reply, Run
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.harness.driver import Progress
 from splitbrain.nemesis.events import Event, split_points
 from splitbrain.results.hunts import Cause
 from splitbrain.runner.catalog import builtin
@@ -201,6 +203,25 @@ def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
     pool.ended = [Reply(1, BrokenRun.of(Abandoned("ended by a second signal"), ""))]
     assert workers.replies(0) == [], "an aborted run is not a finding"
     assert (free_after(4, 0.1), pool.running) == (0, [2])
+
+
+@pytest.mark.parametrize("is_excused", [False, True])
+def test_only_an_unexplained_crash_ends_the_wait_for_recovery(is_excused, tmp_path):
+    fault = {"id": "d1", "fault": "disk-error", "targets": ["n1"], "proof": []}
+    crash = {"reason": "exit code 1", "disk_error": "Input/output error" * is_excused}
+    rows = [
+        {"process": 0, "type": "invoke", "f": "read"},
+        *[{"process": -1, "type": "info", "f": "start-disk-error", "value": fault}] * 2,
+        {"process": -1, "type": "info", "f": "node-crash", "node": "n1", "value": crash},
+    ]
+    lines = (json.dumps({"index": n, "time_ns": n, **row}) for n, row in enumerate(rows))
+    (tmp_path / "history.jsonl").write_text("\n".join(lines) + "\n")
+    watch, decisions = CrashWatch(), []
+    for phase, time_s in (("main", 30), ("final", 50), ("final", 70)):
+        counts = dict.fromkeys(("ops", "ok", "fail", "info", "crashes"), 1)
+        watch.update(Progress(time_s=time_s, phase=phase, faults=(), **counts), tmp_path)
+        decisions.append(watch.has_crash)
+    assert decisions == [False, False, not is_excused]
 
 
 # --- real processes -------------------------------------------------------------------------------

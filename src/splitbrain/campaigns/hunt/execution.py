@@ -106,6 +106,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
         places: the number of coverage points reached, including by earlier hunts.
         followed: the number of findings that are being rerun or shrunk.
         faults, behaviors: on real nodes, the numbers of injected faults and of distinct behaviors.
+        kinds: the kind of each finding.
     """
 
     seconds: float
@@ -116,6 +117,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     followed: int = 0
     faults: int = 0
     behaviors: int = 0
+    kinds: tuple[str, ...] = ()
 
 
 class Reporter(Protocol):
@@ -590,12 +592,14 @@ class Hunt:
             self._unsaved, self._save_error = HuntTotals(), ""
 
     def _figures(self) -> Figures:
+        findings = [each for each in self._own_knowledge.findings.values() if not each.gone]
         return Figures(
             seconds=self._seconds,
             runs=self._own_knowledge.runs,
             simulated_s=self._own_knowledge.simulated_s,
             places=len(self._knowledge.places),
-            findings=sum(not finding.gone for finding in self._own_knowledge.findings.values()),
+            findings=len(findings),
+            kinds=tuple(finding.cause.kind for finding in findings),
             followed=len(self._followups),
             faults=self._own_knowledge.faults,
             behaviors=sum(

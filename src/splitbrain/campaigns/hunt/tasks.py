@@ -27,6 +27,7 @@ from typing import ClassVar, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.findings import finding_of
 from splitbrain.campaigns.hunt.observations import Observation, Observer
 from splitbrain.campaigns.shrink.configuration import shrink_configuration
@@ -174,9 +175,12 @@ def _run_on_nodes(
     on_phase: Callable[[str], None],
 ) -> tuple[RunResult, Observation]:
     """Run a spec and observe it. Only a run that fails gets a report."""
+    crashes = CrashWatch()
 
     def progress(state: Progress) -> None:
+        assert observer.directory is not None
         observer.progress(state)
+        crashes.update(state, observer.directory)
         on_phase(state.phase)
 
     test = resolve(task.spec, catalog)
@@ -188,6 +192,7 @@ def _run_on_nodes(
         signals=signals,
         on_directory=observer.on_directory,
         report=False,
+        is_decided=lambda: crashes.has_crash,
     )
     recording = result.in_memory
     assert recording is not None
