@@ -89,6 +89,8 @@ class _Stream:
                 )
             async with contextlib.aclosing(batches):
                 async for batch in batches:
+                    if self._task.cancelling():  # the driver has swallowed the cancellation
+                        return
                     await self._items.put(_validated(batch))
             raise Definite("watch-ended", "the server closed the watch")
         except Exception as error:  # noqa: BLE001  # raised by the next operation

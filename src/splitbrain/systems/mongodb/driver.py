@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import warnings
@@ -17,6 +18,7 @@ from splitbrain.systems.binaries import dotted
 from splitbrain.systems.mongodb.settings import PASSWORD, URL
 
 Client = pymongo.AsyncMongoClient[dict[str, Any]]
+_CLOSE_S: Final = 2.0
 ERRORS: Final = (errors.PyMongoError, TimeoutError)
 """The driver's errors, and the expiry of the time limit of a whole operation."""
 
@@ -88,8 +90,8 @@ def client_of(address: str, timeout_s: float, **options: Any) -> Client:
 
 async def close(client: Client) -> None:
     """Close a client, without waiting for an unresponsive server to end its sessions."""
-    with pymongo.timeout(0.2):
-        await client.close()
+    with contextlib.suppress(TimeoutError), pymongo.timeout(0.2):
+        await asyncio.wait_for(client.close(), _CLOSE_S)
 
 
 def describe(error: BaseException) -> tuple[str, str]:
