@@ -59,12 +59,12 @@ def test_commands_use_only_existing_flags():
 
 
 def test_options_are_documented_under_their_standard_names():
-    placeholders_and_plugins = {"my-option", "max-latency", "stale"}
+    placeholders_and_plugins = {"my-option", "max-latency", "stale", "my-store.snapshot-every"}
     known = {entry.name for entry in entries(builtin())} | placeholders_and_plugins
     unknown = [
         (page, name)
         for page, text in PAGES.items()
-        for name in re.findall(r"--option ([a-z][a-z-]+)", text)
+        for name in re.findall(r"--option ([a-z][a-z-]+(?:\.\w[\w-]*)*)", text)
         if name not in known
     ]
     assert unknown == []

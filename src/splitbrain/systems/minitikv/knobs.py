@@ -193,7 +193,7 @@ _HUNT_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "split-bytes": _rarely(5000),
     "prewrite-bytes": (None, None, 1, 100),
     "lock-wait-ms": _rarely(-1, 20),
-    "group-size": (None, 2, 3),
+    "commit-group-size": (None, 2, 3),
     "follow-topology": _rarely(True),
     "breaker": _rarely("share"),
     "health-s": (None, None, 0.1),
@@ -235,7 +235,9 @@ def hunt_options(
     table = {**_HUNT, **(_HUNT_TXN if transactional else _HUNT_RAW)}
     table |= _HUNT_WORKLOADS.get(spec.workload, {})
     options = {name: choices.choice(name, values) for name, values in table.items()}
-    if split_bytes := options.get("split-bytes"):  # otherwise regions split and merge forever
+    if split_bytes := StoreOptions.given(
+        options
+    ).split_bytes:  # otherwise regions split and merge forever
         options |= PdOptions.named(merge_bytes=int(split_bytes) // 2)
     config = StoreConfig(
         node=stores[0], nodes=tuple(stores), scale=RunOptions.of(options).scale or scale
@@ -275,6 +277,6 @@ def hunt_options(
             # expire.
             longest_t = max(_HUNT_OP_TIMEOUT_T["txn"])
             options |= _op_timeout(longest_t * config.election_timeout_s)
-    if transactional and options["read-from"] in ("follower", "closest"):
+    if transactional and ConsistencyOptions.given(options).read_from in ("follower", "closest"):
         options["balancer"] = choices.choice("balancer", _BALANCERS)
     return {name: value for name, value in options.items() if value is not None}

@@ -102,7 +102,7 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
         "of one second; -1: do not wait).",
         between=(-1, 3_600_000),
     )
-    group_size: int = option(
+    commit_group_size: int = option(
         ClientOptions().group_members_max,
         "Maximum number of transactions that commit together with commit-path=group.",
         between=(1, 10_000),
@@ -213,7 +213,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         }
 
 
-_TXN_CLIENT_OPTIONS = ("prewrite-bytes", "lock-wait-ms", "group-size", "follow-topology")
+_TXN_CLIENT_OPTIONS = ("prewrite-bytes", "lock-wait-ms", "commit-group-size", "follow-topology")
 _GC_OPTIONS = ("gc-life-s", "gc-hold-s")
 _TRANSACTION_OPTIONS = (
     "breaker", "breaker-share", "breaker-open-s", "health-s", "balancer", "balancer-weights",

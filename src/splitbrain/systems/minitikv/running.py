@@ -350,7 +350,7 @@ class RunningMinitikv:
                 home=home,
                 labels=labels_of(self._spec, home) if home else (),
                 safe_window_ms=self._options.safe_window_ms,
-                group_members_max=self._options.group_size,
+                group_members_max=self._options.commit_group_size,
                 **self._resilience.client_fields(),
             ),
             committer=with_bugs(Committer, bugs),
