@@ -121,14 +121,14 @@ async def serving(
     options: ServerOptions,
     pd: Sequence[str],
     labels: Labels = (),
-    tell: Callable[[Rules], Awaitable[None]] | None = None,
+    send_rules: Callable[[Rules], Awaitable[None]] | None = None,
 ) -> AsyncIterator[None]:
     """Run the front ends for the duration of the block.
 
     Args:
         pd: the addresses of the cluster's placement driver.
         labels: the labels of the cluster's stores.
-        tell: sends the row placement rules to the placement driver.
+        send_rules: sends the row placement rules to the placement driver.
 
     Raises:
         RequestError: see ``ServerOptions.tls``.
@@ -151,10 +151,10 @@ async def serving(
             await stack.enter_async_context(
                 listening(options.host, options.mongo, server.serve)
             )
-        if labels and tell is not None:
+        if labels and send_rules is not None:
             from splitbrain.cluster.frontends.tables import keep_placed
 
-            placement_task = asyncio.create_task(keep_placed(client, labels, tell))
+            placement_task = asyncio.create_task(keep_placed(client, labels, send_rules))
             stack.callback(placement_task.cancel)
         yield
 

@@ -503,7 +503,7 @@ def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
 
 
 async def keep_placed(
-    client: Backend, labels: Labels, tell: Callable[[Rules], Awaitable[None]]
+    client: Backend, labels: Labels, send_rules: Callable[[Rules], Awaitable[None]]
 ) -> None:
     """Send the rules to the placement driver periodically, until canceled."""
 
@@ -515,6 +515,6 @@ async def keep_placed(
         with contextlib.suppress(Definite, Undetermined):
             rules = await Transactions(client).run(read)
             if rules or last_rules:
-                await tell(rules)
+                await send_rules(rules)
                 last_rules = rules
         await asyncio.sleep(_POLL_S)
