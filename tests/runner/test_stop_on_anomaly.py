@@ -1,6 +1,5 @@
 """``--stop-on-anomaly``, which stops a run at its first violation."""
 
-import asyncio
 import time
 from types import SimpleNamespace
 
@@ -10,7 +9,6 @@ from click.testing import CliRunner
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.harness.driver import InMemoryRecorder
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
@@ -44,29 +42,22 @@ def test_simulation_stops_deterministically_at_the_first_violation(tmp_path):
 
 def test_another_process_reads_the_history_as_it_grows(tmp_path):
     test = SimpleNamespace(spec=TestSpec(workload="register", substrate="local"))
-    recorder, stop = InMemoryRecorder(), asyncio.Event()
     steps = [
         (0, "invoke", "write", 1), (0, "ok", "write", 1),
         (0, "invoke", "write", 2), (0, "ok", "write", 2),
         (1, "invoke", "read", None), (1, "ok", "read", 1),
     ]  # fmt: skip
     with JsonlWriter(tmp_path / "history.jsonl") as writer:
-        stopper = StopOnAnomaly(test, tmp_path, recorder)
-        report_progress = stopper.wrap_progress(None, stop)
+        stopper = StopOnAnomaly(test, tmp_path, lambda _state, text: pytest.fail(text))
         for index, (process, kind, f, value) in enumerate(steps):
+            assert not stopper(None)
             writer.write(Op(index=index, process=process, type=kind, f=f, key="x", value=value))
             writer.flush()
-            report_progress(SimpleNamespace(time_s=index))
-            assert not stop.is_set()
         deadline = time.monotonic() + 60
-        while not stop.is_set() and time.monotonic() < deadline:
+        while not (reason := stopper(None)) and time.monotonic() < deadline:
             time.sleep(0.05)
-            report_progress(SimpleNamespace(time_s=9))
     stopper.close()
-    assert stop.is_set()
-    assert [event["text"] for event in recorder.events] == [
-        'stopped by --stop-on-anomaly: key "x" is not linearizable'
-    ]
+    assert reason == 'stopped by --stop-on-anomaly: key "x" is not linearizable'
 
 
 @pytest.mark.parametrize("workload", ["bank", "set"])

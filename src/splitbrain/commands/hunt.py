@@ -169,6 +169,7 @@ def command(
         seed=secrets.randbelow(1_000_000) if seed is None else seed,
         first=first,
         shrink=shrink,
+        stop_on_anomaly=arguments["stop_on_anomaly"],
     )
     if dask and not target.simulated:
         raise RequestError(
@@ -286,7 +287,8 @@ def figures_text(figures: Figures) -> str:
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "
         f"({duration_text(figures.simulated_s)} of test time), "
-        f"{coverage}{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
+        f"{coverage}{plural(figures.findings, 'finding')}"
+        f"{', reproducing a failure' if figures.followed else ''}"
     )
 
 

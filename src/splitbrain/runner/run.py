@@ -60,6 +60,9 @@ from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of
 from splitbrain.runner.triggers import try_faults
 
+StopCondition = Callable[[Progress], str]
+"""Is called with each progress report, and returns the reason to stop the run, or ""."""
+
 
 class Abandoned(HarnessError):
     """The user aborted the run with a second signal, or with a signal during the check."""
@@ -108,7 +111,7 @@ def run(
     find_triggers: bool = False,
     stop_on_anomaly: bool = False,
     report: bool = True,
-    is_decided: Callable[[], bool] | None = None,
+    stop_when: StopCondition | None = None,
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -124,7 +127,7 @@ def run(
         stop_on_anomaly: stop the run as soon as its history contains a violation.
         report: whether a stored run gets its report. If not, the result keeps the recording in
             memory, and ``rewrite_report`` can write the report later.
-        is_decided: called after ``progress``. The run stops early once it returns True.
+        stop_when: another condition that stops the run early.
 
     Raises:
         RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
@@ -138,7 +141,7 @@ def run(
         test = resolve(test, catalog)
     if stop_on_anomaly:
         register_of(test.workload)
-    execution = _Execution(test, catalog, progress, is_decided)
+    execution = _Execution(test, catalog, progress, stop_when)
     if store is None:
         if test.spec.substrate != "sim":
             raise Unsupported(
@@ -177,15 +180,15 @@ class _Execution:
         test: Test,
         catalog: Catalog,
         progress: Callable[[Progress], None] | None,
-        is_decided: Callable[[], bool] | None,
+        stop_when: StopCondition | None,
     ) -> None:
-        self._is_decided, self._was_decided = is_decided, False
+        self._stop_conditions = [stop_when] if stop_when else []
+        self._stop_reason = ""
         self._test = test
         self._catalog = catalog
         self._progress = progress
         self._began_s = time.process_time()
         self._directory: Path | None = None
-        self._stopper: StopOnAnomaly | None = None
         self._seconds = 0.0
         self._interrupted = False
         self._coverage: Mapping[str, int] = {}
@@ -216,8 +219,8 @@ class _Execution:
         with ExitStack() as stack:
             recorder = stack.enter_context(closing(RunRecorder(directory)))
             if stop_on_anomaly:
-                self._stopper = StopOnAnomaly(self._test, directory, recorder)
-                stack.callback(self._stopper.close)
+                check = StopOnAnomaly(self._test, directory, partial(_note, recorder))
+                self._stop_conditions.append(stack.enter_context(closing(check)))
             self._record(recorder, signals)
         with (directory / "history.jsonl").open("rb") as file:
             self._digest = hashlib.file_digest(file, "sha256").hexdigest()
@@ -225,7 +228,7 @@ class _Execution:
             return read_run(directory)
 
     def _record(self, recorder: Recorder, signals: Signals) -> None:
-        test, directory, stopper = self._test, self._directory, self._stopper
+        test, directory = self._test, self._directory
         label = "splitbrain-memory"
         journal: Journal = NullJournal()
         read_marks = None
@@ -246,9 +249,9 @@ class _Execution:
             )
 
             async def main(stop: asyncio.Event) -> Progress:
-                progress = partial(self._watch, stop) if self._is_decided else self._progress
-                if stopper:
-                    progress = stopper.wrap_progress(progress, stop)
+                progress = self._progress
+                if self._stop_conditions:
+                    progress = partial(self._watch, recorder, stop)
                 return await drive(
                     test, info, recorder, stop=stop, progress=progress, read_marks=read_marks
                 )
@@ -262,15 +265,16 @@ class _Execution:
                     "all faults were healed"
                 ) from error
         self._seconds, self._coverage = end.time_s, info.visits.counts
-        stopped_itself = self._was_decided or (stopper and stopper.stopped)
-        self._interrupted = end.interrupted and not stopped_itself
+        self._interrupted = end.interrupted and not self._stop_reason
 
-    def _watch(self, stop: asyncio.Event, state: Progress) -> None:
+    def _watch(self, recorder: Recorder, stop: asyncio.Event, state: Progress) -> None:
         if self._progress is not None:
             self._progress(state)
-        if self._is_decided is not None and self._is_decided():
-            self._was_decided = True
-            stop.set()
+        for condition in self._stop_conditions:
+            if not self._stop_reason and (reason := condition(state)):
+                self._stop_reason = reason
+                _note(recorder, state, reason)
+                stop.set()
 
     def check(
         self, recording: StoredRun, *, find_triggers: bool, report: bool = False
@@ -341,6 +345,11 @@ class _Execution:
             places=self._coverage,
             digest=self._digest,
         )
+
+
+def _note(recorder: Recorder, state: Progress, text: str) -> None:
+    time_ns = round(state.time_s * 1e9)
+    recorder.event({"time_ns": time_ns, "node": None, "kind": "harness", "text": text})
 
 
 def _follows_interrupt(error: BaseException | None) -> bool:

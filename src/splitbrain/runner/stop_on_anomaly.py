@@ -7,21 +7,20 @@ from the whole history.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.ongoing import OngoingCheck
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.test import Recorder, Test
+from splitbrain.contracts.test import Test
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError, SplitbrainError
+from splitbrain.harness.driver import Progress
 from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
@@ -95,63 +94,46 @@ def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
 
 
 class StopOnAnomaly:
-    """Checks a run at each progress report, and stops it at the first violation.
+    """Checks a run at each progress report, and requests a stop at the first violation.
 
     Args:
         directory: the run directory, in which history.jsonl must already exist.
-        recorder: records why the run was stopped.
+        note: records a message at the time of a progress report.
 
     Attributes:
-        stopped: whether a violation has stopped the run.
         close: a function to call after the run.
     """
 
-    def __init__(self, test: Test, directory: Path, recorder: Recorder) -> None:
-        self.stopped = False
-        self._recorder = recorder
-        self._time_ns = 0
-        self._broken_key: Callable[[], str | None]
-        self.close: Callable[[], object]
+    def __init__(
+        self, test: Test, directory: Path, note: Callable[[Progress, str], None]
+    ) -> None:
+        self._note, self._has_crashed = note, False
+        self._check: _GrowingHistory | AnomalyWatch
         if test.spec.substrate == "sim":
-            history = _GrowingHistory(directory, register_of(test.workload))
-            self._broken_key, self.close = history.broken_key, history.close
-            return
-        watch = AnomalyWatch(test.spec, directory)
-        self._broken_key, self.close = partial(self._found_key, watch), watch.close
+            self._check = _GrowingHistory(directory, register_of(test.workload))
+        else:
+            self._check = AnomalyWatch(test.spec, directory)
+        self.close = self._check.close
 
-    def _found_key(self, watch: AnomalyWatch) -> str | None:
-        """Return the key that the watcher process has found, if any."""
+    def __call__(self, state: Progress) -> str:
+        """Return the reason to stop the run, or ""."""
         try:
-            return watch.broken_key()
+            key = None if self._has_crashed else self._check.broken_key()
         except EOFError:
-            self._broken_key = lambda: None
-            self._record(
-                "the check for --stop-on-anomaly crashed; the run continues without it"
+            key, self._has_crashed = None, True
+            self._note(
+                state, "the check for --stop-on-anomaly crashed; the run continues without it"
             )
-            return None
+        return "" if key is None else f"stopped by --stop-on-anomaly: {key} is not linearizable"
 
-    def _record(self, text: str) -> None:
-        event = {"time_ns": self._time_ns, "node": None, "kind": "harness", "text": text}
-        self._recorder.event(event)
 
-    def wrap_progress(
-        self, progress: Callable[[Any], None] | None, stop: asyncio.Event
-    ) -> Callable[[Any], None]:
-        """Return a progress callback that calls ``progress``, and sets ``stop`` on a violation."""
-
-        def check(state: Any) -> None:
-            if progress is not None:
-                progress(state)
-            if self.stopped:
-                return
-            self._time_ns = round(state.time_s * 1e9)
-            key = self._broken_key()
-            if key is not None:
-                self.stopped = True
-                self._record(f"stopped by --stop-on-anomaly: {key} is not linearizable")
-                stop.set()
-
-        return check
+def has_registers(workload: Workload) -> bool:
+    """Whether a run of this workload can stop at its first anomaly."""
+    try:
+        register_of(workload)
+    except RequestError:
+        return False
+    return True
 
 
 def register_of(workload: Workload) -> Model:

@@ -219,8 +219,8 @@ def test_only_an_unexplained_crash_ends_the_wait_for_recovery(is_excused, tmp_pa
     watch, decisions = CrashWatch(), []
     for phase, time_s in (("main", 30), ("final", 50), ("final", 70)):
         counts = dict.fromkeys(("ops", "ok", "fail", "info", "crashes"), 1)
-        watch.update(Progress(time_s=time_s, phase=phase, faults=(), **counts), tmp_path)
-        decisions.append(watch.has_crash)
+        state = Progress(time_s=time_s, phase=phase, faults=(), **counts)
+        decisions.append(bool(watch.stop_reason(state, tmp_path)))
     assert decisions == [False, False, not is_excused]
 
 

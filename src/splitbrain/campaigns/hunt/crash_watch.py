@@ -22,26 +22,23 @@ _PATIENCE_S = 10.0
 
 
 class CrashWatch:
-    """Watches one run.
-
-    Attributes:
-        has_crash: whether the run has been recovering for a while, and has a crash that no fault
-            explains.
-    """
+    """Watches one run."""
 
     def __init__(self) -> None:
-        self.has_crash = False
         self._final_s: float | None = None
         self._checked_crashes = 0
 
-    def update(self, state: Progress, directory: Path) -> None:
+    def stop_reason(self, state: Progress, directory: Path) -> str:
+        """Return a reason if the run is still recovering, and has a crash that no fault explains."""
         if state.phase != "final":
-            return
+            return ""
         self._final_s = self._final_s or state.time_s
         if state.time_s - self._final_s > _PATIENCE_S and state.crashes > self._checked_crashes:
             self._checked_crashes = state.crashes
             result = NodeCrashChecker().check(_nemesis_history(directory), {}, Budget())
-            self.has_crash = result.verdict == INVALID
+            if result.verdict == INVALID:
+                return "stopped waiting for the cluster to recover, because a node has crashed"
+        return ""
 
 
 def _nemesis_history(directory: Path) -> History:

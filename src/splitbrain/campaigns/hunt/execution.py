@@ -86,6 +86,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         seed: determines which configurations are chosen. Each run has its own seed.
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
+        stop_on_anomaly: stop each run of a register workload at its first violation.
         feedback: the kinds of behaviors that steer a hunt on real nodes.
     """
 
@@ -96,6 +97,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     first: bool = False
     past_errors: bool = False
     shrink: bool = True
+    stop_on_anomaly: bool = False
     feedback: tuple[Kind, ...] = KINDS
 
 
@@ -370,7 +372,7 @@ class Hunt:
     def _make_run(self, spec: TestSpec, *, report: bool = False, alone: bool = False) -> Run:
         """Create a ``Run`` task. Runs on real nodes always get a run directory."""
         store = str(self._records.runs) if report or spec.substrate != "sim" else ""
-        return Run(next(self._task_numbers), spec, store, alone)
+        return Run(next(self._task_numbers), spec, store, alone, self._request.stop_on_anomaly)
 
     def _try_again(self, findings: Iterable[Finding]) -> None:
         """Queue a retry of each earlier finding that has the same target."""

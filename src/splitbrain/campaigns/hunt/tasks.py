@@ -43,6 +43,7 @@ from splitbrain.runner.report import write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
+from splitbrain.runner.stop_on_anomaly import has_registers
 
 _RUN_CPU_S = 300.0
 """The CPU time after which a simulation is considered hung. A normal one takes a few seconds."""
@@ -55,12 +56,14 @@ class Run(msgspec.Struct, frozen=True):
         store: the results directory, on the machine that runs the hunt. If empty, the run writes no
             files.
         alone: whether no other run may use the machine at the same time.
+        stop_on_anomaly: stop at the first violation, if the workload can be checked during the run.
     """
 
     number: int
     spec: TestSpec
     store: str = ""
     alone: bool = False
+    stop_on_anomaly: bool = False
 
 
 class Shrink(msgspec.Struct, frozen=True):
@@ -178,10 +181,12 @@ def _run_on_nodes(
     crashes = CrashWatch()
 
     def progress(state: Progress) -> None:
-        assert observer.directory is not None
         observer.progress(state)
-        crashes.update(state, observer.directory)
         on_phase(state.phase)
+
+    def stop_reason(state: Progress) -> str:
+        assert observer.directory is not None
+        return crashes.stop_reason(state, observer.directory)
 
     test = resolve(task.spec, catalog)
     result = run(
@@ -192,7 +197,8 @@ def _run_on_nodes(
         signals=signals,
         on_directory=observer.on_directory,
         report=False,
-        is_decided=lambda: crashes.has_crash,
+        stop_on_anomaly=task.stop_on_anomaly and has_registers(test.workload),
+        stop_when=stop_reason,
     )
     recording = result.in_memory
     assert recording is not None
