@@ -56,3 +56,13 @@ def test_varied_requests_have_the_same_effects(workload, client, requests, monke
     run = run_in_memory(spec, catalog.builtin())
     assert run.result.verdict == "valid", run.result.summary
     assert min(counts[name] for name in requests) > 20
+
+
+def test_a_varied_read_is_not_fooled_by_a_scan_that_reaches_its_limit() -> None:
+    """Keys are ordered as text, so hundreds of them lie between "10" and "9"."""
+    options = {"requests": "varied", "ops-per-key-min": 2, "ops-per-key-max": 4}
+    spec = TestSpec(
+        workload="kv", substrate="sim", time_limit_s=5, rate_hz=400, options=options
+    )
+    run = run_in_memory(spec, catalog.builtin())
+    assert run.result.verdict == "valid", run.result.summary

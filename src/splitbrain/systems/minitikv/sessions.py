@@ -348,6 +348,7 @@ def _record_facts(footprint: Footprint, txn: Transaction, prefix: str) -> None:
 
 _READS = ("get", "batch", "scan", "reverse", "limit")
 _RECENT_MAX = 8
+_SCAN_LIMIT = 256
 _OTHER_KEY_COUNTS = (0, 1, 1, 3)
 _UNREAD = b"~"
 """The suffix of filler keys, which are never read."""
@@ -394,13 +395,15 @@ class VariedKvSession(KvSession):
             case "batch":
                 values = await client.batch_get(keys)
             case "scan":
-                values = dict(await client.scan(first, end))
+                values = dict(await client.scan(first, end, limit=_SCAN_LIMIT))
             case "reverse":
-                values = dict(await client.scan(end, first, reverse=True))
+                values = dict(await client.scan(end, first, limit=_SCAN_LIMIT, reverse=True))
             case "limit":
                 values = dict(await client.scan(stored_key, end, limit=1))
             case _:
                 return await super().get(key)
+        if len(values) == _SCAN_LIMIT and stored_key not in values:
+            return await super().get(key)  # the scan may have ended before the key
         return decoded(values.get(stored_key), key)
 
     async def put(self, key: str, value: Any) -> None:
