@@ -148,15 +148,16 @@ def test_an_unresponsive_program_fails_to_start_and_is_killed(single_case, monke
     single_case.run(body, start=False)
 
 
-def test_a_kill_during_startup_is_not_a_failure(single_case) -> None:
+@pytest.mark.parametrize(("fault", "status"), [("kill", "killed"), ("pause", "paused")])
+def test_a_fault_during_startup_is_not_a_failure(single_case, fault, status) -> None:
     async def body(testbed) -> None:
         node = testbed.node("n1")
         silent = Program(name="silent", argv=("sleep", "600"), control=True)
         starting = asyncio.ensure_future(node.start(silent))
         await asyncio.sleep(0.1)
-        await node.kill()
+        await getattr(node, fault)()
         await starting
-        assert node.state().status == "killed"
+        assert node.state().status == status
         assert testbed.crashes() == ()
 
     single_case.run(body, start=False)

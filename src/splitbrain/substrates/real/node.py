@@ -634,10 +634,10 @@ class RealNode(Generic[H]):
             raise _not_written(self.name, path, error) from error
 
     async def _wait_ready(self, instance: Instance, program: Program) -> None:
-        """Wait until the node is ready. Being stopped or killed while starting is not a failure."""
+        """Wait until the node is ready, or until it is stopped, killed or paused."""
         deadline = time.monotonic() + (READY_S if program.control else _SURVIVE_S)
         while self._last_command == "start" and instance.returncode is None:
-            if program.control and await self._is_responding():
+            if self._status == "paused" or (program.control and await self._is_responding()):
                 break
             if time.monotonic() > deadline:
                 if not program.control:
