@@ -91,6 +91,22 @@ def test_served_clients_can_rest_in_the_final_phase(toy):
     assert sorted(final) == list(range(6))
 
 
+def test_resting_clients_take_turns_until_an_overloaded_system_recovers(toy):
+    run = toy(concurrency=12, rate_hz=0, substrate="local", time_limit_s=0.1)
+    run.served_rest = True
+
+    def reject_when_crowded(toy):
+        latest = {op.process: op.type for op in toy.recorder.ops[-40:]}
+        if list(latest.values()).count("invoke") > 3:
+            raise Definite("busy")
+
+    run.hooks.update(read=reject_when_crowded, write=reject_when_crowded)
+    run.run()
+    final_index = run.phases()["final"].index
+    served = [op.process % 12 for op in run.ops(type="ok") if op.index > final_index]
+    assert sorted(served) == list(range(12))
+
+
 def test_the_final_phase_gives_up_after_recovery_seconds(toy):
     run = toy(options={"recovery-seconds": 5})
 

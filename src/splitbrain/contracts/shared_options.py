@@ -36,7 +36,9 @@ class RunOptions(Options, owner="run"):
         "work",
         "After the last fault is healed, the test waits until every client has completed an "
         "operation successfully. With 'work', a client that has succeeded keeps issuing "
-        "operations during that wait. With 'rest', it stays idle.",
+        "operations during that wait. With 'rest', it stays idle. On real nodes, the other "
+        "clients then also take turns if they keep failing, so that an overloaded system can "
+        "recover.",
     )
     answered_share: float = option(
         0.9,

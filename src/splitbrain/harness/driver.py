@@ -325,13 +325,15 @@ class _Driver:
             until_served = on_threads(workers, each_thread(until_ok(repeated_work)))
             await self._execute(Until(limit_rate(rate, until_served), end_ns))
         else:
+            rests = self.setup.test.served_rest
             recovery = Campaign(
                 work=limit_rate(rate, concat(without_rate(main_campaign.work), repeated_work)),
                 final_generator=final_generator,
                 end_ns=end_ns,
                 unserved_mask=((1 << concurrency) - 1) << 1,
                 ends_when_served=True,
-                served_rest=self.setup.test.served_rest,
+                served_rest=rests,
+                relief_from_ns=self._now() if rests and self._spec.substrate != "sim" else 0,
             )
             await self._execute(recovery, interruptible=not self.interrupted)
             ended_recovery = self._interpreter.generator

@@ -17,6 +17,9 @@ from splitbrain.harness.generator.pace import Stagger
 from splitbrain.harness.generator.threads import on_threads
 from splitbrain.history.op import NEMESIS, Op
 
+_RELIEF_PERIOD_NS: Final = 4_000_000_000
+_RELIEF_IN_FLIGHT_MAX: Final = 2
+
 
 def limit_rate(rate_hz: float, generator: Generator) -> Generator:
     """Limit a generator to ``rate_hz`` operations per second across all workers (0: no limit)."""
@@ -44,6 +47,9 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         unserved_mask: the threads that have not had an ok yet.
         ends_when_served: whether the campaign ends when ``unserved_mask`` is empty.
         served_rest: whether only the threads in ``unserved_mask`` get operations.
+        relief_from_ns: unless 0, few operations are in flight during every second period after this
+            time. Clients that retry can otherwise keep a system overloaded forever. The other
+            periods let many clients time out and reconnect at once.
     """
 
     work: Generator
@@ -54,6 +60,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     unserved_mask: int = 0
     ends_when_served: bool = False
     served_rest: bool = False
+    relief_from_ns: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """Return the next client or nemesis operation, whichever is earlier."""
@@ -61,7 +68,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             return None
         work: Offer = PENDING
         clients = ctx.restrict(self.unserved_mask if self.served_rest else CLIENTS)
-        if clients.free_mask:
+        if clients.free_mask and not (self.relief_from_ns and self._is_throttled(ctx)):
             work = self.work.op(test, clients)
             if work is None:
                 if ctx.time_ns >= self.min_end_ns:
@@ -90,6 +97,11 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         )
         return Emit(work.op, after)
 
+    def _is_throttled(self, ctx: Context) -> bool:
+        period = (ctx.time_ns - self.relief_from_ns) // _RELIEF_PERIOD_NS
+        in_flight = (self.unserved_mask & ~ctx.free_mask).bit_count()
+        return period % 2 == 1 and in_flight >= _RELIEF_IN_FLIGHT_MAX
+
     def _copy_with(
         self, work: Generator, faults: Generator, final_generator: Generator, unserved_mask: int
     ) -> Campaign:
@@ -102,6 +114,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             unserved_mask=unserved_mask,
             ends_when_served=self.ends_when_served,
             served_rest=self.served_rest,
+            relief_from_ns=self.relief_from_ns,
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
