@@ -21,6 +21,7 @@ from pathlib import Path
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Figures, Request, run_hunt
+from splitbrain.campaigns.hunt.feedback import STEERING
 from splitbrain.campaigns.hunt.observations import KINDS
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
@@ -78,7 +79,7 @@ def main() -> None:
     parser.add_argument("--option", dest="options", action="append")
     parser.add_argument("--minutes", type=float, default=1)
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
-    parser.add_argument("--feedback", default=",".join(KINDS))
+    parser.add_argument("--feedback", default=",".join(STEERING))
     parser.add_argument("--until", default="")
     parser.add_argument("--keep", type=Path, help="a directory in which the hunts are kept")
     arguments = parser.parse_args()

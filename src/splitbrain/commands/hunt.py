@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -195,11 +195,25 @@ def command(
 class Screen(LiveScreen):
     """Prints the progress and the findings of a hunt."""
 
+    def __init__(self, *, as_json: bool) -> None:
+        super().__init__(as_json=as_json)
+        self._groups: set[Hashable] = set()
+
     def progress(self, figures: Figures) -> None:
         self.live.show(figures_text(figures), figures.seconds)
 
     def finding(self, finding: Finding) -> None:
-        self._print(finding_text(finding))
+        """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
+        from splitbrain.campaigns.hunt.findings import group_of
+
+        is_known = finding.spec.substrate != "sim" and group_of(finding) in self._groups
+        if is_known and finding.directory and not (finding.gone or finding.test):
+            self._print(f"\n{finding.cause}: the same kind of failure as an earlier finding")
+            self._print(f"report  {finding.directory}/report.html")
+        else:
+            self._print(finding_text(finding))
+        if not finding.gone:
+            self._groups.add(group_of(finding))
 
     def end(
         self, request: Request, outcome: HuntResult, coverage_points: Sequence[str]

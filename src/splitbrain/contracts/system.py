@@ -331,7 +331,7 @@ class System:
 
         The default draws from ``hunt_options``, ``hunt_client_options`` and ``hunt_settings``, in
         that order, and a function in these tables receives a spec with the earlier draws. Each
-        entry keeps its default in at least half of the runs.
+        entry keeps its default in at least half of the runs, unless it lists None for the default.
 
         If you override this method, use ``choices`` for every random choice, and return only values
         with which the system claims to be correct.
@@ -343,16 +343,19 @@ class System:
         odds = choices.choice("default odds", _DEFAULT_ODDS)
         given = ConsistencyOptions.given(spec)
         is_level_fixed = given.level is not None or given.promise is not None
+        # A weaker guarantee permits most of the anomalies that a bug can cause.
+        may_change_level = not is_level_fixed and choices.stream("level").random() < 0.5
         fixed = set(spec.options)
         drawn: dict[str, Scalar] = {}
         for name, declared in variations.items():
             if name in fixed or not (values := values_for(spec, name, declared)):
                 continue
-            value = choices.choice(name, (*values, *[None] * (odds * len(values))))
+            defaults = [] if None in values else [None] * (odds * len(values))
+            value = choices.choice(name, (*values, *defaults))
             if value is None:
                 continue
             varied = msgspec.structs.replace(spec, options={**spec.options, name: value})
-            if not is_level_fixed or self.level(varied) == self.level(spec):
+            if may_change_level or self.level(varied) == self.level(spec):
                 spec, drawn[name] = varied, value
         return drawn
 

@@ -7,8 +7,11 @@ from collections.abc import Callable, Sequence
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import Scalar, TestSpec
 
-Values = Sequence[Scalar] | Callable[[TestSpec], Sequence[Scalar]]
-"""The values to try besides the default, or a function that returns them for a test."""
+Values = Sequence[Scalar | None] | Callable[[TestSpec], Sequence[Scalar | None]]
+"""The values to try besides the default, or a function that returns them for a test.
+
+None stands for the default. If it is listed, every entry is equally likely.
+"""
 
 
 class OnlyIf:
@@ -19,11 +22,11 @@ class OnlyIf:
     ((10, 100), ())
     """
 
-    def __init__(self, condition: Callable[[TestSpec], object], *values: Scalar) -> None:
+    def __init__(self, condition: Callable[[TestSpec], object], *values: Scalar | None) -> None:
         self._condition = condition
         self.values = values
 
-    def __call__(self, spec: TestSpec) -> Sequence[Scalar]:
+    def __call__(self, spec: TestSpec) -> Sequence[Scalar | None]:
         return self.values if self._condition(spec) else ()
 
 
@@ -31,7 +34,7 @@ def has_several_nodes(spec: TestSpec) -> bool:
     return len(spec.nodes) > 1
 
 
-def values_for(spec: TestSpec, name: str, values: Values) -> Sequence[Scalar]:
+def values_for(spec: TestSpec, name: str, values: Values) -> Sequence[Scalar | None]:
     """Return the values of one entry that apply to a test."""
     found = values(spec) if callable(values) else values
     if isinstance(found, str) or not isinstance(found, Sequence):
@@ -55,5 +58,6 @@ def setting_option(system: str, name: str, values: Values) -> Option:
     listed = values.values if isinstance(values, OnlyIf) else values
     words = f"The {name} setting of the servers that splitbrain starts."
     if isinstance(listed, tuple | list) and listed:
-        words += f" Hunts try {', '.join(map(setting_text, listed))}."
+        texts = dict.fromkeys(setting_text(value) for value in listed if value is not None)
+        words += f" Hunts try {', '.join(texts)}."
     return Option(words=words, type=str, owner=system)

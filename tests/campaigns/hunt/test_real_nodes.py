@@ -2,7 +2,6 @@
 
 import json
 import re
-from collections import Counter
 from pathlib import Path
 
 import msgspec
@@ -13,16 +12,17 @@ from splitbrain.campaigns.hunt import cluster_workers
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
-from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
+from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
 from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
 from splitbrain.campaigns.hunt.observations import KINDS, Observation
 from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import Reply, Run
+from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.harness.driver import Progress
 from splitbrain.nemesis.events import Event, split_points
-from splitbrain.results.hunts import Cause
+from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.run import Abandoned, BrokenRun
@@ -42,12 +42,28 @@ def draws(count, **settings):
 def test_draws_vary_every_setting_within_the_fault_model():
     specs = draws(80)
     assert not any(resolve(spec, builtin()).outside for spec in specs)
-    assert {len(spec.nemesis) for spec in specs} == {0, 1, 2, 3}
+    assert {len(spec.nemesis) for spec in specs} > {0, 1, 2, 3}
+    for fault in ("kill", "power", "partition", "pause"):  # among more than 25 kinds
+        assert sum(fault in spec.nemesis for spec in specs) > len(specs) / 8, fault
     assert {0, 100} < {spec.rate_hz for spec in specs if spec.nemesis}
     for name in ("workload", "nodes", "concurrency", "nemesis_interval_s", "time_limit_s"):
         assert len({getattr(spec, name) for spec in specs}) > 2, name
     for name in ("keys", "key-life", "txn-length", "rotation", "targets", "at", "shapes"):
         assert len({spec.options.get(name) for spec in specs}) > 2, name
+
+
+def test_a_variation_keeps_the_faults_that_led_to_a_behavior():
+    target = Target([], {"on": "local"}, builtin())
+    near = msgspec.structs.replace(target.configuration(Choice(0)), nemesis=("pause",))
+    specs = [target.configuration(Choice(seed, near)) for seed in range(30)]
+    assert sum("pause" in spec.nemesis for spec in specs) > 18
+    assert any(spec.nemesis != near.nemesis for spec in specs)
+
+
+def test_faults_leave_a_slow_system_time_to_start():
+    target = Target(["register"], {"on": "local", "nemesis": "kill"}, builtin())
+    specs = [target.configuration(Choice(n, None, Hints(startup_s=20))) for n in range(10)]
+    assert min(spec.nemesis_interval_s for spec in specs) >= 6
 
 
 def test_the_settings_of_the_user_stay_fixed():
@@ -100,24 +116,43 @@ def totals_after(runs):
     """Return the totals of runs that each logged one line. A run's seed is its position."""
     totals = HuntTotals()
     for seed, line in enumerate(runs):
-        spec = msgspec.structs.replace(SPEC, seed=seed)
+        spec = msgspec.structs.replace(SPEC, seed=seed, nemesis=("kill",))
         seen = Observation(behaviors={"log": frozenset({line})}, faults=2)
         totals += HuntTotals(runs=1) + behaviors_of(spec, seen, totals)
     return totals
 
 
 def test_feedback_varies_the_run_with_a_rare_log_line_and_waits_for_that_line():
-    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"])
+    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
     steering = Steering(1, Feedback(SPEC.system, KINDS))
     derived = [it for number in range(200) if (it := steering.choose(number, totals)).near]
-    assert 70 < len(derived) < 130
-    assert Counter(choice.near.seed for choice in derived)[20] > 0.9 * len(derived)
+    assert 40 < len(derived) < 80
+    assert sum(choice.near.seed >= 20 for choice in derived) > 0.9 * len(derived)
     choice = next(it for it in derived if it.hints.trigger)
     spec = Target([], {"on": "local"}, builtin()).configuration(choice)
     assert spec.options["at"] == "log(truncated +the +log +tail)"
     assert spec.nemesis
     unsteered = Steering(1, Feedback(SPEC.system, ()))
     assert not any(unsteered.choose(number, totals).near for number in range(50))
+
+
+def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
+    def found(kind, workload):
+        cause = Cause(kind, f"checker of {workload}", workload)
+        return Finding(cause=cause, spec=SPEC, sentence="INVALID", directory=workload)
+
+    findings = [
+        found("stale-read", "kv"),
+        found("lost-write", "kv"),
+        found("stale-read", "set"),
+    ]
+    assert by_cause(findings) == ((findings[0], findings[2]), (findings[1],))
+    screen = Screen(as_json=False)
+    for finding in findings:
+        screen.finding(finding)
+    out = capsys.readouterr().out
+    assert out.count("INVALID") == 2
+    assert "set/report.html" in out
 
 
 def test_the_page_lists_behaviors_as_text(tmp_path):
@@ -232,7 +267,7 @@ def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
     child = tool.start(
         *("hunt", "--load", OWN_SERVICE, "--system", "own-service", "--option", "stale=true"),
         *("--on", "local", "--time-limit", 2, "--jobs", 2, "--seed", 1),
-        *("--first", "--no-shrink", "--json"),
+        *("--first", "--no-shrink", "--stop-on-anomaly", "--json"),
     )
     out, err = child.communicate(timeout=200)
     row = json.loads(out)

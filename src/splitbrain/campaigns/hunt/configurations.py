@@ -28,8 +28,8 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import options_of
 from splitbrain.systems.program import ProgramSystem
 
-_FRESH = 0.5
-"""The fraction of configurations that are drawn from scratch."""
+_FRESH, _FRESH_REAL = 0.5, 0.7
+"""The fraction of configurations that are drawn from scratch, in simulation and on real nodes."""
 _SEEDS = 1_000_000_000
 _REDRAWS = 20
 """How often a simulated configuration is drawn again if it conflicts with the user's options."""
@@ -74,7 +74,7 @@ class Steering:
         """
         stream = self._random.stream(number)
         seed = stream.randrange(_SEEDS)
-        is_fresh = stream.random() < _FRESH
+        is_fresh = stream.random() < (_FRESH if self._feedback is None else _FRESH_REAL)
         if self._feedback is not None:
             if is_fresh:
                 return Choice(seed, None, self._feedback.hints())

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from itertools import count
@@ -25,17 +25,19 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
+from splitbrain.campaigns.hunt.feedback import STEERING, Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     STUCK,
     HuntTotals,
     Tally,
+    by_cause,
     finding_of,
+    group_of,
     is_violation,
     without_numbers,
 )
-from splitbrain.campaigns.hunt.observations import KINDS, Kind
+from splitbrain.campaigns.hunt.observations import Kind
 from splitbrain.campaigns.hunt.real import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
@@ -98,7 +100,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     past_errors: bool = False
     shrink: bool = True
     stop_on_anomaly: bool = False
-    feedback: tuple[Kind, ...] = KINDS
+    feedback: tuple[Kind, ...] = STEERING
 
 
 class Figures(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,7 +279,7 @@ class Hunt:
         self._reported: set[str] = set()
         self._confirmations: Counter[str] = Counter()
         """The number of doubtful failures that were rerun alone, by finding key."""
-        self._shrunk_kinds: set[str] = set()
+        self._followed_groups: set[Hashable] = set()
         self._complaints: set[str] = set()
         self._broken_runs = 0
         self._is_finishing = False
@@ -413,10 +415,9 @@ class Hunt:
         if finding.test or not is_violation(finding.cause):
             return None
         if run is not None:
-            kind = f"{finding.cause.kind} {finding.cause.detail}"
-            if kind in self._shrunk_kinds:
+            if group_of(finding) in self._followed_groups:
                 return None
-            self._shrunk_kinds.add(kind)
+            self._followed_groups.add(group_of(finding))
             remaining_s = min(_SHRINK_S, self._request.seconds - self._seconds)
             if self._request.shrink and remaining_s > _SHRINK_RUNS_MIN * run.seconds:
                 number, store = next(self._task_numbers), str(self._records.runs)
@@ -600,7 +601,7 @@ class Hunt:
             runs=self._own_knowledge.runs,
             simulated_s=self._own_knowledge.simulated_s,
             places=len(self._knowledge.places),
-            findings=len(findings),
+            findings=len(by_cause(findings)),
             kinds=tuple(finding.cause.kind for finding in findings),
             followed=len(self._followups),
             faults=self._own_knowledge.faults,

@@ -13,6 +13,9 @@ from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
 
+STEERING: tuple[Kind, ...] = ("log", "errors")
+"""The kinds of behaviors that steer a hunt. The others mostly reflect the injected faults."""
+
 _RARE_RUNS = 3
 """A behavior keeps the configurations of its first runs. After that, it is no longer rare."""
 _BEHAVIORS_MAX = 2000
@@ -74,7 +77,9 @@ class Feedback:
         if not kinds or known.runs < _WARM_UP_RUNS:
             return None, self.hints()
         lines = {
-            text: weight for text, weight in weights.get("log", {}).items() if pattern_of(text)
+            text: weight
+            for text, weight in weights.get("log", {}).items()
+            if _is_trigger(text, by_kind["log"][text])
         }
         if lines and stream.random() < _TRIGGERED:
             text = stream.weighted(lines)
@@ -83,6 +88,12 @@ class Feedback:
         kind = stream.choice(kinds)
         text = stream.weighted(weights[kind])
         return stream.choice(by_kind[kind][text].configurations), self.hints()
+
+
+def _is_trigger(text: str, tally: Tally) -> bool:
+    """Whether faults can wait for a line: it has recurred, and only in runs with faults."""
+    needs_faults = all(spec.nemesis for spec in tally.configurations)
+    return tally.runs > 1 and needs_faults and bool(pattern_of(text))
 
 
 def _rarities(tallies: Mapping[str, Tally]) -> dict[str, float]:

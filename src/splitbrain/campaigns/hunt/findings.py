@@ -2,14 +2,14 @@
 
 Two failures have the same cause if their first anomalies have the same kind, checker and workload.
 For crashes, the message must also match. Two causes are later grouped together if their shrunk runs
-have the same kind, checker and remaining faults.
+have the same kind, checker and remaining faults. On real nodes, the same kind is enough.
 """
 
 from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -100,14 +100,24 @@ def without_numbers(text: str) -> str:
     return re.sub(r"0x[0-9a-f]+|\d+", "#", " ".join(text.split()))[:_DETAIL_MAX]
 
 
+def group_of(finding: Finding) -> Hashable:
+    """Return a value that is equal for findings that probably have the same cause."""
+    cause, spec = finding.cause, finding.spec
+    anomaly = (spec.system, spec.bugs, cause.kind, cause.detail)
+    if spec.substrate != "sim":
+        return anomaly
+    return finding.key if finding.small is None else (*anomaly, cause.checker, finding.faults)
+
+
 def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
-    """Group the findings whose shrunk runs indicate the same cause."""
-    groups: dict[object, list[Finding]] = {}
+    """Group findings by ``group_of``. Each group starts with a shrunk finding if it has one."""
+    groups: dict[Hashable, list[Finding]] = {}
     for finding in findings:
-        cause, spec = finding.cause, finding.spec
-        key = (spec.system, spec.bugs, cause.kind, cause.checker, cause.detail, finding.faults)
-        groups.setdefault(finding.key if finding.small is None else key, []).append(finding)
-    return tuple(map(tuple, groups.values()))
+        groups.setdefault(group_of(finding), []).append(finding)
+    return tuple(
+        tuple(sorted(group, key=lambda finding: finding.small is None))
+        for group in groups.values()
+    )
 
 
 class Tally(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

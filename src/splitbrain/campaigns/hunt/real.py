@@ -15,7 +15,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.contracts.fault import BETWEEN_NODES, Fault, minority_kinds
+from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT, draw_faults
+from splitbrain.contracts.clients import DriverOptions
+from splitbrain.contracts.fault import minority_kinds
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import RunOptions
@@ -28,8 +30,6 @@ from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, builtin, make_system
-from splitbrain.runner.draws import possible_faults
-from splitbrain.runner.faults import Faults, bundled_faults
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import faults_of, make_spec, options_of
 from splitbrain.workloads.keys import KeyCount, KeyWindow
@@ -41,12 +41,12 @@ RECOVERY_LIMIT_S = 120
 """A cluster that has not recovered after this time is considered stuck rather than slow."""
 
 _WORKLOADS: Mapping[str, tuple[int, type[Options]]] = {
-    "register": (3, KvOptions),
-    "kv": (3, KvOptions),
-    "set": (3, KeyWindow),
+    "register": (9, KvOptions),
+    "kv": (5, KvOptions),
+    "set": (5, KeyWindow),
     "cas-register": (1, KeyWindow),
-    "watch": (4, KeyCount),
-    "queue": (3, Options),
+    "watch": (8, KeyCount),
+    "queue": (5, Options),
     "append": (14, MicroOptions),
     "predicate": (4, MicroOptions),
     "mix": (3, MicroOptions),
@@ -66,7 +66,7 @@ _WORKLOADS: Mapping[str, tuple[int, type[Options]]] = {
 A workload whose checker detects more kinds of anomalies has a higher weight. ``lock`` is missing,
 because leases expire by design when their holder is delayed.
 """
-_PLUGIN_WEIGHT = 5
+_PLUGIN_WEIGHT = 10
 _WORKLOAD_OPTIONS: Mapping[str, Sequence[Scalar | None]] = {
     **KvOptions.named(
         keys=(None, 1, 2, 3, 12, 50),
@@ -76,28 +76,38 @@ _WORKLOAD_OPTIONS: Mapping[str, Sequence[Scalar | None]] = {
     **MicroOptions.named(key_life=(None, 3, 10, 200), txn_length=(None, None, 2, 8)),
 }
 _OPS_PER_KEY = (None, None, (5, 20), (400, 800))
-_CONCURRENCY = (3, 5, 10, 10, 20, 30)
-_RATES_HZ = (30.0, 100.0, 100.0, 300.0, 300.0, 0.0)
-"""The rates of runs with faults. A run without faults has no limit, because load is all it has."""
+_CONCURRENCY = (3, 5, 10, 10, 10, 20, 30)
+_RATES_HZ = (20.0, 50.0, 50.0, 100.0, 100.0, 100.0, 300.0, 0.0)
+"""The rates of runs with faults. Most are low, which leaves CPU time for more clusters and faults.
 
-_FAULT_COUNTS: Mapping[bool, Sequence[int]] = {
-    False: (0, 1, 1, 1, 1, 2, 2, 2, 3, 3),
-    True: (0, 0, 0, 0, 1, 1, 1, 2, 2, 3),
-}
-"""By whether the workload has transactions, whose isolation can fail without any fault."""
-_FAULT_WEIGHTS: Mapping[str, int] = {"kill": 6, "power": 5, "partition": 6, "pause": 3}
-"""Most bugs are in recovery and failover. All other faults have a weight of 1."""
-_CLIENT_FAULTS = ("lost-reply", "late-request")
+A run without faults has no limit, because load is all it has.
+"""
+
 _TARGETS = (None, None, None, "leader", "leader", "one", "minority", "majority", "all")
 _SHAPES = (None, None, "isolate-leader", "next-leader", "one-way-in,one-way-out", "bridge")
 _ROTATIONS = ("turns", "turns", "storm", "storm", "chains", "chains", "chains")
-_EVENTS = (None, None, None, RESTART, LEADER_CHANGE, DISK_CALL)
+_EVENTS = (None, None, None, RESTART, LEADER_CHANGE, DISK_CALL, DISK_CALL)
 _INTERVALS_T = (0.3, 0.6, 1.0, 1.5, 2.0, 3.0)
+_FAILOVER_INTERVALS_T = (1.0, 2.0, 3.0, 3.0, 4.0)
+"""For runs with ``SILENT`` faults, which cause a failover only if they outlast a timeout."""
 _LENGTHS_T = (6.0, 10.0, 10.0, 15.0)
 """Durations, as multiples of the system's election timeout."""
+_RESTART_SHARES = (0.3, 0.6, 1.0)
+"""With ``RESTARTING`` faults, the interval is at least this fraction of the system's startup time.
+
+With shorter ones, the nodes would never be up for long enough to acknowledge a write.
+"""
+_STORM_FACTOR = 2
+"""A storm starts several faults per interval, so it needs a larger fraction."""
+_CHAIN_FACTOR = 2
+"""Most faults in a chain are far shorter than the interval, so ``SILENT`` ones need a longer one."""
+_OP_TIMEOUTS_T = (None, None, 1.0, 5.0)
+"""A short timeout keeps clients from all waiting for an isolated leader. A long one lets a request
+outlast a failover, and a driver that retries always gets it.
+"""
 _LENGTH_RANGE_S = 5.0, 60.0
 _CALM_LENGTHS_S = (5.0, 10.0)
-_INTERVALS_MIN = 4
+_INTERVALS_MIN = 5
 _STARTUPS_MIN = 2
 """A run lasts at least this many nemesis intervals, and this many times as long as its startup."""
 
@@ -187,6 +197,13 @@ class RealDraws:
         queue = self._plain.get("queue")
         if len(self._plain) > 1 and queue and queue.vocabulary == "txn":
             del self._plain["queue"]  # a queue made of transactions takes long to drain
+        if any(plain.vocabulary == "txn" for plain in self._plain.values()):
+            # Without replication, the other workloads check little that transactions do not.
+            weights |= {
+                name: weights.get(name, 1) // 3 or 1
+                for name, plain in self._plain.items()
+                if len(plain.nodes) == 1 and plain.vocabulary == "kv" and name not in own
+            }
         return tuple(name for name in self._plain for _ in range(weights.get(name, 1)))
 
     def _spec(
@@ -227,18 +244,22 @@ class RealDraws:
         """
         workloads = [name for name in self._workloads if name not in hints.skipped]
         workloads = workloads or list(self._workloads)
-        inherited = None if near is None else self._drawn_settings(near)
         for attempt in range(_ATTEMPTS):
             if attempt == _ATTEMPTS // 4:  # the suggestions may cause the rejections
-                inherited, hints = None, replace(hints, trigger="")
+                near, hints = None, replace(hints, trigger="")
+            inherited = None if near is None else self._drawn_settings(near)
             choices = Choices(Random(seed).child("world").child(str(attempt)), inherited)
             with contextlib.suppress(RequestError, Unsupported):
-                spec = self._draw(choices.choice("workload", workloads), seed, choices, hints)
+                spec = self._draw(
+                    choices.choice("workload", workloads), seed, near, choices, hints
+                )
                 if resolve(spec, self._catalog).outside <= self._outside[spec.workload]:
                     return spec
         return replace(self._plain[workloads[seed % len(workloads)]], seed=seed)
 
-    def _draw(self, workload: str, seed: int, choices: Choices, hints: Hints) -> TestSpec:
+    def _draw(
+        self, workload: str, seed: int, near: TestSpec | None, choices: Choices, hints: Hints
+    ) -> TestSpec:
         plain = self._plain[workload]
         system = make_system(plain, self._catalog)
         nodes = choices.choice("nodes", self._node_counts(plain))
@@ -257,9 +278,19 @@ class RealDraws:
             self._spec(workload, drawn, options | aim), vocabulary=resolved.vocabulary
         )
         if self._draws_faults:
-            spec = replace(spec, nemesis=self._draw_faults(spec, system, choices, hints))
+            needs_fault = bool(hints.trigger or TriggerOptions.of(self._given).points)
+            faults = draw_faults(
+                spec,
+                system,
+                self._catalog,
+                choices,
+                inherited=near.nemesis if near else (),
+                at_least_one=needs_fault,
+            )
+            spec = replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._named_faults))))
         if spec.nemesis:
             schedule = {**_FAULT_OPTIONS, **_schedule_options(spec, system, choices, hints)}
+            schedule |= _timeout_option(spec, system, choices)
             options = {**self._builtin(schedule), **spec.options}
         else:
             unused = RotationOptions.declarations().keys() - self._given.keys()
@@ -273,43 +304,35 @@ class RealDraws:
         own = self._catalog.overridden_options
         return {name: value for name, value in options.items() if name not in own}
 
-    def _draw_faults(
-        self, spec: TestSpec, system: System, choices: Choices, hints: Hints
-    ) -> tuple[str, ...]:
-        faults = _withstood_faults(spec, self._catalog, system)
-        own = bundled_faults(system.faults_of).system
-        weights = {
-            **_FAULT_WEIGHTS,
-            **own.hunt_weights,
-            **dict.fromkeys(own.unsuitable(spec), 0),
-        }
-        candidates = [name for name in faults for _ in range(weights.get(name, 1))]
-        count = choices.choice("fault count", _FAULT_COUNTS[spec.vocabulary == "txn"])
-        if hints.trigger or TriggerOptions.of(self._given).points:
-            count = max(count, 1)
-        drawn = choices.sample("faults", candidates, count, count) if count else ()
-        return tuple(dict.fromkeys((*drawn, *self._named_faults)))
-
     def _with_pace(
         self, spec: TestSpec, system: System, choices: Choices, hints: Hints
     ) -> TestSpec:
         """Draw the rate, the nemesis interval and the duration."""
         election_s = system.election_timeout_s(spec)
-        rate_hz, interval_s = 0.0, spec.nemesis_interval_s
+        shortest_s, longest_s = _LENGTH_RANGE_S
+        rate_hz, interval_s, stretch = 0.0, spec.nemesis_interval_s, 1
         length_s = choices.choice("calm length", _CALM_LENGTHS_S)
         if spec.nemesis:
             rate_hz = choices.choice("rate", _RATES_HZ)
-            interval_s = interval_s or round(
-                choices.choice("interval", _INTERVALS_T) * election_s, 3
-            )
             length_s = choices.choice("length", _LENGTHS_T) * election_s
-        shortest_s, longest_s = _LENGTH_RANGE_S
+        if spec.nemesis and not interval_s:
+            rotation = RotationOptions.of(spec).rotation
+            is_silent = not SILENT.isdisjoint(spec.nemesis)
+            intervals = _FAILOVER_INTERVALS_T if is_silent else _INTERVALS_T
+            interval_s = choices.choice("interval", intervals) * election_s
+            if not RESTARTING.isdisjoint(spec.nemesis):
+                restart_s = choices.choice("restart share", _RESTART_SHARES) * hints.startup_s
+                restart_s *= _STORM_FACTOR if rotation == "storm" else 1
+                interval_s = max(interval_s, round(restart_s, 1))
+            if is_silent and rotation == "chains":
+                stretch = _CHAIN_FACTOR
+            interval_s = min(interval_s, longest_s / _INTERVALS_MIN)
         length_s = min(longest_s, max(shortest_s, length_s, _STARTUPS_MIN * hints.startup_s))
         length_s = round(max(length_s, _INTERVALS_MIN * (interval_s or 0.0)))
         return replace(
             spec,
             rate_hz=self._settings.get("rate", rate_hz),
-            nemesis_interval_s=interval_s,
+            nemesis_interval_s=interval_s and round(stretch * interval_s, 3),
             time_limit_s=self._settings.get("time_limit", float(length_s)),
         )
 
@@ -323,13 +346,9 @@ class RealDraws:
             "nodes": len(spec.nodes) - len(system.further_nodes(spec)),
             "concurrency": spec.concurrency,
             "rate": spec.rate_hz,
-            "fault count": len(spec.nemesis),
-            "faults": spec.nemesis,
+            "calm": not spec.nemesis,
             "ops per key": lifetimes.ops_per_key_min
             and (lifetimes.ops_per_key_min, lifetimes.ops_per_key_max),
-            "interval": round(
-                (spec.nemesis_interval_s or 0) / system.election_timeout_s(spec), 2
-            ),
         }
 
 
@@ -346,22 +365,14 @@ def _workload_options(workload: str, choices: Choices) -> dict[str, Scalar]:
     return options
 
 
-def _withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
-    """Return the faults to draw from. The members of a group are drawn only through the group."""
-    faults = dict(possible_faults(spec, catalog, system))
-    if Fault.CLIENT_LINKS in fault_model_of(system, spec):
-        generic = bundled_faults("").nemeses
-        faults |= {
-            name: generic[name]
-            for name in _CLIENT_FAULTS
-            if name not in catalog.families and not generic[name].missing(spec, system)
-        }
-    grouped = {member.name for fault in faults.values() for member in fault.members}
-    return {
-        name: fault
-        for name, fault in faults.items()
-        if name not in grouped and not (len(spec.nodes) == 1 and fault.kinds & BETWEEN_NODES)
-    }
+def _timeout_option(spec: TestSpec, system: System, choices: Choices) -> Mapping[str, Scalar]:
+    """Draw the clients' timeout. It is never shorter than half of the system's default."""
+    retries = DriverOptions.of(spec).driver_retries
+    timeout_t = choices.choice("timeout", _OP_TIMEOUTS_T[-1:] if retries else _OP_TIMEOUTS_T)
+    if timeout_t is None:
+        return {}
+    timeout_s = max(timeout_t * system.election_timeout_s(spec), system.op_timeout_s(spec) / 2)
+    return RunOptions.named(op_timeout=round(timeout_s, 3))
 
 
 def _schedule_options(
@@ -373,7 +384,7 @@ def _schedule_options(
     if "partition" in spec.nemesis and (shapes := choices.choice("shapes", _SHAPES)):
         options |= PartitionOptions.named(shapes=shapes)
     event = hints.trigger or choices.choice("at", _EVENTS)
-    restarts = not {"kill", "power", "restart"}.isdisjoint(spec.nemesis)
+    restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
     if (event == RESTART and not restarts) or (event == DISK_CALL and not system.needs_mounts):
         event = None
     if minority_kinds(fault_model_of(system, spec)):

@@ -222,6 +222,26 @@ _HUNT_WORKLOADS: Mapping[str, Mapping[str, tuple[Scalar | None, ...]]] = {
     MONGODB: {**_FRONT_END, "front-end-workload": _FRONT_END_WORKLOADS, "isolation": (None,)},
 }
 """The choices that are added or replaced for some workloads."""
+_THROTTLES = frozenset({
+    "entries-per-append", "inflight", "max-uncommitted", "max-pending", "slow-apply-ms",
+    "slow-commit-ms", "lock-ttl-ms", "prewrite-bytes", "split-keys", "merge-keys", "id-block",
+    "pd-snapshot-every", "conflict-retries",
+})  # fmt: skip
+"""Options that cost throughput. Together, they leave real nodes a few transactions per second."""
+
+
+def _may_throttle(name: str, spec: TestSpec, choices: Choices) -> bool:
+    return spec.substrate == "sim" or choices.stream(f"throttle {name}").random() < 1 / 3
+
+
+def _draw_from(
+    table: Mapping[str, Sequence[Scalar | None]], spec: TestSpec, choices: Choices
+) -> dict[str, Scalar | None]:
+    return {
+        name: choices.choice(name, values)
+        for name, values in table.items()
+        if name not in _THROTTLES or _may_throttle(name, spec, choices)
+    }
 
 
 def hunt_options(
@@ -234,7 +254,7 @@ def hunt_options(
     transactional = spec.vocabulary == "txn"
     table = {**_HUNT, **(_HUNT_TXN if transactional else _HUNT_RAW)}
     table |= _HUNT_WORKLOADS.get(spec.workload, {})
-    options = {name: choices.choice(name, values) for name, values in table.items()}
+    options = _draw_from(table, spec, choices)
     if split_bytes := StoreOptions.given(
         options
     ).split_bytes:  # otherwise regions split and merge forever
@@ -245,7 +265,7 @@ def hunt_options(
     timeout_t = choices.choice("patience", _HUNT_OP_TIMEOUT_T[spec.vocabulary])
     options |= _op_timeout(timeout_t * config.election_timeout_s)
     if transactional or RoleOptions.of(options).pd:
-        options |= {name: choices.choice(name, values) for name, values in _HUNT_PD.items()}
+        options |= _draw_from(_HUNT_PD, spec, choices)
         spares = choices.choice("spares", (0, 0, 1)) if len(stores) >= _SPARE_STORES_MIN else 0
         replicas_max = min(5, len(stores) - spares)
         default_replicas = min(_REPLICAS, replicas_max)
@@ -269,7 +289,8 @@ def hunt_options(
         options |= StoreOptions.named(election_timeouts=",".join(timeouts))
     # Choose a slow applier or a slow disk, but not both, or few operations would finish.
     option = choices.choice("slow-store", ("", *_SLOW_STORES))
-    if option and len(stores) >= _REPLICAS:  # otherwise every majority includes the slow store
+    can_avoid = len(stores) >= _REPLICAS  # otherwise every majority includes the slow store
+    if option and can_avoid and _may_throttle("slow-store", spec, choices):
         store_delays = tuple(f"{store}={ms}" for store in stores for ms in _SLOW_STORES[option])
         options[option] = choices.choice(option, store_delays)
         if transactional and PdOptions.of(options).replicas < _REPLICAS:

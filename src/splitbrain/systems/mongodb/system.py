@@ -51,10 +51,14 @@ def _has_one_snapshot(spec: TestSpec) -> bool:
     return _has_transactions(spec) and _is_replica_set(spec)
 
 
-def _can_shard(spec: TestSpec) -> bool:
-    """Whether a sharded cluster is small enough. Each node runs up to four servers."""
-    is_snapshot = MongoOptions.of(spec).read_concern in (None, "snapshot")
-    return len(spec.nodes) <= 3 and is_snapshot
+def _shard_counts(spec: TestSpec) -> Sequence[int | None]:
+    """Favor shards for transactions, which otherwise never use two-phase commit.
+
+    A sharded cluster must be small, because each node runs up to four servers.
+    """
+    if len(spec.nodes) > 3 or MongoOptions.of(spec).read_concern not in (None, "snapshot"):
+        return ()
+    return (None, 2, 2) if _has_transactions(spec) else (None, None, None, 2)
 
 
 def _why_no_migration(spec: TestSpec) -> str | None:
@@ -78,9 +82,10 @@ class MongoDB(NamespacedSystem):
     data_files = ("*/journal/WiredTigerLog.*", "*/collection-*.wt")
     fault_model: Mapping[Fault, Limit] = {**NamespacedSystem.fault_model, Fault.POWER: Limit()}
     also_withstands = ("transfer", "change-members", "move-chunk", "upgrade")
-    hunt_options: Mapping[str, Values] = {"shards": OnlyIf(_can_shard, 2)}
+    hunt_options: Mapping[str, Values] = {"shards": _shard_counts}
     hunt_client_options: Mapping[str, Values] = {
-        "driver-retries": (True,),  # MongoDB applies a retried write only once
+        # Applications normally leave retries on, and MongoDB applies a retried write only once.
+        "driver-retries": (None, True, True),
         "read-concern": OnlyIf(_has_one_snapshot, "local", "majority"),
     }
     # The first two belong to the replica set's configuration. The others are server parameters.

@@ -1,0 +1,114 @@
+"""Draws the kinds of faults for a run on real nodes.
+
+A hunt on real nodes has time for dozens of runs, not thousands, so it cannot try the kinds one by
+one. It draws from three groups separately, and the size of one group does not affect the others:
+
+    main    kills, power losses, partitions and pauses, which cause failovers and recoveries
+    own     the system's own operations, such as membership changes and compactions
+    mild    the remaining faults, which rarely reveal a bug alone but make races more likely
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from splitbrain.contracts.fault import BETWEEN_NODES, Fault
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.env.random import Stream
+from splitbrain.nemesis.routine import RoutineFault
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.draws import possible_faults
+from splitbrain.runner.faults import Faults, bundled_faults
+
+RESTARTING = frozenset({"kill", "power"})
+SILENT = frozenset({"partition", "pause"})
+"""The faults that other nodes can detect only by a timeout."""
+
+_MAIN: Mapping[str, int] = {"kill": 3, "power": 3, "partition": 4, "pause": 2}
+_MILD: Mapping[str, int] = {"network": 4}
+"""Faults and their weights. Faults that are not listed have a weight of 1."""
+_CLIENT_FAULTS = ("lost-reply", "late-request")
+_COUNTS: Mapping[str, Sequence[int]] = {
+    "main": (0, 1, 1, 1, 1, 1, 2, 2, 2, 3),
+    "own": (0, 0, 0, 1, 1, 2),
+    "mild": (0, 0, 0, 1, 1),
+}
+_OWN_PER_DRAW = 8
+"""The count of own faults is multiplied by one more for each this many that the system has."""
+_VARIED = 0.25
+"""The probability that a group is drawn again although the run inherits its faults."""
+
+
+def draw_faults(
+    spec: TestSpec,
+    system: System,
+    catalog: Catalog,
+    choices: Choices,
+    *,
+    inherited: Sequence[str],
+    at_least_one: bool,
+) -> tuple[str, ...]:
+    """Return some of the faults that the system withstands with the options of ``spec``.
+
+    Args:
+        inherited: the faults of an earlier run. Most groups keep their part of them.
+    """
+    if choices.choice("calm", _calm_draws(spec)) and not at_least_one:
+        return ()
+    groups = _groups(spec, system, catalog)
+    drawn: list[str] = []
+    for group, candidates in groups.items():
+        count = choices.choice(f"{group} count", _COUNTS[group])
+        if group == "own":
+            count *= 1 + len(set(candidates)) // _OWN_PER_DRAW
+        if inherited and choices.stream(f"vary {group}").random() >= _VARIED:
+            drawn += (name for name in inherited if name in candidates)
+        else:
+            drawn += _distinct(choices.stream(group), candidates, count)
+    fallback = next(filter(None, groups.values()), ())
+    return tuple(drawn or _distinct(choices.stream("fallback"), fallback, 1))
+
+
+def _distinct(stream: Stream, candidates: Sequence[str], count: int) -> list[str]:
+    return list(dict.fromkeys(stream.shuffled(candidates)))[:count]
+
+
+def _calm_draws(spec: TestSpec) -> Sequence[bool]:
+    """Return the draws for whether a run has no faults.
+
+    Isolation can fail under load alone, and it is most of what a single server can get wrong.
+    """
+    one_in = 20 if spec.vocabulary != "txn" else 6 if len(spec.nodes) > 1 else 2
+    return (True, *[False] * (one_in - 1))
+
+
+def _groups(spec: TestSpec, system: System, catalog: Catalog) -> Mapping[str, Sequence[str]]:
+    """Return the faults of each group, repeated by weight."""
+    own, generic = bundled_faults(system.faults_of).system, bundled_faults("").nemeses
+    weights = {**_MAIN, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
+    groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
+    for name, fault in _withstood_faults(spec, catalog, system).items():
+        is_mild = fault is generic.get(name) and not issubclass(fault, RoutineFault)
+        group = "main" if name in _MAIN else "mild" if is_mild else "own"
+        groups[group] += [name] * weights.get(name, 1)
+    return groups
+
+
+def _withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+    """Return the faults to draw from. A fault that is a member of another is not drawn alone."""
+    faults = dict(possible_faults(spec, catalog, system))
+    if Fault.CLIENT_LINKS in fault_model_of(system, spec):
+        generic = bundled_faults("").nemeses
+        faults |= {
+            name: generic[name]
+            for name in _CLIENT_FAULTS
+            if name not in catalog.families and not generic[name].missing(spec, system)
+        }
+    grouped = {member.name for fault in faults.values() for member in fault.members}
+    needs_peers = {*BETWEEN_NODES, Fault.PAUSE} if len(spec.nodes) == 1 else ()
+    return {
+        name: fault
+        for name, fault in faults.items()
+        if name not in grouped and fault.kinds.isdisjoint(needs_peers)
+    }
