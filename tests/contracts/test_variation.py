@@ -26,7 +26,7 @@ class Store(sb.ProgramSystem):
     name, client = "store", lambda address, timeout_s: None
     hunt_settings = {
         "snapshot-every": (1, 10),
-        "gc": (False,),
+        "gc": (None, False, False, False),
         "batch": lambda spec: (1,) if spec.options.get("engine") == "lsm" else (),
     }
     hunt_options = {"engine": ("lsm",)}
@@ -54,11 +54,12 @@ def store_draws(catalog: Catalog, **options: Any) -> list[Mapping[str, Any]]:
     return draws(make_system(spec, catalog), spec)
 
 
-def test_every_value_is_drawn_and_the_default_most_often(catalog: Catalog) -> None:
+def test_every_value_is_drawn_with_its_odds(catalog: Catalog) -> None:
     drawn = store_draws(catalog)
     counts = Counter(each.get("store.snapshot-every") for each in drawn)
     assert counts.keys() == {None, 1, 10}
     assert 100 < counts[None] < 150
+    assert 130 < sum("store.gc" in each for each in drawn) < 170, "it lists its default"
     assert {each.get("engine") for each in drawn if "store.batch" in each} == {"lsm"}
 
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from pathlib import Path
 
 import msgspec
@@ -64,6 +65,14 @@ def test_faults_leave_a_slow_system_time_to_start():
     target = Target(["register"], {"on": "local", "nemesis": "kill"}, builtin())
     specs = [target.configuration(Choice(n, None, Hints(startup_s=20))) for n in range(10)]
     assert min(spec.nemesis_interval_s for spec in specs) >= 6
+
+
+def test_writers_keep_working_until_every_watcher_is_served():
+    if not shutil.which("etcd"):
+        pytest.skip("etcd is not installed")
+    specs = draws(30, system="etcd")
+    rests = {spec.workload: spec.options.get("served-clients") for spec in specs}
+    assert (rests["watch"], rests["register"]) == (None, "rest")
 
 
 def test_the_settings_of_the_user_stay_fixed():
