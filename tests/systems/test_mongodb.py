@@ -479,3 +479,28 @@ def test_failover_loses_writes_only_without_a_majority(tmp_path, write_concern):
         assert "write-concern=1" in run.cause
     else:
         assert run.result.verdict == "valid", run.sentence
+
+
+@pytest.mark.parametrize("steps", range(1, 5))
+def test_admin_commands_still_end_after_others_were_canceled(steps):
+    """pymongo loses a lock if concurrent waits for a server are canceled just as they expire."""
+
+    async def main(address):
+        admin = driver.Admin(timeout_s=0.8)
+        commands = [asyncio.create_task(admin.run(address, "isMaster")) for _ in range(3)]
+        await asyncio.sleep(0.1)
+        time.sleep(0.5)  # noqa: ASYNC251 - the driver's wait expires while the loop is stalled
+        for _ in range(steps + 1):
+            await asyncio.sleep(0)
+        for command in commands:
+            command.cancel()
+        await asyncio.gather(*commands, return_exceptions=True)
+        try:
+            with pytest.raises(Definite, match="no-server"):
+                await asyncio.wait_for(admin.run(address, "isMaster"), 20)
+        finally:
+            await admin.close()
+
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        asyncio.run(main(f"127.0.0.1:{unused.getsockname()[1]}"))

@@ -133,11 +133,17 @@ def writing(*, retries: bool = False) -> Iterator[None]:
 
 
 class Admin:
-    """Runs administrative commands. It keeps one client for each address."""
+    """Runs administrative commands. It keeps one client for each address.
+
+    A command continues until its own timeout if its caller is canceled. When concurrent commands
+    are canceled just as their waits for a server expire, pymongo never releases one of its locks,
+    and all later commands of that client hang.
+    """
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
         self._clients: dict[str, Client] = {}
+        self._commands: set[asyncio.Task[Any]] = set()
 
     def client(self, address: str) -> Client:
         """Return the client of a connection string, or of the one server at ``host:port``."""
@@ -154,14 +160,26 @@ class Admin:
             Undetermined: the command failed. The code is the server's ``codeName``.
             NotInstalled: the driver is too new for the server.
         """
+        task = asyncio.create_task(self.client(address).admin.command(command, value, **fields))
+        self._commands.add(task)
+        task.add_done_callback(self._forget)
         with writing():
             try:
-                return await self.client(address).admin.command(command, value, **fields)
+                return await asyncio.shield(task)
             except errors.ConfigurationError as error:
                 if "requires at least" in str(error):
                     raise _driver_too_new(f"the server at {address}") from None
                 raise
 
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._commands.discard(task)
+        if not task.cancelled():
+            task.exception()  # asyncio logs an exception that is never retrieved
+
     async def close(self) -> None:
+        while self._commands:  # one at a time, which is safe
+            task = self._commands.pop()
+            task.cancel()
+            await asyncio.wait([task], timeout=_CLOSE_S)
         while self._clients:
             await close(self._clients.popitem()[1])

@@ -191,14 +191,7 @@ class MongoDB(NamespacedSystem):
             raise Definite(error.code, error.detail) from error  # so that it is repeated
 
     async def serves(self, address: str) -> bool:
-        """Use a new client, because one that was in use during a kill can hang."""
-        from splitbrain.systems.mongodb.driver import Admin
-
-        admin = Admin(timeout_s=5 * self.election_s)
-        try:
-            hello = await admin.run(address, "isMaster")
-        finally:
-            await admin.close()
+        hello = await self._admin.run(address, "isMaster")
         return bool(hello["ismaster"] or hello.get("secondary"))
 
     async def create_namespace(self, spec: TestSpec, address: str) -> None:
