@@ -71,6 +71,9 @@ class ToyTestbed:
     def node(self, name):
         return self.nodes[name]
 
+    def client_address(self, name):
+        return name
+
     def time_ns(self):
         return round((self._loop.time() - self._start) * 1e9)
 
@@ -289,12 +292,13 @@ class Toy:
     async def open(self, info):
         return ToyTestbed(info)
 
-    served_rest = False
+    served_rest = checks_restarts = False
 
     def test(self):
         return Test(
             spec=self.spec, workload=self.workload, system=self.system, substrate=self,
             packages=self._packages, served_rest=self.served_rest,
+            checks_restarts=self.checks_restarts,
         )  # fmt: skip
 
     def run_info(self):

@@ -107,6 +107,21 @@ def test_resting_clients_take_turns_until_an_overloaded_system_recovers(toy):
     assert sorted(served) == list(range(12))
 
 
+@pytest.mark.parametrize("heals", [True, False])
+def test_a_node_is_blamed_for_not_serving_only_if_the_faults_were_healed(toy, heals):
+    kill = ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n1",), id="k")
+    run = toy(schedule=(kill,), options={"recovery-seconds": 1})
+
+    async def serves(name):
+        return run.testbed.node(name).incarnation == run.testbed.node("n2").incarnation
+
+    run.system.serves, run.checks_restarts = serves, True
+    run.nemesis.functions |= {"heal-all"}
+    run.heals = [{"f": "heal-all", "value": {"targets": [] if heals else ["unknown"]}}]
+    run.run()
+    assert list(run.phases()["end"].value.get("stuck", ())) == ["n1"] * heals
+
+
 def test_the_final_phase_gives_up_after_recovery_seconds(toy):
     run = toy(options={"recovery-seconds": 5})
 

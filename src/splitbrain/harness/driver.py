@@ -207,6 +207,7 @@ class _Driver:
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
         self._idle_workers: list[int] = []
         self._phase = "start"
+        self._heal_failed = False
         self._progress = progress
         self._read_marks = read_marks
         self._active_marks: dict[str, Mapping[str, Any]] = {}
@@ -244,7 +245,8 @@ class _Driver:
         await self._heal()
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
-        if restarts is not None and not self.interrupted:
+        # A fault that was not healed can keep a node out, for example by having removed it.
+        if restarts is not None and not (self.interrupted or self._heal_failed):
             stuck = await restarts.stuck_nodes(
                 lambda: self.interrupted or self._now() > recovered_by_ns
             )
@@ -522,6 +524,7 @@ class _Driver:
     def _finish_nemesis_op(self, invocation: Op | None, event: Op) -> None:
         """Update the active faults and record the fault after a nemesis operation completes."""
         self._open_faults.observe(event)
+        self._heal_failed |= event.f == "heal-all" and event.error is not None
         self._record_fault(invocation, event)
         self._open_faults.forget_one_shots(self._nemesis_functions)
 
