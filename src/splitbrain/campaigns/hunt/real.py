@@ -107,6 +107,7 @@ outlast a failover, and a driver that retries always gets it.
 """
 _LENGTH_RANGE_S = 5.0, 60.0
 _CALM_LENGTHS_S = (5.0, 10.0)
+_INTERVAL_MIN_S = 0.1
 _INTERVALS_MIN = 5
 _STARTUPS_MIN = 2
 """A run lasts at least this many nemesis intervals, and this many times as long as its startup."""
@@ -326,7 +327,8 @@ class RealDraws:
                 interval_s = max(interval_s, round(restart_s, 1))
             if is_silent and rotation == "chains":
                 stretch = _CHAIN_FACTOR
-            interval_s = min(interval_s, longest_s / _INTERVALS_MIN)
+            limit_s = self._settings.get("time_limit", longest_s)
+            interval_s = min(interval_s, max(limit_s / _INTERVALS_MIN, _INTERVAL_MIN_S))
         length_s = min(longest_s, max(shortest_s, length_s, _STARTUPS_MIN * hints.startup_s))
         length_s = round(max(length_s, _INTERVALS_MIN * (interval_s or 0.0)))
         return replace(

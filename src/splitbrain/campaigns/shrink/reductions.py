@@ -53,9 +53,10 @@ _LOAD = frozenset(
         **KvOptions.named(keys=0, key_skew=0, read_share=0),
         **MicroOptions.named(key_life=0, txn_length=0),
         **KeyWindow.named(ops_per_key_min=0, ops_per_key_max=0),
+        **RunOptions.named(op_timeout=0),
     }
 )
-"""The workload options that change the operations, but not how they are checked."""
+"""The options that change the operations, but not how they are checked."""
 _LOCATIONS = frozenset(
     {
         **RunOptions.named(endpoints=""),
