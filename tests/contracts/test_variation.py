@@ -63,6 +63,14 @@ def test_every_value_is_drawn_with_its_odds(catalog: Catalog) -> None:
     assert {each.get("engine") for each in drawn if "store.batch" in each} == {"lsm"}
 
 
+def test_listed_odds_apply_even_if_a_value_changes_the_level() -> None:
+    spec = TestSpec(
+        workload="append", system="mongodb", nodes=("n1", "n2", "n3"), vocabulary="txn"
+    )
+    drawn = draws(make_system(spec, builtin()), spec)
+    assert 115 < sum("shards" in each for each in drawn) < 150
+
+
 def test_given_options_and_existing_servers_stay_fixed(catalog: Catalog) -> None:
     assert set().union(*store_draws(catalog, engine="btree")) == {
         "store.snapshot-every",

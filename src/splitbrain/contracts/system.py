@@ -344,7 +344,7 @@ class System:
         given = ConsistencyOptions.given(spec)
         is_level_fixed = given.level is not None or given.promise is not None
         # A weaker guarantee permits most of the anomalies that a bug can cause.
-        may_change_level = not is_level_fixed and choices.stream("level").random() < 0.5
+        keeps_level = choices.stream("level").random() < 0.5
         fixed = set(spec.options)
         drawn: dict[str, Scalar] = {}
         for name, declared in variations.items():
@@ -355,6 +355,7 @@ class System:
             if value is None:
                 continue
             varied = msgspec.structs.replace(spec, options={**spec.options, name: value})
+            may_change_level = not (is_level_fixed or (keeps_level and None not in values))
             if may_change_level or self.level(varied) == self.level(spec):
                 spec, drawn[name] = varied, value
         return drawn
