@@ -91,7 +91,7 @@ class Feedback:
 
 
 def _is_trigger(text: str, tally: Tally) -> bool:
-    """Whether faults can wait for a line: it has recurred, and only in runs with faults."""
+    """Whether faults can wait for a line: it has recurred, and its first runs all had faults."""
     needs_faults = all(spec.nemesis for spec in tally.configurations)
     return tally.runs > 1 and needs_faults and bool(pattern_of(text))
 

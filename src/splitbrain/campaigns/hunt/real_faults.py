@@ -35,7 +35,7 @@ _COUNTS: Mapping[str, Sequence[int]] = {
     "mild": (0, 0, 0, 1, 1),
 }
 _OWN_PER_DRAW = 8
-"""The count of own faults is multiplied by one more for each this many that the system has."""
+"""A system with 8 to 15 own faults gets twice as many per run, with 16 to 23 three times, etc."""
 _VARIED = 0.25
 """The probability that a group is drawn again although the run inherits its faults."""
 
