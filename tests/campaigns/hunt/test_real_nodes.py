@@ -205,6 +205,19 @@ def test_a_doubtful_failure_counts_only_if_it_recurs_alone(cause, overloaded, re
     assert result.own.undecided
 
 
+def test_another_anomaly_in_a_rerun_is_a_finding_of_its_own(tmp_path):
+    class Changing(Crowded):
+        def start(self, task):
+            super().start(task)
+            self.cause = msgspec.structs.replace(STALE, kind="lost-write")
+
+    workers = Changing(STALE, overloaded=False, recurs=True)
+    result, _ = hunt(tmp_path, workers, seconds=30, substrate="local", shrink=False)
+    failed = {finding.cause.kind: finding.failed for finding in result.findings}
+    assert failed.keys() == {STALE.kind, "lost-write"}
+    assert failed[STALE.kind] == 1
+
+
 class Pool:
     """A worker pool whose tasks end when the test says so."""
 

@@ -444,6 +444,10 @@ class Hunt:
         finding = self._followups.pop(reply.number, None)
         if finding is not None:
             self._learn(HuntTotals(processor_s=reply.processor_s))
+            is_rerun = self._is_real and isinstance(task, Run)
+            if is_rerun and failure is not None and group_of(failure) != group_of(finding):
+                self._record_failure(failure, value if isinstance(value, RunResult) else None)
+                failure = failure if finding.cause.kind in failure.kinds else None
             if isinstance(value, BrokenRun) and not isinstance(task, Run):
                 self._reporter.complain(f"{finding.cause}: {value.sentence}")
                 self._report_finding(finding)
