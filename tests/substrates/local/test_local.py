@@ -280,6 +280,8 @@ def test_control_without_a_socket_is_unsupported(single_case) -> None:
 
     async def body(testbed) -> None:
         node = testbed.node("n1")
+        with pytest.raises(ConnectionError, match="is down"):  # such as a spare node
+            await node.control("status", {})
         await node.start(Program(name="sleep", argv=("sleep", "600")))
         with pytest.raises(Unsupported, match="no control socket"):
             await node.control("status", {})

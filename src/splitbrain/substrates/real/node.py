@@ -491,14 +491,14 @@ class RealNode(Generic[H]):
         If the node has a lossy disk, the disk handles ``disk-seen``, even while the node is down.
 
         Raises:
-            ConnectionError: the node is down.
+            ConnectionError: the node is down, or has not been started.
             TimeoutError: no response arrived in time.
             Unsupported: the program has no control socket.
             ValueError: the node rejected the request. The message comes from the node.
         """
         if verb == "disk-seen" and self.host.disk is not None:
             return await self.host.disk.sync_counts()
-        if not self.controllable:
+        if self._program is not None and not self.controllable:
             raise Unsupported(
                 f"cannot send the control request {verb!r} to node {self.name}, because the "
                 "node has no control socket. Only some systems, such as minitikv, support "
