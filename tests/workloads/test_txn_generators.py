@@ -108,6 +108,14 @@ def test_final_reads_collect_their_keys_and_read_them_in_chunks() -> None:
     assert [[key for _, key, _ in op.value] for op in ops] == [[1, 3, 4, 5], [9]]
 
 
+def test_final_reads_cover_many_keys_once_each() -> None:
+    generator: Any = final_by_key("read", 0)
+    for key in (*range(700), *range(0, 700, 3)):
+        generator = generator.update({}, None, Op(process=0, type="invoke", f="add", key=key))
+    ops = simulate(clients(generator), seed=1)
+    assert [op.key for op in ops if op.type == "invoke"] == list(range(700))
+
+
 def test_a_holder_releases_its_lock_in_its_next_operation() -> None:
     generator = release_held_locks(SlidingTxns(draw=draw_operation, width=2))
     history = simulate(clients(limit(200, generator)), concurrency=3, seed=2, max_ops=500)

@@ -92,6 +92,9 @@ def sliding_txns(draw: DrawTxn, options: TxnWindow) -> SlidingTxns:
     )
 
 
+_USED_MAX = 256
+
+
 class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     """Reads all keys that were used and then dumps each node, retrying failed operations.
 
@@ -101,6 +104,8 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         nodes: the number of nodes to dump. Worker w is bound to node w. If there are fewer workers
             than nodes, they also dump the remaining nodes.
         chunk: the number of keys per read.
+        used, used_earlier: the keys that were used. They are kept in sets of limited size, because
+            each new key copies a set.
         has_begun: whether the final reads have begun.
         pending_reads: the keys of each read that has yet to be made.
         readers: the processes with a read in flight.
@@ -115,6 +120,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     nodes: int
     chunk: int = 4
     used: frozenset[int] = frozenset()
+    used_earlier: tuple[frozenset[int], ...] = ()
     has_begun: bool = False
     pending_reads: tuple[tuple[int, ...], ...] = ()
     readers: frozenset[int] = frozenset()
@@ -163,7 +169,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(op, replace(self, pending_dumps=pending_dumps, dumped_nodes=dumped_nodes))
 
     def _start(self, test: Mapping[str, Any], ctx: Context) -> FinalTxns:
-        keys = sorted(self.used)
+        keys = sorted(self.used.union(*self.used_earlier))
         chunks = [
             tuple(keys[start : start + self.chunk]) for start in range(0, len(keys), self.chunk)
         ]
@@ -177,8 +183,12 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         """Collect keys until the final reads begin, and then track completions and failures."""
         if not self.has_begun:
-            new_keys = frozenset(self.keys_of(event)) - self.used
-            return replace(self, used=self.used | new_keys) if new_keys else self
+            keys = frozenset(self.keys_of(event))
+            if keys <= self.used:
+                return self
+            if len(self.used) < _USED_MAX:
+                return replace(self, used=self.used | keys)
+            return replace(self, used=keys, used_earlier=(*self.used_earlier, self.used))
         if event.type == "invoke" or (event.f != "dump" and event.process not in self.readers):
             return self
         repeats = event.type != "ok" and self.retries > 0
