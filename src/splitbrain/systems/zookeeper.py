@@ -17,7 +17,7 @@ from splitbrain.contracts.testbed import Links, Node, Program
 from splitbrain.contracts.variation import Values
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
-from splitbrain.systems.existing_system import reads_own_node
+from splitbrain.systems.existing_system import may_have_failed, reads_own_node
 from splitbrain.systems.program import ProgramSystem, outcome
 from splitbrain.systems.sessions import OTHER_VERSION, Versioned, after_retry, decoded, encoded
 
@@ -37,6 +37,7 @@ _SETTINGS: Final = {
     "preAllocSize": 1024,
     "admin.enableServer": "false",
 }
+_STALE_KINDS: Final = ("stale-", "value-went-back", "version-order")
 _STATUS_TIMEOUT_S: Final = 3.0
 """A server that is still starting may never close the connection of a status request."""
 
@@ -163,14 +164,19 @@ class ZooKeeper(ProgramSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
+        """Explain stale reads. No option permits a lost write or a crash."""
+        if not kind.startswith(_STALE_KINDS):
+            return ""
         if reads_own_node(spec):
             return (
                 "a server serves reads from its local state unless the client calls sync first"
             )
-        return (
-            "a partitioned or paused leader still acknowledges sync until it steps down "
-            "(syncLimit)"
-        )
+        if may_have_failed(spec, "partition", "pause"):
+            return (
+                "a partitioned or paused leader still acknowledges sync until it steps down "
+                "(syncLimit)"
+            )
+        return ""
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         host, port = split_address(node.address)
