@@ -37,6 +37,8 @@ _POLL_S: Final = 0.05
 _ENDINGS: Final = ("mixed", "close", "stall")
 _LAST_EXCHANGE_PROBABILITY: Final = 0.5
 """How often a trap waits for the last exchange of an operation, which is usually its commit."""
+_FAILOVER_T: Final = (1.0, 2.5)
+"""The duration of a failover, in election timeouts."""
 _PAUSE_S_MAX: Final = 100.0
 """The harness cancels a stop that takes much longer than this."""
 _TTLS: Final = (1.5, 2.0)
@@ -354,6 +356,20 @@ class LostReply(_MessageFault):
         if (ending := parameters.get("ending", "mixed")) not in _ENDINGS:
             return f"needs mixed, close or stall for ending, not {ending!r}"
         return None
+
+    def draw(self, stream: Stream) -> Injection:
+        """If the drivers retry, every second injection delays the retries enough for a failover."""
+        injection, run = super().draw(stream), self.context.run
+        if not DriverOptions.of(run.spec).driver_retries or stream.random() < 0.5:
+            return injection
+        least_ms, most_ms = self.parameter_ranges["after_ms"]
+        after_ms = 1000 * run.election_s * stream.uniform(*_FAILOVER_T)
+        parameters = {
+            "share": round(stream.uniform(0.5, 1.0), 2),
+            "after_ms": round(min(most_ms, max(least_ms, after_ms))),
+            "ending": "close",
+        }
+        return Injection(self.name, (), parameters, aimed=True)
 
     def _activate(self, injection: Injection) -> _Active:
         injection.parameters.setdefault("ending", "mixed")
