@@ -4,18 +4,19 @@ import json
 import re
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import cluster_workers
+from splitbrain.campaigns.hunt import cluster_workers, observations
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
 from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
-from splitbrain.campaigns.hunt.observations import KINDS, Observation
+from splitbrain.campaigns.hunt.observations import KINDS, Observation, Observer
 from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import Reply, Run
@@ -75,6 +76,14 @@ def test_writers_keep_working_until_every_watcher_is_served():
     assert (rests["watch"], rests["register"]) == (None, "rest")
 
 
+def test_a_driver_that_retries_often_loses_replies():
+    if not shutil.which("etcd"):
+        pytest.skip("etcd is not installed")
+    for retries, counts in ((True, range(15, 30)), (False, range(8))):
+        specs = draws(40, system="etcd", options={"driver-retries": retries})
+        assert sum("lost-reply" in spec.nemesis for spec in specs) in counts
+
+
 def test_the_settings_of_the_user_stay_fixed():
     given = {"nodes": 4, "rate": 7.0, "time_limit": 9.0, "nemesis": "pause"}
     for spec in draws(20, **given, options={"keys": 2, "rotation": "storm"}):
@@ -131,18 +140,63 @@ def totals_after(runs):
     return totals
 
 
-def test_feedback_varies_the_run_with_a_rare_log_line_and_waits_for_that_line():
+def test_feedback_varies_the_run_with_a_rare_log_line():
     totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
     steering = Steering(1, Feedback(SPEC.system, KINDS))
     derived = [it for number in range(200) if (it := steering.choose(number, totals)).near]
     assert 40 < len(derived) < 80
     assert sum(choice.near.seed >= 20 for choice in derived) > 0.9 * len(derived)
-    choice = next(it for it in derived if it.hints.trigger)
-    spec = Target([], {"on": "local"}, builtin()).configuration(choice)
-    assert spec.options["at"] == "log(truncated +the +log +tail)"
-    assert spec.nemesis
+    assert not any(choice.hints.trigger for choice in derived), "no line recurred within a run"
     unsteered = Steering(1, Feedback(SPEC.system, ()))
     assert not any(unsteered.choose(number, totals).near for number in range(50))
+
+
+def test_an_expensive_run_is_not_varied():
+    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
+    feedback = Feedback(SPEC.system, KINDS)
+    for seed in range(22):
+        cost_s = 60.0 if seed == 20 else 10.0
+        feedback.learn(msgspec.structs.replace(SPEC, seed=seed), Observation(), cost_s)
+    steering = Steering(1, feedback)
+    seeds = {it.near.seed for n in range(200) if (it := steering.choose(n, totals)).near}
+    assert seeds & {20, 21} == {21}
+
+
+def test_only_a_line_in_several_periods_of_a_run_recurs(tmp_path, monkeypatch):
+    (tmp_path / "logs").mkdir()
+    observer, now_s = Observer(), 0.0
+    observer.on_directory(tmp_path)
+    monkeypatch.setattr(observations, "time", SimpleNamespace(monotonic=lambda: now_s))
+    counts = dict.fromkeys(("ops", "ok", "fail", "info"), 0)
+    for now_s in range(9):
+        lines = ["served a request"] + ["started the server"] * (now_s == 0)
+        lines += ["lost a peer"] * 5 * (now_s == 4) + ["won the election"] * (now_s % 3 == 1)
+        with (tmp_path / "logs/n1.log").open("a") as log:
+            log.write("\n".join(lines) + "\n")
+        observer.progress(Progress(time_s=now_s, phase="main", faults=(), crashes=0, **counts))
+    test = resolve(SPEC, builtin())
+    run = SimpleNamespace(spec=test.spec, history=(), faults=(), events=())
+    seen = observer.observation(test, run)
+    assert seen.behaviors["log"] == {"served a request", "lost a peer", "won the election"}
+    assert seen.recurring == {"won the election"}
+
+
+def test_a_run_whose_line_recurred_is_repeated_once_with_faults_that_wait_for_the_line():
+    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
+    target = Target([], {"on": "local", "nemesis": "kill"}, builtin())
+    specs = (target.configuration(Choice(seed)) for seed in range(30))
+    source = next(spec for spec in specs if spec.options["rotation"] == "chains")
+    feedback = Feedback(SPEC.system, KINDS)
+    feedback.learn(source, Observation(recurring=frozenset({"truncated the log tail"})), 1.0)
+    steering = Steering(1, feedback)
+    (choice,) = (it for n in range(200) if (it := steering.choose(n, totals)).hints.trigger)
+    options = {**source.options, "at": "log(truncated +the +log +tail)"}
+    options |= {"rotation": "turns", "moments": 0.5}
+    assert target.configuration(choice) == msgspec.structs.replace(
+        source, seed=choice.seed, options=options
+    )
+    fixed = Target([], {"on": "local", "options": {"at": "leader-change"}}, builtin())
+    assert fixed.configuration(choice).options["at"] == "leader-change"
 
 
 def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):

@@ -510,7 +510,7 @@ class Hunt:
             self._complain_once(f"a run had no verdict: {run.cause}")
         if reply.observation is not None:
             counted += behaviors_of(spec, reply.observation, self._knowledge)
-            if note := self._feedback.learn(spec, reply.observation):
+            if note := self._feedback.learn(spec, reply.observation, reply.processor_s):
                 self._reporter.complain(note)
         if doubt:
             seconds = run.seconds if isinstance(run, RunResult) else 0.0

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import statistics
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
 from splitbrain.campaigns.hunt.log_templates import pattern_of
 from splitbrain.campaigns.hunt.observations import Kind, Observation
 from splitbrain.campaigns.hunt.real import Hints
+from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
 
@@ -22,8 +23,10 @@ _BEHAVIORS_MAX = 2000
 """How many behaviors of one kind are stored for a system, in case its log has random words."""
 _WARM_UP_RUNS = 8
 """At first, every behavior is new, so it says nothing about its configuration."""
+_COST_MAX = 1.25
+"""A run is not varied if it took more than this multiple of the median CPU time."""
 _TRIGGERED = 0.4
-"""The fraction of derived runs whose faults wait for a rare log line."""
+"""The fraction of derived runs whose faults wait for a log line."""
 
 
 def behaviors_of(spec: TestSpec, observation: Observation, known: HuntTotals) -> HuntTotals:
@@ -49,11 +52,19 @@ class Feedback:
     def __init__(self, system: str, kinds: Collection[Kind]) -> None:
         self._system, self._kinds = system, kinds
         self._startups_s: list[float] = []
+        self._costs_s: dict[int, float] = {}
+        """The CPU time of each run, by seed."""
         self._skipped: set[str] = set()
+        self._triggers: dict[str, TestSpec] = {}
+        """The log templates that faults can wait for, each with the last run in which it recurred."""
+        self._tried_patterns: set[str] = set()
 
-    def learn(self, spec: TestSpec, observation: Observation) -> str:
+    def learn(self, spec: TestSpec, observation: Observation, processor_s: float) -> str:
         """Take note of a finished run. Return a message for the user, or ""."""
+        self._costs_s[spec.seed] = processor_s
         self._startups_s.append(observation.startup_s)
+        if "log" in self._kinds and not (RESTARTING | SILENT).isdisjoint(spec.nemesis):
+            self._triggers |= dict.fromkeys(filter(pattern_of, observation.recurring), spec)
         if not observation.unimplemented or spec.workload in self._skipped:
             return ""
         self._skipped.add(spec.workload)
@@ -72,28 +83,36 @@ class Feedback:
     def suggest(self, stream: Stream, known: HuntTotals) -> tuple[TestSpec | None, Hints]:
         """Choose a configuration that produced a rare behavior, and possibly a log line to wait for."""
         by_kind = known.behaviors.get(self._system, {})
-        weights = {kind: _rarities(by_kind.get(kind, {})) for kind in self._kinds}
+        limit_s = _COST_MAX * statistics.median(self._costs_s.values() or [0.0])
+
+        def cheap(specs: Iterable[TestSpec]) -> list[TestSpec]:
+            return [spec for spec in specs if self._costs_s.get(spec.seed, 0.0) <= limit_s]
+
+        weights = {
+            kind: {
+                text: weight
+                for text, weight in _rarities(by_kind.get(kind, {})).items()
+                if cheap(by_kind[kind][text].configurations)
+            }
+            for kind in self._kinds
+        }
         kinds = [kind for kind in self._kinds if weights[kind]]
         if not kinds or known.runs < _WARM_UP_RUNS:
             return None, self.hints()
         lines = {
             text: weight
             for text, weight in weights.get("log", {}).items()
-            if _is_trigger(text, by_kind["log"][text])
+            if text in self._triggers
+            and cheap([self._triggers[text]])
+            and pattern_of(text) not in self._tried_patterns
         }
         if lines and stream.random() < _TRIGGERED:
             text = stream.weighted(lines)
-            near = stream.choice(by_kind["log"][text].configurations)
-            return near, self.hints(f"log({pattern_of(text)})")
+            self._tried_patterns.add(pattern_of(text))
+            return self._triggers[text], self.hints(f"log({pattern_of(text)})")
         kind = stream.choice(kinds)
         text = stream.weighted(weights[kind])
-        return stream.choice(by_kind[kind][text].configurations), self.hints()
-
-
-def _is_trigger(text: str, tally: Tally) -> bool:
-    """Whether faults can wait for a line: it has recurred, and its first runs all had faults."""
-    needs_faults = all(spec.nemesis for spec in tally.configurations)
-    return tally.runs > 1 and needs_faults and bool(pattern_of(text))
+        return stream.choice(cheap(by_kind[kind][text].configurations)), self.hints()
 
 
 def _rarities(tallies: Mapping[str, Tally]) -> dict[str, float]:

@@ -12,7 +12,9 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Literal, get_args
 
@@ -34,6 +36,9 @@ KINDS: tuple[Kind, ...] = get_args(Kind)
 _PER_KIND_MAX = 300
 _LOG_BYTES_MAX = 2 << 20
 """How much of each log is read. Servers that log every request repeat themselves."""
+_PERIOD_S = 1.0
+_PERIODS_MIN = 3
+"""One event often logs a line several times, so a line recurs only if it is in several periods."""
 _LEADERS_MAX = 4
 _STALL_RANGE_S = 0.5, 1.0
 """A run is overloaded after a stall of half an election timeout, limited to this range."""
@@ -47,6 +52,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         behaviors: the distinct behaviors of each kind.
+        recurring: the log templates that occurred in several periods of the run, but not in all.
+            Such a line marks a point in time, and is likely to occur again in a similar run.
         faults: the number of faults that were injected.
         startup_s: the time until the system was ready.
         overloaded: whether the machine stalled for long enough to act as an unplanned fault.
@@ -54,6 +61,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     behaviors: Mapping[Kind, frozenset[str]] = {}
+    recurring: frozenset[str] = frozenset()
     faults: int = 0
     startup_s: float = 0.0
     overloaded: bool = False
@@ -65,7 +73,9 @@ class Observer:
 
     def __init__(self) -> None:
         self.directory: Path | None = None
-        self._first_sizes: Mapping[Path, int] | None = None
+        self._period_sizes: list[Mapping[Path, int]] = []
+        """The sizes of the logs at the start of each period. The last one includes the recovery."""
+        self._period_end_s = 0.0
         self._last_sizes: Mapping[Path, int] = {}
         self._called_s: float | None = None
         self._stall_s = 0.0
@@ -73,7 +83,7 @@ class Observer:
     def on_directory(self, directory: Path) -> None:
         self.directory = directory
 
-    def progress(self, _state: Progress) -> None:
+    def progress(self, state: Progress) -> None:
         """Note the sizes of the logs, and how late this call is.
 
         Calls begin when the system is ready and end before it is stopped, so the lines of the first
@@ -86,8 +96,9 @@ class Observer:
         with contextlib.suppress(OSError):
             logs = (self.directory / "logs").glob("*.log")
             self._last_sizes = {path: path.stat().st_size for path in logs}
-        if self._first_sizes is None:
-            self._first_sizes = self._last_sizes
+        if not self._period_sizes or (state.phase == "main" and now_s >= self._period_end_s):
+            self._period_sizes.append(self._last_sizes)
+            self._period_end_s = now_s + _PERIOD_S
 
     def observation(self, test: Test, run: StoredRun) -> Observation:
         """Summarize the finished run."""
@@ -103,8 +114,14 @@ class Observer:
             for fault in run.faults
             if fault.f.startswith("start-") and fault.parameters.get("struck_ns", 0) is not None
         ]
+        periods = [
+            templates_of(self._log_lines(run.spec.nodes, *sizes), _PER_KIND_MAX)
+            for sizes in pairwise((*self._period_sizes, self._last_sizes))
+        ]
+        counts = Counter(text for texts in periods for text in texts)
+        recurrences = range(_PERIODS_MIN, len(periods) - 1)
         behaviors: dict[Kind, Iterable[str]] = {
-            "log": templates_of(self._log_lines(run.spec.nodes), _PER_KIND_MAX),
+            "log": counts,
             "errors": error_pairs(completions, run.spec.concurrency),
             "leaders": leader_sequences(run.events),
             "disk": _disk_calls(starts),
@@ -114,20 +131,24 @@ class Observer:
                 kind: frozenset(sorted(set(texts))[:_PER_KIND_MAX])
                 for kind, texts in behaviors.items()
             },
+            recurring=frozenset(text for text, count in counts.items() if count in recurrences),
             faults=len(starts),
             startup_s=phase_marks(run.history).get("main", 0) / 1e9,
             overloaded=self._stall_s > tolerated_s,
             unimplemented=_unimplemented(completions),
         )
 
-    def _log_lines(self, nodes: Sequence[str]) -> Iterator[str]:
-        for path, end in sorted(self._last_sizes.items()):
+    def _log_lines(
+        self, nodes: Sequence[str], starts: Mapping[Path, int], ends: Mapping[Path, int]
+    ) -> Iterator[str]:
+        bytes_max = _LOG_BYTES_MAX // len(self._period_sizes)
+        for path, end in sorted(ends.items()):
             if path.stem not in nodes:
                 continue
-            start = (self._first_sizes or {}).get(path, 0)
+            start = starts.get(path, 0)
             with contextlib.suppress(OSError), path.open("rb") as file:
                 file.seek(max(0, start - 1))
-                data = file.read(min(end - start + 1, _LOG_BYTES_MAX))
+                data = file.read(min(end - start + 1, bytes_max))
                 # The first and the last line may be incomplete.
                 yield from data.decode(errors="replace").split("\n")[bool(start) : -1]
 

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT, draw_faults
+from splitbrain.campaigns.hunt.real_faults import LOST_REPLY, RESTARTING, SILENT, draw_faults
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import minority_kinds
 from splitbrain.contracts.option import Options
@@ -86,7 +86,11 @@ A run without faults has no limit, because load is all it has.
 _TARGETS = (None, None, None, "leader", "leader", "one", "minority", "majority", "all")
 _SHAPES = (None, None, "isolate-leader", "next-leader", "one-way-in,one-way-out", "bridge")
 _ROTATIONS = ("turns", "turns", "storm", "storm", "chains", "chains", "chains")
+_RETRY_ROTATIONS = ("storm", "storm", "storm", "turns")
+"""A retry is most likely to go wrong if a failover occurs while its reply is being lost."""
 _EVENTS = (None, None, None, RESTART, LEADER_CHANGE, DISK_CALL, DISK_CALL)
+_WAITING_SHARE = 0.5
+"""The fraction of faults that wait for a log line. The others cause the line."""
 _INTERVALS_T = (0.3, 0.6, 1.0, 1.5, 2.0, 3.0)
 _FAILOVER_INTERVALS_T = (1.0, 2.0, 3.0, 3.0, 4.0)
 """For runs with ``SILENT`` faults, which cause a failover only if they outlast a timeout."""
@@ -133,7 +137,7 @@ class Hints(msgspec.Struct, frozen=True, kw_only=True):
     """What the earlier runs of a hunt contribute to a draw.
 
     Attributes:
-        trigger: a trigger point for the run's faults, or "".
+        trigger: a trigger point that an earlier run reached repeatedly, or "".
         startup_s: the typical time until the system is ready.
         skipped: the workloads that the client cannot run.
     """
@@ -241,13 +245,16 @@ class RealDraws:
         """Return the configuration for a seed.
 
         Args:
-            near: a configuration from which most settings are inherited.
+            near: a configuration from which most settings are inherited. With a trigger point in
+                ``hints``, all settings are inherited, so that the run reaches it again.
         """
+        if near and hints.trigger and (waiting := self._waiting_for(hints.trigger, near)):
+            return replace(waiting, seed=seed)
         workloads = [name for name in self._workloads if name not in hints.skipped]
         workloads = workloads or list(self._workloads)
         for attempt in range(_ATTEMPTS):
-            if attempt == _ATTEMPTS // 4:  # the suggestions may cause the rejections
-                near, hints = None, replace(hints, trigger="")
+            if attempt == _ATTEMPTS // 4:  # the inherited settings may cause the rejections
+                near = None
             inherited = None if near is None else self._drawn_settings(near)
             choices = Choices(Random(seed).child("world").child(str(attempt)), inherited)
             with contextlib.suppress(RequestError, Unsupported):
@@ -257,6 +264,21 @@ class RealDraws:
                 if resolve(spec, self._catalog).outside <= self._outside[spec.workload]:
                     return spec
         return replace(self._plain[workloads[seed % len(workloads)]], seed=seed)
+
+    def _waiting_for(self, trigger: str, spec: TestSpec) -> TestSpec | None:
+        """Return a configuration whose faults wait for a trigger point, or None if they cannot."""
+        options = self._builtin(TriggerOptions.named(at=trigger, moments=_WAITING_SHARE))
+        if RotationOptions.of(spec).rotation == "chains":
+            options |= self._builtin(RotationOptions.named(rotation="turns"))
+        is_fixed = not self._given.keys().isdisjoint(options)
+        if is_fixed or not _may_wait(spec, make_system(spec, self._catalog)):
+            return None
+        spec = replace(spec, options={**spec.options, **options})
+        try:
+            resolve(spec, self._catalog)
+        except (RequestError, Unsupported):
+            return None
+        return spec
 
     def _draw(
         self, workload: str, seed: int, near: TestSpec | None, choices: Choices, hints: Hints
@@ -279,18 +301,17 @@ class RealDraws:
             self._spec(workload, drawn, options | aim), vocabulary=resolved.vocabulary
         )
         if self._draws_faults:
-            needs_fault = bool(hints.trigger or TriggerOptions.of(self._given).points)
             faults = draw_faults(
                 spec,
                 system,
                 self._catalog,
                 choices,
                 inherited=near.nemesis if near else (),
-                at_least_one=needs_fault,
+                at_least_one=bool(TriggerOptions.of(self._given).points),
             )
             spec = replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._named_faults))))
         if spec.nemesis:
-            schedule = {**_FAULT_OPTIONS, **_schedule_options(spec, system, choices, hints)}
+            schedule = {**_FAULT_OPTIONS, **_schedule_options(spec, system, choices)}
             schedule |= _timeout_option(spec, system, choices)
             options = {**self._builtin(schedule), **spec.options}
         else:
@@ -377,21 +398,23 @@ def _timeout_option(spec: TestSpec, system: System, choices: Choices) -> Mapping
     return RunOptions.named(op_timeout=round(timeout_s, 3))
 
 
-def _schedule_options(
-    spec: TestSpec, system: System, choices: Choices, hints: Hints
-) -> dict[str, Scalar]:
+def _may_wait(spec: TestSpec, system: System) -> bool:
+    """Whether faults may wait for events. A waiting fault can strike while another is active."""
+    return not minority_kinds(fault_model_of(system, spec))
+
+
+def _schedule_options(spec: TestSpec, system: System, choices: Choices) -> dict[str, Scalar]:
     """Draw how the faults overlap, the shapes of partitions, and the event that faults wait for."""
-    rotation = choices.choice("rotation", _ROTATIONS)
+    is_retrying = LOST_REPLY in spec.nemesis and DriverOptions.of(spec).driver_retries
+    rotation = choices.choice("rotation", _RETRY_ROTATIONS if is_retrying else _ROTATIONS)
     options: dict[str, Scalar] = {}
     if "partition" in spec.nemesis and (shapes := choices.choice("shapes", _SHAPES)):
         options |= PartitionOptions.named(shapes=shapes)
-    event = hints.trigger or choices.choice("at", _EVENTS)
+    event = choices.choice("at", _EVENTS) if _may_wait(spec, system) else None
     restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
     if (event == RESTART and not restarts) or (event == DISK_CALL and not system.needs_mounts):
         event = None
-    if minority_kinds(fault_model_of(system, spec)):
-        event = None  # a waiting fault could strike while another one is active
-    if rotation == "chains" and (TriggerOptions.of(spec).points or hints.trigger):
+    if rotation == "chains" and TriggerOptions.of(spec).points:
         rotation = "turns"  # the faults of a chain cannot wait
     if event and rotation != "chains":
         options |= TriggerOptions.named(at=event)

@@ -6,12 +6,15 @@ one. It draws from three groups separately, and the size of one group does not a
     main    kills, power losses, partitions and pauses, which cause failovers and recoveries
     own     the system's own operations, such as membership changes and compactions
     mild    the remaining faults, which rarely reveal a bug alone but make races more likely
+
+If the clients' driver retries, half of the runs also lose replies, which makes it retry.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import Choices, System, fault_model_of
@@ -24,11 +27,12 @@ from splitbrain.runner.faults import Faults, bundled_faults
 RESTARTING = frozenset({"kill", "power"})
 SILENT = frozenset({"partition", "pause"})
 """The faults that other nodes can detect only by a timeout."""
+LOST_REPLY = "lost-reply"
 
 _MAIN: Mapping[str, int] = {"kill": 3, "power": 3, "partition": 4, "pause": 2}
 _MILD: Mapping[str, int] = {"network": 4}
 """Faults and their weights. Faults that are not listed have a weight of 1."""
-_CLIENT_FAULTS = ("lost-reply", "late-request")
+_CLIENT_FAULTS = (LOST_REPLY, "late-request")
 _COUNTS: Mapping[str, Sequence[int]] = {
     "main": (0, 1, 1, 1, 1, 1, 2, 2, 2, 3),
     "own": (0, 0, 0, 1, 1, 2),
@@ -67,7 +71,11 @@ def draw_faults(
         else:
             drawn += _distinct(choices.stream(group), candidates, count)
     fallback = next(filter(None, groups.values()), ())
-    return tuple(drawn or _distinct(choices.stream("fallback"), fallback, 1))
+    drawn = drawn or _distinct(choices.stream("fallback"), fallback, 1)
+    can_retry = DriverOptions.of(spec).driver_retries and LOST_REPLY in groups["mild"]
+    if can_retry and not inherited and choices.choice("lose replies", (False, True)):
+        drawn.append(LOST_REPLY)
+    return tuple(drawn)
 
 
 def _distinct(stream: Stream, candidates: Sequence[str], count: int) -> list[str]:
