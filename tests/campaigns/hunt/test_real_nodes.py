@@ -22,6 +22,7 @@ from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import Reply, Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import RequestError
 from splitbrain.harness.driver import Progress
 from splitbrain.nemesis.events import Event, split_points
 from splitbrain.results.hunts import Cause, Finding
@@ -82,6 +83,27 @@ def test_a_driver_that_retries_often_loses_replies():
     for retries, counts in ((True, range(15, 30)), (False, range(8))):
         specs = draws(40, system="etcd", options={"driver-retries": retries})
         assert sum("lost-reply" in spec.nemesis for spec in specs) in counts
+
+
+@pytest.mark.parametrize(
+    ("system", "driver", "url"),
+    [
+        ("redis", "redis", "redis://127.0.0.1:1"),
+        ("postgres", "psycopg", "postgresql://me@127.0.0.1:1/db"),
+    ],
+)
+def test_existing_servers_get_only_client_faults(system, driver, url):
+    pytest.importorskip(driver, reason=f"pip install 'splitbrain[{system}]'")
+    specs = draws(20, system=system, endpoints=url)
+    assert {fault for spec in specs for fault in spec.nemesis} <= {"lost-reply", "late-request"}
+    assert not any(name.startswith(f"{system}.") for spec in specs for name in spec.options)
+    assert len({spec.concurrency for spec in specs}) > 2
+
+
+def test_the_error_of_a_target_is_not_hidden_by_unsupported_workloads():
+    pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
+    with pytest.raises(RequestError, match="--endpoints"):
+        draws(1, system="rabbitmq", endpoints="127.0.0.1:1")
 
 
 def test_the_settings_of_the_user_stay_fixed():

@@ -168,7 +168,8 @@ class RealDraws:
         self._settings, self._catalog = settings, catalog
         self.substrate: str = settings["on"]
         self._given = catalog.stored_options(options_of(settings.get("options", {})))
-        self.has_existing_nodes = any(settings.get(name) for name in _EXISTING)
+        existing = {name for name in _EXISTING if settings.get(name) or name in self._given}
+        self.has_existing_nodes, self._has_endpoints = bool(existing), "endpoints" in existing
         named_faults = faults_of(settings.get("nemesis", "all"))
         self._draws_faults = "all" in named_faults
         self._named_faults = tuple(name for name in named_faults if name != "all")
@@ -185,7 +186,7 @@ class RealDraws:
         The default workloads include those of plugins. The remaining bundled ones are used only if
         no default workload can run.
         """
-        errors: list[RequestError | Unsupported] = []
+        errors: dict[str, RequestError | Unsupported] = {}
         own = [name for name in self._catalog.workloads if name not in builtin().workloads]
         weights = {name: weight for name, (weight, _) in _WORKLOADS.items()}
         weights |= dict.fromkeys(own, _PLUGIN_WEIGHT)
@@ -194,11 +195,11 @@ class RealDraws:
                 try:
                     self._plain[name] = self._plain_spec(name)
                 except (RequestError, Unsupported) as error:
-                    errors.append(error)
+                    errors[name] = error
             if self._plain:
                 break
-        else:
-            raise errors[0]
+        else:  # an error that names its workload hides the cause
+            raise errors[min(errors, key=lambda name: repr(name) in str(errors[name]))]
         queue = self._plain.get("queue")
         if len(self._plain) > 1 and queue and queue.vocabulary == "txn":
             del self._plain["queue"]  # a queue made of transactions takes long to drain
@@ -215,7 +216,8 @@ class RealDraws:
         self, workload: str, drawn: Mapping[str, Any], options: Mapping[str, Scalar]
     ) -> TestSpec:
         """Build a spec from drawn settings and options, which the user's own take priority over."""
-        settings = {"nemesis": "all", **drawn, **self._settings, "workload": workload}
+        nemesis = "none" if self._has_endpoints else "all"
+        settings = {"nemesis": nemesis, **drawn, **self._settings, "workload": workload}
         return make_spec({**settings, "options": {**options, **self._given}}, self._catalog)
 
     def _plain_spec(self, workload: str) -> TestSpec:

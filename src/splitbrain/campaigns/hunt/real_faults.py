@@ -23,6 +23,7 @@ from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import Faults, bundled_faults
+from splitbrain.systems.endpoints import has_endpoints
 
 RESTARTING = frozenset({"kill", "power"})
 SILENT = frozenset({"partition", "pause"})
@@ -105,7 +106,7 @@ def _groups(spec: TestSpec, system: System, catalog: Catalog) -> Mapping[str, Se
 
 def _withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
     """Return the faults to draw from. A fault that is a member of another is not drawn alone."""
-    faults = dict(possible_faults(spec, catalog, system))
+    faults = {} if has_endpoints(spec) else dict(possible_faults(spec, catalog, system))
     if Fault.CLIENT_LINKS in fault_model_of(system, spec):
         generic = bundled_faults("").nemeses
         faults |= {
