@@ -147,7 +147,7 @@ def command(
     once while the CPUs have room. A simulated hunt accepts only --system, --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.hunt.configurations import Target
+    from splitbrain.campaigns.hunt.configurations import Choice, Target
     from splitbrain.campaigns.hunt.execution import Request, run_hunt
     from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.runner.evaluation import worst_exit
@@ -175,7 +175,7 @@ def command(
         raise RequestError(
             "--dask supports only simulated hunts, but this hunt uses real nodes. Remove --dask"
         )
-    system = settings.get("system", SETTINGS["system"].default)
+    system = target.configuration(Choice(0)).system
     print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json)
     for reason in why_slow() if target.simulated else ():

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,13 +13,13 @@ import pytest
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, observations
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
-from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
 from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
 from splitbrain.campaigns.hunt.observations import KINDS, Observation, Observer
 from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.records import Records, write_page
+from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.tasks import Reply, Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
@@ -221,6 +222,15 @@ def test_a_run_whose_line_recurred_is_repeated_once_with_faults_that_wait_for_th
     assert fixed.configuration(choice).options["at"] == "leader-change"
 
 
+@pytest.mark.parametrize("has_worked", [False, True])
+def test_a_workload_is_skipped_if_it_never_succeeds(has_worked):
+    feedback = Feedback(SPEC.system, KINDS)
+    blocked = [Observation(obstacle="timeout")] * 4
+    notes = [feedback.learn(SPEC, it, 1.0) for it in [Observation()] * has_worked + blocked]
+    assert feedback.hints().skipped == (set() if has_worked else {"register"})
+    assert sum(map(bool, notes)) == (not has_worked)
+
+
 def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
     def found(kind, workload):
         cause = Cause(kind, f"checker of {workload}", workload)
@@ -349,7 +359,7 @@ def test_only_an_unexplained_crash_ends_the_wait_for_recovery(is_excused, tmp_pa
     ]
     lines = (json.dumps({"index": n, "time_ns": n, **row}) for n, row in enumerate(rows))
     (tmp_path / "history.jsonl").write_text("\n".join(lines) + "\n")
-    watch, decisions = CrashWatch(), []
+    watch, decisions = RecoveryWatch(), []
     for phase, time_s in (("main", 30), ("final", 50), ("final", 70)):
         counts = dict.fromkeys(("ops", "ok", "fail", "info", "crashes"), 1)
         state = Progress(time_s=time_s, phase=phase, faults=(), **counts)
@@ -374,3 +384,24 @@ def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
     assert "--option stale=true" in finding["command"]
     assert (tool.directory / finding["directory"] / "report.html").exists()
     assert row["processor_seconds"] > 0
+
+
+@pytest.mark.processes
+def test_a_hunt_on_endpoints_skips_a_workload_that_the_client_program_rejects(tool):
+    (tool.directory / "client.py").write_text(
+        "import json, sys\n"
+        "for line in sys.stdin:\n"
+        "    request = json.loads(line)['body']\n"
+        "    kind = 'init_ok' if request['type'] == 'init' else 'error'\n"
+        "    body = {'type': kind, 'code': 10, 'in_reply_to': request['msg_id']}\n"
+        "    print(json.dumps({'src': 'n1', 'dest': 'c1', 'body': body}), flush=True)\n"
+    )
+    completed = tool.call(
+        "hunt", "append", "--client-program", f"{sys.executable} client.py",
+        "--endpoints", "unused", "--concurrency", 1, "--rate", 10, "--time-limit", 1,
+        "--minutes", 0.15, timeout_s=100,
+    )  # fmt: skip
+    assert completed.returncode == 3, completed.stderr
+    assert "testing client-program" in completed.stderr
+    assert "skipping the workload append" in completed.stderr
+    assert "1 run: vacuous" in completed.stdout

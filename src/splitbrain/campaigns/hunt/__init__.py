@@ -6,7 +6,7 @@ real            draws the configuration of a run on real nodes
 observations    summarizes a run on real nodes, using log_templates
 feedback        steers toward the configurations whose summaries were rare
 cluster_workers runs several clusters of real nodes at once
-crash_watch     ends a run on real nodes early if a crash has decided its verdict
+recovery_watch  ends a run on real nodes early if waiting for its recovery is pointless
 tasks           the tasks (simulate, rerun with a report, shrink) and the local workers
 dask_workers    runs tasks on a Dask cluster
 code_digest     verifies that Dask workers have the same code as this machine

@@ -37,7 +37,7 @@ from splitbrain.campaigns.hunt.findings import (
     is_violation,
     without_numbers,
 )
-from splitbrain.campaigns.hunt.observations import Kind
+from splitbrain.campaigns.hunt.observations import Kind, Observation
 from splitbrain.campaigns.hunt.real import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
@@ -440,7 +440,7 @@ class Hunt:
             self._confirm(failure)
             failure = None
         if self._is_real and isinstance(value, RunResult | BrokenRun) and failure is None:
-            self._discard(value, doubt)
+            self._discard(value, reply.observation, doubt)
         finding = self._followups.pop(reply.number, None)
         if finding is not None:
             self._learn(HuntTotals(processor_s=reply.processor_s))
@@ -488,14 +488,16 @@ class Hunt:
         if is_new and self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
             self._queued_tasks.append(self._make_run(failure.spec, alone=True))
 
-    def _discard(self, run: RunResult | BrokenRun, doubt: str) -> None:
+    def _discard(
+        self, run: RunResult | BrokenRun, seen: Observation | None, doubt: str
+    ) -> None:
         """Delete the directory of a run without a finding, unless it may explain something.
 
         Doubtful failures are kept, and so is the first run with each reason for an unknown verdict.
         """
         if doubt or not isinstance(run, RunResult) or run.directory is None:
             return
-        if not run.unknown or run.reason in self._own_knowledge.undecided:
+        if not run.unknown or _reason_of(run, seen) in self._own_knowledge.undecided:
             self._records.discard(run.directory)
 
     def _count_run(
@@ -504,13 +506,15 @@ class Hunt:
         """Record a run's cost, the coverage points it reached, and any unknown verdict."""
         run_tally = Tally(runs=1, configurations=(spec,))
         counted = HuntTotals(runs=1, processor_s=reply.processor_s)
-        run = reply.value
+        run, seen = reply.value, reply.observation
         self._broken_runs += isinstance(run, BrokenRun)
-        if isinstance(run, RunResult) and run.unknown and run.cause:
+        if seen and seen.obstacle and not seen.unimplemented:
+            self._complain_once(f"no operation succeeded in a run: {seen.obstacle}")
+        elif isinstance(run, RunResult) and run.unknown and run.cause:
             self._complain_once(f"a run had no verdict: {run.cause}")
-        if reply.observation is not None:
-            counted += behaviors_of(spec, reply.observation, self._knowledge)
-            if note := self._feedback.learn(spec, reply.observation, reply.processor_s):
+        if seen is not None:
+            counted += behaviors_of(spec, seen, self._knowledge)
+            if note := self._feedback.learn(spec, seen, reply.processor_s):
                 self._reporter.complain(note)
         if doubt:
             seconds = run.seconds if isinstance(run, RunResult) else 0.0
@@ -526,7 +530,7 @@ class Hunt:
             is_exception = failure is not None and failure.sentence in run.exceptions
             counted += HuntTotals(
                 simulated_s=run.seconds,
-                undecided={run.reason or "": run_tally}
+                undecided={_reason_of(run, seen): run_tally}
                 if run.unknown and not is_exception
                 else {},
                 places={name: coverage_tally for name, count in run.places.items() if count},
@@ -644,6 +648,11 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
         failed=finding.failed + (failure is not None),
         identical=failure is not None and failure.digest == finding.digest,
     )
+
+
+def _reason_of(run: RunResult, seen: Observation | None) -> str:
+    """Return why a run has no verdict. One without any success was stopped, but that is no cause."""
+    return "vacuous" if seen and seen.obstacle else run.reason or ""
 
 
 def _target_of(spec: TestSpec) -> tuple[object, ...]:

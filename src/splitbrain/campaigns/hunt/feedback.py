@@ -23,6 +23,7 @@ _BEHAVIORS_MAX = 2000
 """How many behaviors of one kind are stored for a system, in case its log has random words."""
 _WARM_UP_RUNS = 8
 """At first, every behavior is new, so it says nothing about its configuration."""
+_BLOCKED_RUNS_MAX = 3
 _COST_MAX = 1.25
 """A run is not varied if it took more than this multiple of the median CPU time."""
 _TRIGGERED = 0.4
@@ -54,6 +55,9 @@ class Feedback:
         self._startups_s: list[float] = []
         self._costs_s: dict[int, float] = {}
         """The CPU time of each run, by seed."""
+        self._working: set[str] = set()
+        self._blocked_runs: Counter[str] = Counter()
+        """The number of runs without any success, by workload."""
         self._skipped: set[str] = set()
         self._triggers: dict[str, TestSpec] = {}
         """The log templates that faults can wait for, each with the last run in which it recurred."""
@@ -65,13 +69,23 @@ class Feedback:
         self._startups_s.append(observation.startup_s)
         if "log" in self._kinds and not (RESTARTING | SILENT).isdisjoint(spec.nemesis):
             self._triggers |= dict.fromkeys(filter(pattern_of, observation.recurring), spec)
-        if not observation.unimplemented or spec.workload in self._skipped:
+        if spec.workload in self._skipped or not (
+            reason := self._why_skipped(spec, observation)
+        ):
             return ""
         self._skipped.add(spec.workload)
-        return (
-            f"skipping the workload {spec.workload}, because the client does not implement "
-            f"its {observation.unimplemented} operation"
-        )
+        return f"skipping the workload {spec.workload}, because {reason}"
+
+    def _why_skipped(self, spec: TestSpec, observation: Observation) -> str:
+        if observation.unimplemented:
+            return f"the client does not implement its {observation.unimplemented} operation"
+        if not observation.obstacle:
+            self._working.add(spec.workload)
+        elif spec.workload not in self._working:
+            self._blocked_runs[spec.workload] += 1
+            if self._blocked_runs[spec.workload] == _BLOCKED_RUNS_MAX:
+                return f"no operation has succeeded in {_BLOCKED_RUNS_MAX} runs"
+        return ""
 
     def hints(self, trigger: str = "") -> Hints:
         return Hints(

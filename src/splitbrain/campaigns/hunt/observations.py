@@ -26,6 +26,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.contracts.test import Test
 from splitbrain.harness.driver import Progress
+from splitbrain.harness.setup import LINK_DIAGNOSIS
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.events import Event, is_event
 from splitbrain.results.runs import StoredRun
@@ -58,6 +59,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         startup_s: the time until the system was ready.
         overloaded: whether the machine stalled for long enough to act as an unplanned fault.
         unimplemented: a function of the workload that the client does not implement, or "".
+        obstacle: if no operation succeeded, the likely reason. Otherwise "".
     """
 
     behaviors: Mapping[Kind, frozenset[str]] = {}
@@ -66,6 +68,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     startup_s: float = 0.0
     overloaded: bool = False
     unimplemented: str = ""
+    obstacle: str = ""
 
 
 class Observer:
@@ -136,6 +139,7 @@ class Observer:
             startup_s=phase_marks(run.history).get("main", 0) / 1e9,
             overloaded=self._stall_s > tolerated_s,
             unimplemented=_unimplemented(completions),
+            obstacle=_obstacle(completions, run.events),
         )
 
     def _log_lines(
@@ -194,6 +198,14 @@ def _disk_calls(starts: Iterable[Mapping[str, Any]]) -> Iterator[str]:
         point = parameters.get("at")
         if isinstance(point, str) and is_event(point) and Event.parse(point).is_disk_call:
             yield point
+
+
+def _obstacle(completions: Sequence[Op], events: Iterable[Mapping[str, Any]]) -> str:
+    if not completions or any(op.type == "ok" for op in completions):
+        return ""
+    diagnoses = (event["text"] for event in events if event.get("kind") == LINK_DIAGNOSIS)
+    ((error, _),) = Counter(op.error for op in completions).most_common(1)
+    return next(diagnoses, f"the most frequent error was {error}")
 
 
 def _unimplemented(completions: Sequence[Op]) -> str:

@@ -27,9 +27,9 @@ from typing import ClassVar, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.crash_watch import CrashWatch
 from splitbrain.campaigns.hunt.findings import finding_of
 from splitbrain.campaigns.hunt.observations import Observation, Observer
+from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
@@ -178,7 +178,7 @@ def _run_on_nodes(
     on_phase: Callable[[str], None],
 ) -> tuple[RunResult, Observation]:
     """Run a spec and observe it. Only a run that fails gets a report."""
-    crashes = CrashWatch()
+    recovery = RecoveryWatch()
 
     def progress(state: Progress) -> None:
         observer.progress(state)
@@ -186,7 +186,7 @@ def _run_on_nodes(
 
     def stop_reason(state: Progress) -> str:
         assert observer.directory is not None
-        return crashes.stop_reason(state, observer.directory)
+        return recovery.stop_reason(state, observer.directory)
 
     test = resolve(task.spec, catalog)
     result = run(

@@ -1,6 +1,7 @@
-"""Ends the wait for a cluster's recovery when a crash has already made the run invalid.
+"""Ends the wait for a cluster's recovery when it can no longer change the verdict.
 
-A node that cannot restart would otherwise keep its run waiting for minutes.
+A node that cannot restart, or a workload that the client cannot run, would otherwise keep its run
+waiting for minutes.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 
 _PATIENCE_S = 10.0
-"""How long the final phase may last after a crash. Its reads can reveal a more serious anomaly."""
+"""How long the final phase may last anyway. After a crash, its reads can reveal a worse anomaly."""
 
 
-class CrashWatch:
+class RecoveryWatch:
     """Watches one run."""
 
     def __init__(self) -> None:
@@ -29,11 +30,17 @@ class CrashWatch:
         self._checked_crashes = 0
 
     def stop_reason(self, state: Progress, directory: Path) -> str:
-        """Return a reason if the run is still recovering, and has a crash that no fault explains."""
+        """Return a reason if nothing has ever succeeded, or there is a crash that no fault explains."""
         if state.phase != "final":
             return ""
         self._final_s = self._final_s or state.time_s
-        if state.time_s - self._final_s > _PATIENCE_S and state.crashes > self._checked_crashes:
+        if state.time_s - self._final_s <= _PATIENCE_S:
+            return ""
+        if not state.ok:
+            return (
+                "stopped waiting for the cluster to recover, because no operation has succeeded"
+            )
+        if state.crashes > self._checked_crashes:
             self._checked_crashes = state.crashes
             result = NodeCrashChecker().check(_nemesis_history(directory), {}, Budget())
             if result.verdict == INVALID:
