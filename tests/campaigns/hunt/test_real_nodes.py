@@ -164,25 +164,25 @@ def totals_after(runs):
 
 
 def test_feedback_varies_the_run_with_a_rare_log_line():
-    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
+    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
     steering = Steering(1, Feedback(SPEC.system, KINDS))
     derived = [it for number in range(200) if (it := steering.choose(number, totals)).near]
     assert 40 < len(derived) < 80
-    assert sum(choice.near.seed >= 20 for choice in derived) > 0.9 * len(derived)
+    assert sum(choice.near.seed >= 50 for choice in derived) > 0.9 * len(derived)
     assert not any(choice.hints.trigger for choice in derived), "no line recurred within a run"
     unsteered = Steering(1, Feedback(SPEC.system, ()))
     assert not any(unsteered.choose(number, totals).near for number in range(50))
 
 
 def test_an_expensive_run_is_not_varied():
-    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
+    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
     feedback = Feedback(SPEC.system, KINDS)
-    for seed in range(22):
-        cost_s = 60.0 if seed == 20 else 10.0
+    for seed in range(52):
+        cost_s = 60.0 if seed == 50 else 10.0
         feedback.learn(msgspec.structs.replace(SPEC, seed=seed), Observation(), cost_s)
     steering = Steering(1, feedback)
     seeds = {it.near.seed for n in range(200) if (it := steering.choose(n, totals)).near}
-    assert seeds & {20, 21} == {21}
+    assert seeds & {50, 51} == {51}
 
 
 def test_only_a_line_in_several_periods_of_a_run_recurs(tmp_path, monkeypatch):
@@ -205,7 +205,7 @@ def test_only_a_line_in_several_periods_of_a_run_recurs(tmp_path, monkeypatch):
 
 
 def test_a_run_whose_line_recurred_is_repeated_once_with_faults_that_wait_for_the_line():
-    totals = totals_after(["saved a new checkpoint"] * 20 + ["truncated the log tail"] * 2)
+    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
     target = Target([], {"on": "local", "nemesis": "kill"}, builtin())
     specs = (target.configuration(Choice(seed)) for seed in range(30))
     source = next(spec for spec in specs if spec.options["rotation"] == "chains")

@@ -14,15 +14,15 @@ from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
 
-STEERING: tuple[Kind, ...] = ("log", "errors")
+STEERING: tuple[Kind, ...] = ("log",)
 """The kinds of behaviors that steer a hunt. The others mostly reflect the injected faults."""
 
 _RARE_RUNS = 3
 """A behavior keeps the configurations of its first runs. After that, it is no longer rare."""
 _BEHAVIORS_MAX = 2000
 """How many behaviors of one kind are stored for a system, in case its log has random words."""
-_WARM_UP_RUNS = 8
-"""At first, every behavior is new, so it says nothing about its configuration."""
+_WARM_UP_RUNS = 50
+"""Until then, configurations drawn from scratch reach at least as many new behaviors."""
 _BLOCKED_RUNS_MAX = 3
 _COST_MAX = 1.25
 """A run is not varied if it took more than this multiple of the median CPU time."""
