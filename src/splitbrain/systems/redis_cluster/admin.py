@@ -111,6 +111,8 @@ class Admin:
         self._query = query
         self._password = password
         self._migration: asyncio.Task[None] | None = None
+        self._is_migrating = False
+        """Whether ``migrate`` is running. Its migration may continue after it has returned."""
         self._last_shards: dict[str, dict[int, int]] = {}
         self._moved_count = 0
 
@@ -188,7 +190,7 @@ class Admin:
         return primaries
 
     def _reject_during_migration(self) -> None:
-        if self._migration is not None and not self._migration.done():
+        if self._is_migrating or (self._migration is not None and not self._migration.done()):
             raise Definite("busy", "an earlier slot migration has not finished")
 
     async def fail_over(self, primary: str, preferred: str) -> None:
@@ -198,8 +200,8 @@ class Admin:
             Definite: the failover did not start.
             Undetermined: it did not finish.
         """
-        self._reject_during_migration()  # Redis does not replicate the state of a migration
         async with self.failing_over:
+            self._reject_during_migration()  # Redis does not replicate the state of a migration
             primaries, views = await self._primaries(), await self.views()
             for name in sorted(views, key=preferred.__ne__):
                 if (
@@ -230,8 +232,16 @@ class Admin:
             Definite: the migration did not start.
             Undetermined: it did not finish. Unless it is atomic, it continues in the background.
         """
-        self._reject_during_migration()
-        primaries, own = await self._primaries(), (await self.view(node)).get(node)
+        self._reject_during_migration()  # two migrations of one slot would hide its keys
+        self._is_migrating = True
+        try:
+            await self._migrate(node, stream, atomically)
+        finally:
+            self._is_migrating = False
+
+    async def _migrate(self, node: str, stream: Stream, atomically: bool) -> None:
+        async with self.failing_over:
+            primaries, own = await self._primaries(), (await self.view(node)).get(node)
         idle_times = {name: await self._idle_times(name) for name in primaries}
         shard_ids = (own.id, own.primary_id) if own else ()
         sources = [name for name in primaries if idle_times[name]]
