@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,6 +28,37 @@ def test_failover_and_migration_are_proven_and_lose_nothing(tool: Any, workload:
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]["transfer"]["effective"]
     assert result["faults"]["migrate-slots"]["effective"]
+
+
+def test_a_second_migration_is_rejected_while_the_first_is_being_prepared() -> None:
+    from splitbrain.errors import Definite
+    from splitbrain.systems.redis_cluster.admin import Admin
+
+    async def hang(*_: Any) -> None:
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        nodes = {"n1": SimpleNamespace(address="127.0.0.1:1")}
+        admin = Admin(nodes, 1, None, hang, "", node_timeout_s=1)
+        first = asyncio.create_task(admin.migrate("n1", None, atomically=False))
+        await asyncio.sleep(0)
+        with pytest.raises(Definite, match="earlier slot migration"):
+            await asyncio.wait_for(admin.migrate("n1", None, atomically=False), 5)
+        first.cancel()
+
+    asyncio.run(main())
+
+
+@pytest.mark.processes
+def test_client_net_delays_clients_although_delays_between_nodes_are_not_withstood(
+    tool: Any,
+) -> None:
+    completed = tool.call(
+        "run", "register", "--system", "redis", "--nodes", 1, "--seed", 1, "--json",
+        "--nemesis", "client-net", "--nemesis-interval", 1, "--time-limit", 3,
+        "--option", "clients=cut", timeout_s=100,
+    )  # fmt: skip
+    assert json.loads(completed.stdout)["faults"]["client-delay"]["effective"], completed.stderr
 
 
 @pytest.mark.parametrize(

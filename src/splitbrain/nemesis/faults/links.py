@@ -754,10 +754,13 @@ class ClientNetwork(FaultInjector):
     first_alone = True
 
     def draw(self, stream: Stream) -> Injection:
-        """Draw a member. Without message counters, only a delay can be proven."""
+        """Draw a member. Without message counters, only a delay can be proven.
+
+        A system that withstands faults of its clients' links withstands at least their delay.
+        """
         provable = self.members if self.run.testbed.net.counts_at_once else (ClientDelay,)
         members = [member for member in provable if member.effect in self.run.faults]
-        return self.context.instance(stream.choice(members)).draw(stream)
+        return self.context.instance(stream.choice(members or [ClientDelay])).draw(stream)
 
 
 NEMESES = {
