@@ -37,6 +37,8 @@ FAILURES = {
     "2026-01-02  3:04:05 0x7f  InnoDB: Assertion failure in file a.cc line 3": (
         "Assertion failure in file a.cc line 3"
     ),
+    "2026-12-27T12:06:44Z UTC - mysqld got signal 11 ;": "mysqld got signal 11",
+    "261227 12:06:44 [ERROR] /usr/sbin/mariadbd got signal 11 ;": "mariadbd got signal 11",
 }  # fmt: skip
 HARMLESS = [
     f"{POSTGRES}STATEMENT:  INSERT INTO t VALUES ('PANIC:  no', 'panic: no')",

@@ -59,6 +59,7 @@ _FORMATS: Sequence[tuple[str, str]] = (
     ("crashed by signal", r"\d+:[A-Z] [\w :.]+ # (\w+ \S+ crashed by signal: \d+)"),
     # MySQL and MariaDB
     ("Assertion failure", r"(?:[^'\"]* )?\[?InnoDB[\]:] (Assertion failure(?::| in file) .*)"),
+    (" got signal ", rf"{_STAMP}(?:UTC -|\[ERROR\]) \S*?(\w+ got signal (?:4|7|8|11)) ;$"),
 )
 """For each format, a text that the line contains, and a pattern whose groups form the message."""
 
