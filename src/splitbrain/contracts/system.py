@@ -31,6 +31,7 @@ T = TypeVar("T")
 
 _DEFAULT_ODDS = (1, 1, 3)
 """How much more likely the default is than all other values together. Each run draws one."""
+_SPARSE_ODDS = (0, 1, 2)
 _MILLISECONDS = range(10, 50_001)
 _EXISTING_SERVERS = ("endpoints", "compose", "containers")
 _NOT_INHERITED = ("also_withstands", "hunt_settings", "hunt_options", "hunt_client_options")
@@ -430,6 +431,16 @@ class _WithDefaults(System):
 def fault_model_of(system: System, spec: TestSpec) -> Mapping[Fault, Limit]:
     """Return a system's fault model for this test's options."""
     return with_defaults(system).withstands(spec)
+
+
+def sparse_choice(choices: Choices, name: str, values: Sequence[T]) -> T:
+    """Draw a setting of the workload or the client, whose default is the first value.
+
+    Most runs change only a few such settings. Together, unusual values tend to leave little
+    concurrency, for example through many conflicts or coarse locks.
+    """
+    odds = choices.choice("sparseness", _SPARSE_ODDS)
+    return choices.choice(name, (*values, *values[:1] * (odds * len(values))))
 
 
 def longest_op_timeout_s(system: System, spec: TestSpec) -> float:

@@ -22,7 +22,7 @@ from splitbrain.contracts.option import Options
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.system import Choices, System, fault_model_of, sparse_choice
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.events import DISK_CALL, LEADER_CHANGE, RESTART
@@ -383,9 +383,10 @@ def _workload_options(workload: str, choices: Choices) -> dict[str, Scalar]:
         name: value
         for name, values in _WORKLOAD_OPTIONS.items()
         if name in declared.declarations()
-        and (value := choices.choice(name, values)) is not None
+        and (value := sparse_choice(choices, name, values)) is not None
     }
-    if issubclass(declared, KeyWindow) and (ops := choices.choice("ops per key", _OPS_PER_KEY)):
+    ops = sparse_choice(choices, "ops per key", _OPS_PER_KEY)
+    if ops and issubclass(declared, KeyWindow):
         options |= KeyWindow.named(ops_per_key_min=ops[0], ops_per_key_max=ops[1])
     return options
 

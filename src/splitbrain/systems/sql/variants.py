@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import Choices, System, sparse_choice
 from splitbrain.errors import Unsupported
 from splitbrain.systems.sql.table import (
     PRIMARY_KEY,
@@ -195,7 +195,8 @@ class WithVariants(System):
         for name, values in candidates.items():
             if not _applies(name, spec):
                 continue
-            value = choices.choice(name, [each for each in values if each not in obstacles])
+            possible = [each for each in values if each not in obstacles]
+            value = sparse_choice(choices, name, possible)
             if value != values[0]:  # the first value is the default
                 options[name] = value
         return options
