@@ -440,7 +440,7 @@ def sparse_choice(choices: Choices, name: str, values: Sequence[T]) -> T:
     concurrency, for example through many conflicts or coarse locks.
     """
     odds = choices.choice("sparseness", _SPARSE_ODDS)
-    return choices.choice(name, (*values, *values[:1] * (odds * len(values))))
+    return choices.choice(name, (*values, *[values[0]] * (odds * len(values))))
 
 
 def longest_op_timeout_s(system: System, spec: TestSpec) -> float:

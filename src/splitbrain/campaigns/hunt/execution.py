@@ -651,7 +651,7 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
 
 
 def _reason_of(run: RunResult, seen: Observation | None) -> str:
-    """Return why a run has no verdict. One without any success was stopped, but that is no cause."""
+    """Return why a run has no verdict, even if it was stopped because nothing succeeded."""
     return "vacuous" if seen and seen.obstacle else run.reason or ""
 
 

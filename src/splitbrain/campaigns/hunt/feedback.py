@@ -24,6 +24,7 @@ _BEHAVIORS_MAX = 2000
 _WARM_UP_RUNS = 50
 """Until then, configurations drawn from scratch reach at least as many new behaviors."""
 _BLOCKED_RUNS_MAX = 3
+"""A workload that has never had a successful operation is skipped after this many runs."""
 _COST_MAX = 1.25
 """A run is not varied if it took more than this multiple of the median CPU time."""
 _TRIGGERED = 0.4
@@ -69,9 +70,8 @@ class Feedback:
         self._startups_s.append(observation.startup_s)
         if "log" in self._kinds and not (RESTARTING | SILENT).isdisjoint(spec.nemesis):
             self._triggers |= dict.fromkeys(filter(pattern_of, observation.recurring), spec)
-        if spec.workload in self._skipped or not (
-            reason := self._why_skipped(spec, observation)
-        ):
+        reason = self._why_skipped(spec, observation)
+        if not reason or spec.workload in self._skipped:
             return ""
         self._skipped.add(spec.workload)
         return f"skipping the workload {spec.workload}, because {reason}"

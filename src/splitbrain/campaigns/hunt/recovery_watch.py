@@ -19,7 +19,7 @@ from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 
 _PATIENCE_S = 10.0
-"""How long the final phase may last anyway. After a crash, its reads can reveal a worse anomaly."""
+"""How long the final phase runs before it can be stopped. Its reads may reveal a worse anomaly."""
 
 
 class RecoveryWatch:

@@ -760,7 +760,8 @@ class ClientNetwork(FaultInjector):
         """
         provable = self.members if self.run.testbed.net.counts_at_once else (ClientDelay,)
         members = [member for member in provable if member.effect in self.run.faults]
-        return self.context.instance(stream.choice(members or [ClientDelay])).draw(stream)
+        members = members or [ClientDelay]
+        return self.context.instance(stream.choice(members)).draw(stream)
 
 
 NEMESES = {
