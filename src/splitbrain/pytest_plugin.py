@@ -403,6 +403,8 @@ def pytest_runtest_makereport(
 
 
 def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
+    from splitbrain.results.merged_log import merged_log_of
+
     path = os.path.relpath(item.path, item.config.invocation_params.dir)
     name = "::".join([path, *_stable_id(item).split("::")[1:]])
     command = ["pytest", name, "--splitbrain-seed", str(result.seed)]
@@ -412,7 +414,10 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
     lines = [f"seed    {result.seed}", f"repeat  {shlex.join(command)}"]
     if result.command is not None:
         lines.append(f"        {result.command}")
-    return [*lines, f"run     {result.directory}", f"report  {result.report}"]
+    lines += [f"run     {result.directory}", f"report  {result.report}"]
+    if merged_log := merged_log_of(result.directory):
+        lines.append(f"logs    {merged_log}")
+    return lines
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:

@@ -71,6 +71,9 @@ def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) ->
     lines = result.stdout.splitlines()
     assert lines[1].startswith("INVALID: lost write on key ")
     assert lines[-1].startswith("repeat  splitbrain run register ")
+    merged_log = Path(lines[-2].removeprefix("logs    "))
+    first_line = merged_log.read_text().splitlines()[0]
+    assert first_line in (merged_log.parent / "report.html").read_text()
     repeated = invoke(*lines[-1].split()[2:], "--json")
     assert (repeated.exit_code, repeated.stderr) == (1, "")
     row = json.loads(repeated.stdout)

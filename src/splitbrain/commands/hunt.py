@@ -308,6 +308,8 @@ def figures_text(figures: Figures) -> str:
 
 def finding_text(finding: Finding) -> str:
     """Format a finding as its verdict, followed by how to reproduce it."""
+    from splitbrain.results.merged_log import merged_log_of
+
     if finding.gone:
         return f"\n{finding.cause}: no longer reproduces"
     lines = [f"\n{finding.cause}", finding.sentence, *finding.details]
@@ -324,6 +326,8 @@ def finding_text(finding: Finding) -> str:
         )
     if finding.directory:
         lines.append(f"report  {finding.directory}/report.html")
+    if merged_log := merged_log_of(finding.directory):
+        lines.append(f"logs    {merged_log}")
     if finding.test:
         lines.append(f"test    {finding.test}")
     if finding.command:

@@ -63,6 +63,8 @@ def print_default_system_note(catalog: Catalog, system: str, *, err: bool) -> No
 
 def print_finished(finished: RunResult) -> None:
     """Print a run's verdict and paths. Unless it is valid, also print how to repeat it."""
+    from splitbrain.results.merged_log import merged_log_of
+
     click.echo(str(finished))
     if finished.cause:
         click.echo(f"cause   {finished.cause}")
@@ -93,6 +95,8 @@ def print_finished(finished: RunResult) -> None:
         click.echo(f"server  {visible(shorten(finished.server, _EXCEPTION_MAX))}")
     click.echo(f"run     {finished.directory}")
     click.echo(f"report  {finished.report}")
+    if merged_log := merged_log_of(finished.directory):
+        click.echo(f"logs    {merged_log}")
     if finished.verdict != "valid":
         click.echo(f"repeat  {finished.repeat_command}")
 

@@ -15,7 +15,7 @@ bounded number of bytes is read.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
@@ -91,6 +91,19 @@ def log_lines_around(
     return by_node
 
 
+def simulated_lines(path: Path) -> Iterator[LogLine]:
+    """Yield all lines of a simulated node's log."""
+    parse_time, time_ns = _time_parser(None), 0
+    with path.open(encoding="utf-8", errors="replace", newline="\n") as file:
+        for line in file:
+            line_ns = parse_time(line[:80])
+            if line_ns is None or line_ns < time_ns:  # continues a message of several lines
+                yield LogLine(time_ns, line.rstrip())
+            else:
+                time_ns = line_ns
+                yield LogLine(time_ns, message_of(line))
+
+
 def _time_parser(wall_ns: int | None) -> TimeParser:
     """Return a function that parses the timestamp of a line and converts it to test time."""
 
@@ -125,7 +138,8 @@ def _date_ns(match: re.Match[str]) -> int:
     return int(moment.timestamp()) * 1_000_000_000 + _fraction_ns(match[7] or "0")
 
 
-def _message_of(line: str) -> str:
+def message_of(line: str) -> str:
+    """Return a log line without its timestamp."""
     for pattern in (_SECONDS, _DAYTIME, _DATE):
         if match := pattern.match(line):
             return line[match.end() :].removeprefix(" ").rstrip()
@@ -145,7 +159,7 @@ def _read_window(
             continue
         if time_ns > stop:
             break
-        log_lines.append(LogLine(time_ns, _message_of(raw)[:_LINE_MAX]))
+        log_lines.append(LogLine(time_ns, message_of(raw)[:_LINE_MAX]))
     return log_lines
 
 

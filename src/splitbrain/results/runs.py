@@ -8,6 +8,7 @@ store/<workload>/<time>/
     ci.json          the CI job and the tested commit (only in CI)
     journal.jsonl    changes to the machine, and how to undo them (real substrates)
     logs/            one log per node
+    merged.log       all logs in the order of virtual time (simulations that are not valid)
     result.json      the verdict, which can be recomputed from the files above
     report.html      the report, which can also be regenerated
 store/latest -> the newest run

@@ -31,6 +31,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
@@ -52,6 +53,7 @@ from splitbrain.results.text import (
     value_text,
     visible,
 )
+from splitbrain.results.tracebacks import crash_traceback
 
 HEADLINE_WORDS_MAX: Final = 14
 """The first line has at most 15 words, and one of them is the verdict."""
@@ -61,6 +63,8 @@ LINE_MAX: Final = 300
 """The maximum number of characters in a line of evidence."""
 LINES_MAX: Final = 8
 """The maximum number of lines for the events of an anomaly, or for a free-form text."""
+TRACEBACK_MAX: Final = 12
+"""The maximum number of lines for the traceback of a crash."""
 CONCLUSIONS_MAX: Final = 5
 """The maximum number of ``because`` lines."""
 EXPLANATION_MAX: Final = 400
@@ -144,6 +148,7 @@ def verdict_text(
         nodes = spec.nodes if spec else ()
         lines += _fault_lines(anomalies[0], history, bands, nodes, AFTERMATH_NS)
         lines += _crash_lines(anomalies)
+        lines += _traceback_lines(anomalies[:2], history)
         if spec is None:  # a run has a report that lists every key
             lines += _other_keys_lines(result, anomalies)
         lines += _undecided_lines(result)
@@ -173,6 +178,7 @@ def anomaly_text(
     title, lines = _anomaly_headline(anomaly, history)
     lines += _anomaly_lines(anomaly, history)
     lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    lines += _traceback_lines([anomaly], history)
     return VerdictText(verdict=INVALID, headline=title, evidence=_printable(lines))
 
 
@@ -284,10 +290,10 @@ def _take_headline(clauses: Sequence[str], fallback: str) -> tuple[str, list[str
     return fallback, list(clauses)
 
 
-def _labeled(label: str, texts: Iterable[str]) -> list[Line]:
+def _labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Line]:
     """Return a group of lines of which only the first has the label."""
     lines = [("" if number else label, text) for number, text in enumerate(texts)]
-    return _elided(lines, LINES_MAX)
+    return _elided(lines, limit)
 
 
 def _elided(lines: Sequence[Line], limit: int) -> list[Line]:
@@ -440,6 +446,18 @@ def _crash_lines(anomalies: Sequence[Anomaly]) -> list[Line]:
     """Describe a node crash that accompanies the first anomaly.  It is sorted second."""
     others = anomalies[1:2] if anomalies[0].kind != NODE_CRASH else []
     return [("crash", other.explanation) for other in others if other.kind == NODE_CRASH]
+
+
+def _traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> list[Line]:
+    """Show the Python traceback of the first node crash among the anomalies, if it has one."""
+    crash = next((anomaly for anomaly in anomalies if anomaly.kind == NODE_CRASH), None)
+    for op in pick(history, crash.ops[:1]).values() if crash is not None else ():
+        value = value_of(op)
+        log = [str(line) for line in value.get("log") or ()]
+        return _labeled(
+            "traceback", crash_traceback(log, str(value.get("reason"))), TRACEBACK_MAX
+        )
+    return []
 
 
 def _other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]:

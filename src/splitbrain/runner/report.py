@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import platform
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import splitbrain
-from splitbrain.checkers.verdict import UNKNOWN, Result
+from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
 from splitbrain.errors import HostError, RequestError
 from splitbrain.harness.setup import LINK_DIAGNOSIS
@@ -17,6 +18,7 @@ from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import findings, pick
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
+from splitbrain.results.merged_log import merged_lines_until
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
@@ -26,6 +28,8 @@ from splitbrain.runner.clients import with_retries
 from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import rerun_command
+
+_MERGED_LINES_MAX = 500
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
@@ -90,6 +94,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         events=run.events,
         log_tails=run.log_tails,
         log_lines=_log_lines(run, result),
+        merged_log=_merged_log(run, result),
         answers=parts.workload.answers,
         replica_nodes=with_defaults(parts.system).replica_nodes,
         notes=run.notes,
@@ -111,6 +116,19 @@ def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]
     }
     times_ns = [op.time_ns for op in pick(run.history, indexes).values()]
     return log_lines_around(run.path / "logs", times_ns, started_wall_ns(run.events))
+
+
+def _merged_log(run: StoredRun, result: Result) -> Sequence[str]:
+    """Return the part of a failed simulation's merged log that leads up to the first anomaly."""
+    if (
+        run.spec.substrate != "sim"
+        or result.verdict == VALID
+        or not any(run.log_tails.values())
+    ):
+        return ()
+    indexes = [index for finding in findings(result)[:1] for index in finding.anomaly.ops]
+    times_ns = [op.time_ns for op in pick(run.history, indexes).values()]
+    return merged_lines_until(run, max(times_ns, default=sys.maxsize), _MERGED_LINES_MAX)
 
 
 def write_history_report(history: History, result: Result, source: Path, path: Path) -> None:

@@ -22,7 +22,7 @@ import msgspec
 
 from splitbrain.checkers.bands import fault_bands, overlap, phase_marks
 from splitbrain.checkers.budget import rare_garbage_collection
-from splitbrain.checkers.verdict import INVALID, Result
+from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
@@ -38,6 +38,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.driver import InMemoryRecorder, Progress, drive
 from splitbrain.results.anomalies import uncaught_exceptions
+from splitbrain.results.merged_log import write_merged_log
 from splitbrain.results.runs import (
     RunRecorder,
     StoredRun,
@@ -289,6 +290,8 @@ class _Execution:
                 evaluate_run(parts, history), spec, history, recording.events, test.system
             )
             self._write_result(result, recording)
+        if self._directory is not None and spec.substrate == "sim" and result.verdict != VALID:
+            write_merged_log(recording)
         if find_triggers and result.verdict == INVALID:
             result = self._with_triggers(result, recording)
         with rare_garbage_collection():

@@ -50,6 +50,7 @@ _SHOWN_FACTS = ("cause", "command", "commands", "outside", "run", "server", "tim
 _LISTED_MAX = 500
 _LINE_MAX = 300
 
+_MERGED_BUDGET = 60_000
 _COUNTS_BUDGET = 60_000
 _SLACK = 120_000
 """Bytes reserved for the script's metadata and the description of the sample."""
@@ -135,6 +136,10 @@ def _context(page: Page) -> dict[str, Any]:
             lambda: fit(tables.fault_rows(bands, data.history, page.nodes))[0],
         ),
         "log_tails": ("Node logs", lambda: _log_tails(data.log_tails)),
+        "merged_log": (
+            "The merged log",
+            lambda: last_lines(data.merged_log, _MERGED_BUDGET)[0],
+        ),
         "spec_rows": ("The test settings", lambda: fit(tables.spec_rows(data.spec))[0]),
         "time_rows": ("Times", lambda: fit(tables.time_rows(facts))[0]),
         "fact_rows": ("Facts", lambda: fit(tables.fact_rows(facts, _SHOWN_FACTS))[0]),

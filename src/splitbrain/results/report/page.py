@@ -68,6 +68,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
             for other kinds.
         log_tails: the last lines of each node's log.
         log_lines: each node's log lines around the anomalies, as (test time in ns, text).
+        merged_log: the lines of all logs that lead up to the first anomaly, in time order.
         answers: the error codes that are normal responses and not signs of unavailability, such as
             ``cas-mismatch``.
         replica_nodes: ``System.replica_nodes`` of the tested system, for a multi-site run.
@@ -88,6 +89,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
     events: Sequence[Mapping[str, Any]] = ()
     log_tails: Mapping[str, Sequence[str]] = {}
     log_lines: Mapping[str, Sequence[tuple[int, str]]] = {}
+    merged_log: Sequence[str] = ()
     answers: frozenset[str] = frozenset()
     notes: Sequence[str] = ()
     legend: Mapping[str, str] = {}
@@ -222,6 +224,7 @@ def _shorten_texts(data: ReportData) -> ReportData:
             cut(node, NAME_MAX): [(time_ns, cut(text, MESSAGE_MAX)) for time_ns, text in lines]
             for node, lines in data.log_lines.items()
         },
+        merged_log=[cut(line, MESSAGE_MAX) for line in data.merged_log],
         legend={name: cut(words, MESSAGE_MAX) for name, words in data.legend.items()},
         facts={
             cut(name, NAME_MAX): abbreviate(data.facts[name], _FACT_MAX) for name in data.facts
