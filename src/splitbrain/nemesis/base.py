@@ -34,7 +34,7 @@ from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import check_awaitable, proof_problems, short_repr
 from splitbrain.history.op import unwritable
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm, Ledger, Undo
-from splitbrain.nemesis.targets import SystemFaults, ask_all, resolve_roles
+from splitbrain.nemesis.targets import SystemFaults, ask_all, current_leaders, resolve_roles
 
 T = TypeVar("T")
 
@@ -187,7 +187,7 @@ class FaultInjector:
         If ``record_leader`` is true, also store the current leader in the parameters, for the
         ``follow-leader`` option.
         """
-        primaries = await self.context.run.running.primaries()
+        primaries = await current_leaders(self.context.run, injection)
         injection.targets = resolve_roles(self.context.run, injection, primaries)
         if record_leader and primaries:
             injection.parameters["leader"] = primaries[0]

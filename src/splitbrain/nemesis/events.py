@@ -1,4 +1,4 @@
-r"""The trigger points of real nodes, which are *events* that can be observed from outside a program.
+r"""*Events*: the trigger points that can be observed from outside a real or simulated program.
 
 An event is written as ``NAME``, optionally followed by ``(PATTERN)`` and by ``#N``:
 
@@ -22,6 +22,7 @@ import msgspec
 from splitbrain.errors import RequestError, UnknownName
 
 LOG, LEADER_CHANGE, RESTART, DISK_CALL = "log", "leader-change", "restart", "disk-call"
+LEADER_POLL_S: Final = 0.05
 
 _CALLS: Final = {
     "write": "a write to a file",

@@ -83,9 +83,7 @@ class FaultNemesis:
     async def setup(self) -> None:
         """Start counting disk calls, if faults will wait for them."""
         if self._counts_disk_calls:
-            from splitbrain.nemesis.event_watch import count_disk_calls
-
-            await count_disk_calls(self._run)
+            await self._waiting_faults.count_disk_calls()
 
     async def invoke(self, op: Op) -> Op:
         if op.f == HEAL_ALL:
@@ -116,7 +114,10 @@ class FaultNemesis:
     async def _was_never_injected(self, injection: Injection) -> bool:
         """End a fault's wait, or let its start finish. Return whether it missed its trigger."""
         key = injection.fault, injection.id
-        if self._waiting_faults.give_up(injection) and self._waiting_faults.is_simulated:
+        if (
+            self._waiting_faults.give_up(injection)
+            and not self._waiting_faults.waits_for_events
+        ):
             return True
         if key in self._starts_in_progress:
             await self._starts_in_progress[key].wait()
@@ -175,7 +176,7 @@ class FaultNemesis:
 
     def end_waits(self) -> None:
         """Stop waiting for events, because the main phase has ended, possibly early."""
-        if not self._waiting_faults.is_simulated:
+        if self._waiting_faults.waits_for_events:
             self._waiting_faults.give_up_all()
 
     async def teardown(self) -> None:

@@ -26,7 +26,7 @@ effect can be measured only on otherwise healthy links.
 between 0.2 I and 2 I, and the quiet period is between 0.1 I and I. A storm gives less evidence
 about each single fault, but covers more combinations.
 
-*Events.* On real nodes, each fault that waits takes the next of the requested events. In turns, only
+*Events.* Each fault that waits for an event takes the next of the requested events. In turns, only
 one fault waits at a time. Most events occur only after another fault, so by default a fault that
 is still waiting after a quiet period is accompanied by faults that do not wait.
 """
@@ -140,7 +140,7 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
         share: the fraction of eligible faults that wait.
         moments: the trigger points from which each fault chooses a few.
         within_s: the maximum wait.
-        are_events: whether the trigger points are events on real nodes.
+        are_events: whether the trigger points are events (see ``nemesis.events``).
         provokes: whether faults that do not wait are injected to cause an awaited event.
         needs_disk: whether any fault, random or scheduled, waits for a disk call.
     """
@@ -518,7 +518,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EventTurns(Rotation, frozen=True, kw_only=True):
-    """The schedule for turns in which faults wait for events on real nodes, one at a time.
+    """The schedule for turns in which faults wait for events, one at a time.
 
     Attributes:
         waiting_id: the id of the fault that is waiting, or "" if there is none.

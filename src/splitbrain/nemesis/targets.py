@@ -44,11 +44,24 @@ LEAST_NODES: Mapping[str, int] = {"follower": 2, "minority-third": 4}
 REPLY_TIMEOUT_S = 0.5
 """How long a fault waits for a response from a node's control socket."""
 
+LEADER_ROLES = frozenset({"leader", "follower", "busy"})
+"""The roles that depend on which node is the leader."""
+
 _STORE_ROLES = frozenset({"leader", "follower", "store", "stores", "busy"})
 _BUSY_WAIT_T, _BUSY_POLLS = 2.4, 48
 """How many election timeouts to wait for a busy node, and how many times to poll."""
 _CALM_FRACTION = 0.5
 """The fraction of that time after which the wait ends early if the cluster is calm."""
+
+
+async def current_leaders(run: RunContext, injection: Injection) -> Sequence[str]:
+    """Return the leaders, or nothing if a fault must strike at an event and does not need them.
+
+    Finding the leader takes time, especially if it is being held at a disk call.
+    """
+    if "event" in injection.parameters and LEADER_ROLES.isdisjoint(injection.targets):
+        return ()
+    return await run.running.primaries()
 
 
 def resolve_roles(

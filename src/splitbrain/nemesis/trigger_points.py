@@ -1,4 +1,4 @@
-"""Faults that wait for a *trigger point*: a rare state of the protocol, or an event on a real node.
+"""Faults that wait for a *trigger point*: a rare state of the protocol, or an event in any program.
 
 Some bugs require a fault within a window of a millisecond, for example during a leader transfer or
 a membership change. A fault with the parameter ``at`` waits until a simulated node reaches one of
@@ -12,16 +12,17 @@ so a replay injects the fault on the same node at the same time. If no trigger p
 within ``within_s``, or before the fault is stopped, nothing is injected and the proof records the
 miss.
 
-On real nodes, the trigger points are the events in ``nemesis.events``, and the completion also
-describes the event (``event``). A replay waits for the same event again. Elections are not
-repeatable there, so a fault that followed any node (``any_node``) also does so in the replay.
+On real nodes and in simulated Python programs, the trigger points are the events in
+``nemesis.events``, and the completion also describes the event (``event``). A replay waits for the
+same event again. Elections are not repeatable on real nodes, so a fault that followed any node
+there (``any_node``) also does so in the replay.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.bands import NO_TRIGGER
@@ -32,26 +33,28 @@ from splitbrain.contracts.system import System
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
-from splitbrain.nemesis.events import Event, is_event, split_points
-from splitbrain.nemesis.targets import exchange_names
+from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, split_points
+from splitbrain.nemesis.targets import LEADER_ROLES, exchange_names, resolve_roles
 
 if TYPE_CHECKING:
     from splitbrain.nemesis.event_watch import EventWatch
+    from splitbrain.nemesis.simulated_events import SimulatedEvents
 
 
 class TriggerOptions(Options, owner="nemesis"):
     moments: float | None = option(
         None,
         "Fraction of random faults whose injection is postponed until a node reaches a "
-        "trigger point. The default is 1 on real nodes if the option at is set, and otherwise 0.",
+        "trigger point. The default is 1 if the option at names events, and otherwise 0.",
         between=(0, 1),
     )
     at: tuple[str, ...] | None = option(
         None,
         "Comma-separated list of the trigger points that random faults wait for. On real "
-        "nodes, these are events such as log(PATTERN), leader-change, restart and disk-call. "
-        "In simulation, they are rare protocol states, and by default a few are chosen at "
-        "random for each fault. See splitbrain list trigger-points for the names.",
+        "nodes and in simulated Python programs, these are events such as log(PATTERN), "
+        "leader-change, restart and disk-call. In a simulation of minitikv, they are rare "
+        "protocol states, and by default a few are chosen at random for each fault. See "
+        "splitbrain list trigger-points for the names.",
     )
 
     @property
@@ -62,7 +65,7 @@ class TriggerOptions(Options, owner="nemesis"):
 
     @property
     def share(self) -> float:
-        """The fraction of random faults that wait for an event on real nodes."""
+        """The fraction of random faults that wait for an event."""
         return float(bool(self.points)) if self.moments is None else self.moments
 
 
@@ -76,7 +79,7 @@ WITHIN_S_MAX = 90.0
 
 TRIGGER_PARAMETERS = frozenset(
     {"at", "node", "within_s", "struck_ns", "proof", "event", "delay_s", "any_node"}
-)
+) | {"polls_leader"}
 """The parameters of triggered faults. ``proof`` disables probes, which would take too long."""
 
 WaitForTrigger = Callable[[Collection[str], Collection[str]], Awaitable[tuple[str, str]]]
@@ -109,16 +112,15 @@ def supports_trigger_points(system: System, substrate: Substrate) -> bool:
 def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
     """Return groups of trigger points. In a valid run, one point of each group triggered a fault.
 
-    In simulation, hunts and recorded schedules name points that need not be reached.
+    Only events are required. A simulation also repeats the misses of a recorded schedule.
     """
     options = TriggerOptions.of(spec)
     points = options.points if spec.nemesis and options.share else ()
-    if spec.substrate == "sim":
-        return ()
     scheduled = (
         names_of(fault.parameters["at"])
         for fault in spec.schedule
         if fault.f.startswith("start-") and "at" in fault.parameters
+        if spec.substrate != "sim" or "struck_ns" not in fault.parameters
     )
     groups = dict.fromkeys([*((point,) for point in points), *scheduled])
     return tuple(group for group in groups if all(map(is_event, group)))
@@ -133,10 +135,25 @@ class WaitingFaults:
         self._timeouts: dict[tuple[str, str], asyncio.Timeout] = {}
         self._watches: dict[tuple[str, str], EventWatch] = {}
         self._moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
+        self._simulated_events: SimulatedEvents | None = None
+        if hasattr(run.testbed, "observers"):
+            from splitbrain.nemesis import simulated_events  # minitikv does not need it
+
+            self._moment, self._simulated_events = None, simulated_events.SimulatedEvents(run)
 
     @property
-    def is_simulated(self) -> bool:
-        return self._moment is not None
+    def waits_for_events(self) -> bool:
+        """Whether the trigger points are events, as opposed to points in the system's code."""
+        return self._moment is None
+
+    async def count_disk_calls(self) -> None:
+        """Count the nodes' disk calls from now on, to find out which calls are rare."""
+        if self._simulated_events is not None:
+            self._simulated_events.count_disk_calls()
+        else:
+            from splitbrain.nemesis.real_events import count_disk_calls
+
+            await count_disk_calls(self._run)
 
     async def wait_for(self, injection: Injection, *, kills: bool) -> str | None:
         """Wait for a trigger point, record it in the parameters, and return its node or None.
@@ -153,7 +170,8 @@ class WaitingFaults:
                 name, reached = await self._moment(points, (node,) if node else ())
                 parameters.update(at=name, node=reached, struck_ns=run.testbed.time_ns())
                 return reached
-        elif not hasattr(run.testbed, "files"):  # a dry run, which shows the fault's commands
+        elif self._simulated_events is None and not hasattr(run.testbed, "files"):
+            # A dry run, which shows the fault's commands
             parameters.update(struck_ns=run.testbed.time_ns())
             return str(node or run.spec.nodes[0])
         else:
@@ -174,29 +192,69 @@ class WaitingFaults:
             self._timeouts.pop((injection.fault, injection.id), None)
 
     async def _wait_for_event(self, injection: Injection, within_s: float, kills: bool) -> str:
-        from splitbrain.nemesis.event_watch import EventWatch  # simulations do not need it
-
         run, parameters = self._run, injection.parameters
         recorded_node = parameters.get("node")
         is_any_node = not recorded_node or bool(parameters.get("any_node"))
-        watch = self._watches[injection.fault, injection.id] = EventWatch(
-            run,
-            f"{injection.fault} {injection.id}",
-            names_of(parameters["at"]),
-            run.spec.nodes if is_any_node else (str(recorded_node),),
-            within_s=within_s,
-            kills=kills,
-        )
-        point, node, text = await watch.first()
-        if delay_s := parameters.get("delay_s"):
-            await asyncio.sleep(delay_s)
-        if recorded_node:
-            injection.targets = tuple(exchange_names(injection.targets, recorded_node, node))
-            parameters.update(exchange_names(parameters, recorded_node, node))
+        nodes = run.spec.nodes if is_any_node else (str(recorded_node),)
+        watch = self._watch(injection, nodes, within_s, kills)
+        self._watches[injection.fault, injection.id] = watch
+        async with self._following_leaders(injection):
+            point, node, text = await watch.first()
+            if delay_s := parameters.get("delay_s"):
+                await asyncio.sleep(delay_s)
+            if recorded_node:
+                injection.targets = tuple(
+                    exchange_names(injection.targets, recorded_node, node)
+                )
+                parameters.update(exchange_names(parameters, recorded_node, node))
         parameters.update(at=point, node=node, struck_ns=run.testbed.time_ns(), event=text)
-        if is_any_node and not Event.parse(point).is_disk_call:
+        is_repeatable = self._simulated_events is not None or Event.parse(point).is_disk_call
+        if is_any_node and not is_repeatable:
             parameters["any_node"] = True
         return node
+
+    def _watch(
+        self, injection: Injection, nodes: Sequence[str], within_s: float, kills: bool
+    ) -> EventWatch:
+        name, points = f"{injection.fault} {injection.id}", names_of(injection.parameters["at"])
+        if source := self._simulated_events:
+            from splitbrain.nemesis.simulated_events import SimulatedEventWatch
+
+            return SimulatedEventWatch(source, name, points, nodes, within_s=within_s)
+        from splitbrain.nemesis.real_events import RealEventWatch  # simulations do not need it
+
+        return RealEventWatch(self._run, name, points, nodes, within_s=within_s, kills=kills)
+
+    @contextlib.asynccontextmanager
+    async def _following_leaders(self, injection: Injection) -> AsyncIterator[None]:
+        """In a simulation, poll the leaders during the block, and then resolve the targets.
+
+        A query takes virtual time, so it cannot be made while a node is held at an event. The
+        queries also affect the nodes, so the parameter ``polls_leader`` repeats them in a replay.
+        """
+        run, parameters = self._run, injection.parameters
+        needs_leader = not LEADER_ROLES.isdisjoint(injection.targets)
+        if not self._simulated_events or not (needs_leader or parameters.get("polls_leader")):
+            yield
+            return
+        leaders: Sequence[str] = ()
+
+        async def poll() -> None:
+            nonlocal leaders
+            while True:
+                leaders = await run.running.primaries()
+                await asyncio.sleep(LEADER_POLL_S)
+
+        parameters["polls_leader"] = True
+        polling = asyncio.create_task(poll())
+        try:
+            yield
+        finally:
+            polling.cancel()
+        if polling.done():
+            polling.result()  # raises the error of a query
+        if needs_leader:
+            injection.targets = resolve_roles(run, injection, leaders)
 
     async def release(self, injection: Injection) -> bool:
         """Let a held disk call continue. Return False if the program saw that call return."""

@@ -63,7 +63,7 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def event(self) -> str:
-        """The event on a real node for which the fault waited, or "". It may quote a log."""
+        """The event for which the fault waited, or "". It may quote a log."""
         event = self.parameters.get("event")
         return event if isinstance(event, str) and "struck_ns" in self.parameters else ""
 
@@ -283,7 +283,7 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
     links = cut_links(band) if cut else None
     parts = [] if links is None else [_describe_cut(links)]
     hidden: tuple[str, ...] = (
-        ("cut", "event", "struck_ns", "any_node") if band.event else ("cut",)
+        ("cut", "event", "struck_ns", "any_node", "polls_leader") if band.event else ("cut",)
     )
     hidden += ("survives_restart",)
     parameters = (item for item in band.parameters.items() if item[0] not in hidden)

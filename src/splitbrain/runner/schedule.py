@@ -301,7 +301,7 @@ def _at_known_times(schedule: Schedule, triggers: TriggerSupport) -> Schedule:
     """
     entries: list[Entry] = []
     missed_ids: set[str] = set()
-    keeps_misses = triggers.has_own_points or not any(
+    keeps_misses = triggers.repeats_misses or not any(
         fault.parameters.get("struck_ns") for fault in schedule.faults
     )
     for entry in schedule.entries:

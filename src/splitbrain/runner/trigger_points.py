@@ -36,9 +36,15 @@ class TriggerSupport:
         self._system = system
         self._reasons = reasons
         self.own_points = trigger_point_names(system.places)
-        self.has_own_points = supports_trigger_points(system, substrate)
-        has_real_nodes = hasattr(substrate, "why_no_mounts")
-        self.has_events = has_real_nodes and not RunOptions.of(spec).endpoints
+        is_simulated_program = spec.substrate == "sim" and isinstance(system, ProgramSystem)
+        self.has_own_points = not is_simulated_program and supports_trigger_points(
+            system, substrate
+        )
+        has_real_nodes = (
+            hasattr(substrate, "why_no_mounts") and not RunOptions.of(spec).endpoints
+        )
+        self.repeats_misses = is_simulated_program or self.has_own_points
+        self.has_events = is_simulated_program or has_real_nodes
 
     def event(self, point: str) -> Event | None:
         """Return the event that a trigger point names, or None for a point in the system's code.
@@ -62,8 +68,9 @@ class TriggerSupport:
             return "only simulated nodes report this trigger point. Use --on sim"
         if not self.has_events:
             return (
-                "this event can be observed only on real nodes that splitbrain controls. Use "
-                "--on local, netns, docker or ssh, without --endpoints"
+                "this event can be observed only in simulated Python programs, and on real nodes "
+                "that splitbrain controls. Use --on local, netns, docker or ssh, without "
+                "--endpoints"
             )
         if event.name == LEADER_CHANGE and len(spec.nodes) < 2:
             return "the leader of a single node cannot change. Increase --nodes"
@@ -113,7 +120,8 @@ def _reports_leaders(system: System) -> bool:
 
 def reject_idle_triggers(spec: TestSpec) -> None:
     """Raise RequestError if a new test without a schedule names events, but has no faults."""
-    if not spec.nemesis and spec.substrate != "sim" and TriggerOptions.of(spec).points:
+    points = TriggerOptions.of(spec).points
+    if not spec.nemesis and (any(map(is_event, points)) if spec.substrate == "sim" else points):
         raise RequestError(
             "option at sets the events that random faults wait for, but the test has no "
             "faults. Add some, as in --nemesis kill"
@@ -157,7 +165,8 @@ def trigger_options(
         )
     if options.share and not options.points:
         reason = (
-            "real nodes have no default trigger points. Name some with --option at"
+            f"{spec.system} has no default trigger points on {spec.substrate}. Name some with "
+            "--option at"
             if support.has_events
             else f"{spec.system} does not define any trigger points"
         )

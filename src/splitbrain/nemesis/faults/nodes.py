@@ -13,7 +13,6 @@ from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.testbed import LostData, Node, Observation
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import Harm
-from splitbrain.nemesis.targets import resolve_roles
 
 _NAMES_MAX = 3
 
@@ -46,12 +45,7 @@ class Kill(FaultInjector):
         return observation.process == "absent"
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
-        is_urgent = "event" in injection.parameters
-        if is_urgent and set(injection.targets) <= {"all", *self.run.spec.nodes}:
-            # Finding the leader takes time, especially if it is being held at a disk call.
-            names = injection.targets = resolve_roles(self.run, injection, ())
-        else:
-            names = await self.resolve_targets(injection, record_leader=True)
+        names = await self.resolve_targets(injection, record_leader=True)
         masks = {name: self.down(name) for name in names}
         self.record(injection, nodes=names, undo=partial(self._revive_all, names))
         await gather_in_order([self._take_down(self.run.testbed.node(name)) for name in names])

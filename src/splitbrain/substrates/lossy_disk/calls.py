@@ -24,7 +24,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import Literal
 
@@ -102,36 +102,47 @@ class Hit(msgspec.Struct, kw_only=True):
 
     Attributes:
         trap: the position of the matching trap among those that were set together.
+        number: how many calls of this kind, side and pattern have occurred since the trap was set.
         killed: whether the caller was killed while the call was held.
     """
 
     trap: int
     call: Call
     side: Side
+    number: int = 1
     killed: bool = False
 
 
 class _Watch:
     """The traps of one fault. The first one that matches disables the others."""
 
-    def __init__(self, traps: Sequence[Trap]) -> None:
+    def __init__(self, traps: Sequence[Trap], now_s: float) -> None:
         self.traps = traps
-        self.began_s = time.monotonic()
+        self.began_s = now_s
         self.serving_since_s: float | None = None
         self.matches: Counter[tuple[int, Side]] = Counter()
+        self.seen: Counter[tuple[Call, Side]] = Counter()
         self.hit: Hit | None = None
         self.hold_until_s = 0.0
 
+    def number(self, call: Call, side: Side) -> int:
+        """Return the ``count`` with which a trap for the call's pattern would select this call."""
+        trap = Trap(kind=call.kind, side=side, pattern=call.pattern)
+        return sum(count for seen, count in self.seen.items() if trap.matches(*seen))
 
-class Calls:
-    """Counts calls and holds those that match a trap. Methods are thread-safe.
+
+class Traps:
+    """Counts the calls of one node, and selects those that match a trap. Methods are thread-safe.
+
+    The simulator also uses this class, with virtual time as the monotonic clock ``now_s``.
 
     Attributes:
         is_enabled: whether the file system must report its calls.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, now_s: Callable[[], float]) -> None:
         self.is_enabled = False
+        self._now_s = now_s
         self._lock = threading.Lock()
         self._watches: dict[str, _Watch] = {}
         self._counts: Counter[_Site] = Counter()
@@ -143,7 +154,7 @@ class Calls:
         with self._lock:
             self.is_enabled = True
             if traps:
-                self._watches[name] = _Watch(traps)
+                self._watches[name] = _Watch(traps, self._now_s())
 
     def hit(self, name: str) -> Hit | None:
         with self._lock:
@@ -162,19 +173,6 @@ class Calls:
         with self._lock:
             self._watches.clear()
 
-    def reach(self, call: Call, side: Side, thread: int) -> None:
-        """Hold the file system if a trap matches, or if the node is being killed at another call.
-
-        Raises:
-            OSError: the caller was killed, and the call must not take effect.
-        """
-        if side == "before":
-            self.discard_if_crashing(thread)
-        with self._lock:
-            name = self._first_match(call, side, thread)
-        if name is not None and self._hold(name, thread) and side == "before":
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
-
     def count(self, call: Call) -> None:
         site = call.kind, call.pattern
         with self._lock:
@@ -182,31 +180,32 @@ class Calls:
             self._top_count = max(self._top_count, self._counts[site])
             for watch in self._watches.values():
                 if watch.serving_since_s is None and self._is_steady(site):
-                    watch.serving_since_s = time.monotonic()
+                    watch.serving_since_s = self._now_s()
 
-    def discard_if_crashing(self, thread: int) -> None:
-        """If the node is being killed at an earlier call, wait for that, and raise OSError."""
+    def select(self, call: Call, side: Side, can_hold: Callable[[], bool]) -> str | None:
+        """Return the name of the traps that must hold this call, if any, and record the hit."""
+        selected = None
         with self._lock:
-            names = [name for name, it in self._watches.items() if it.hit and it.hit.killed]
-        if names and _is_program(thread) and self._hold(names[0], thread):
-            raise OSError(errno.EIO, os.strerror(errno.EIO))
+            for name, watch in self._watches.items():
+                watch.seen[call, side] += 1
+                for number, trap in enumerate(() if watch.hit else watch.traps):
+                    # Calls that another fault takes are also counted.
+                    if self._is_due(watch, number, call, side) and not selected and can_hold():
+                        watch.hit = Hit(
+                            trap=number, call=call, side=side, number=watch.number(call, side)
+                        )
+                        watch.hold_until_s = self._now_s() + trap.hold_s
+                        selected = name
+        return selected
 
-    def _first_match(self, call: Call, side: Side, thread: int) -> str | None:
-        for name, watch in self._watches.items():
-            for number, trap in enumerate(() if watch.hit else watch.traps):
-                if not trap.matches(call, side):
-                    continue
-                watch.matches[number, side] += 1
-                is_due = (
-                    watch.matches[number, side] >= trap.count
-                    if trap.count
-                    else self._is_preferred(watch, trap, call, side)
-                )
-                if is_due and _is_program(thread) and not _is_killed(thread):
-                    watch.hit = Hit(trap=number, call=call, side=side)
-                    watch.hold_until_s = time.monotonic() + trap.hold_s
-                    return name
-        return None
+    def _is_due(self, watch: _Watch, number: int, call: Call, side: Side) -> bool:
+        trap = watch.traps[number]
+        if not trap.matches(call, side):
+            return False
+        watch.matches[number, side] += 1
+        if trap.count:
+            return watch.matches[number, side] >= trap.count
+        return self._is_preferred(watch, trap, call, side)
 
     def _is_preferred(self, watch: _Watch, trap: Trap, call: Call, side: Side) -> bool:
         """Whether a trap that prefers rare calls has waited long enough to accept this call.
@@ -218,7 +217,7 @@ class Calls:
         The wait begins with a steady call, which shows that the node is in service. The calls during
         its recovery are rare too, but a node that is always killed there never serves a client.
         """
-        now_s = time.monotonic()
+        now_s = self._now_s()
         if watch.serving_since_s is None:
             return now_s - watch.began_s >= 2 * trap.patience_s
         site = call.kind, call.pattern
@@ -239,6 +238,32 @@ class Calls:
 
     def _is_steady(self, site: _Site) -> bool:
         return self._counts[site] * _STEADY_RATIO >= self._top_count
+
+
+class Calls(Traps):
+    """Blocks the FUSE file system at the calls that match a trap."""
+
+    def __init__(self) -> None:
+        super().__init__(time.monotonic)
+
+    def reach(self, call: Call, side: Side, thread: int) -> None:
+        """Hold the file system if a trap matches, or if the node is being killed at another call.
+
+        Raises:
+            OSError: the caller was killed, and the call must not take effect.
+        """
+        if side == "before":
+            self.discard_if_crashing(thread)
+        name = self.select(call, side, lambda: _is_program(thread) and not _is_killed(thread))
+        if name is not None and self._hold(name, thread) and side == "before":
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    def discard_if_crashing(self, thread: int) -> None:
+        """If the node is being killed at an earlier call, wait for that, and raise OSError."""
+        with self._lock:
+            names = [name for name, it in self._watches.items() if it.hit and it.hit.killed]
+        if names and _is_program(thread) and self._hold(names[0], thread):
+            raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     def _hold(self, name: str, thread: int) -> bool:
         """Wait until the hold ends, and return whether the thread has been killed."""

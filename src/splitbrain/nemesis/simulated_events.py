@@ -1,0 +1,161 @@
+"""Watches simulated Python programs for the events that faults wait for.
+
+The testbed passes each disk call and log line to its observers. If an observer returns True, the
+node stays at that point until the current instant has passed. A fault that takes no virtual time
+therefore strikes exactly there.
+
+Several calls can occur at one instant, so a time does not identify a call. The recorded trigger
+point includes the call's number instead, as in ``before-fsync(log)#17``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Protocol, cast
+
+from splitbrain.contracts.test import RunContext
+from splitbrain.nemesis.event_watch import (
+    EventWatch,
+    Occurrence,
+    Wait,
+    call_text,
+    log_text,
+    point_of,
+)
+from splitbrain.nemesis.events import LOG
+from splitbrain.substrates.lossy_disk.calls import Call, Side, Traps
+
+
+class _Observable(Protocol):
+    observers: list[Callable[[str, Call | str, str], bool]]
+
+
+class SimulatedEvents:
+    """Passes the disk calls and log lines of all nodes to the faults that are waiting.
+
+    Attributes:
+        traps: the traps of each node.
+    """
+
+    def __init__(self, run: RunContext) -> None:
+        self.run = run
+        self.traps = {
+            node: Traps(lambda: run.testbed.time_ns() / 1e9) for node in run.testbed.nodes
+        }
+        self._watches: dict[str, SimulatedEventWatch] = {}
+        self._is_counting = False
+
+    def count_disk_calls(self) -> None:
+        """Count the nodes' disk calls from now on, to find out which calls are rare."""
+        self._is_counting = True
+        self._subscribe()
+
+    def add(self, name: str, watch: SimulatedEventWatch) -> None:
+        self._watches[name] = watch
+        self._subscribe()
+
+    def discard(self, name: str) -> None:
+        self._watches.pop(name, None)
+        self._subscribe()
+
+    def _subscribe(self) -> None:
+        """Observe the nodes only while that is necessary, because it slows them down."""
+        observers = cast("_Observable", self.run.testbed).observers
+        if self._observe in observers:
+            observers.remove(self._observe)
+        if self._is_counting or self._watches:
+            observers.append(self._observe)
+
+    def _observe(self, node: str, what: Call | str, side: str) -> bool:
+        if isinstance(what, str):
+            taken = [watch.take_line(node, what) for watch in list(self._watches.values())]
+            return any(taken)
+        traps = self.traps[node]
+        if side == "before":
+            traps.count(what)
+        name = traps.select(what, cast("Side", side), lambda: True)
+        if name is not None:
+            self._watches[name].take_call(node)
+        return name is not None
+
+
+class SimulatedEventWatch(EventWatch):
+    """A wait for events on simulated nodes. It begins when the object is created."""
+
+    def __init__(
+        self,
+        source: SimulatedEvents,
+        name: str,
+        points: Sequence[str],
+        nodes: Sequence[str],
+        *,
+        within_s: float,
+    ) -> None:
+        super().__init__(source.run, name, points, nodes, within_s=within_s, kills=False)
+        self._source = source
+        self._patterns = {
+            point: re.compile(it.pattern)
+            for point, it in self._events.items()
+            if it.name == LOG
+        }
+        self._line_counts: Counter[tuple[str, str]] = Counter()
+        self._observed: asyncio.Future[Occurrence] = asyncio.get_running_loop().create_future()
+        self._held_ns: int | None = None
+        traps = self._traps()
+        for node in self._nodes:
+            source.traps[node].set_traps(name, traps)
+        source.add(name, self)
+
+    def _waits(self) -> list[Wait]:
+        async def observed() -> Occurrence:
+            return await self._observed
+
+        polled = [
+            self._nth(point, event)
+            for point, event in self._events.items()
+            if event.name != LOG and not event.is_disk_call
+        ]
+        return [*polled, observed()]
+
+    async def first(self) -> Occurrence:
+        try:
+            return await super().first()
+        finally:
+            self._stop_observing()
+
+    async def close(self) -> bool:
+        self._stop_observing()
+        return self._held_ns in (None, self._run.testbed.time_ns())
+
+    def take_line(self, node: str, line: str) -> bool:
+        """Count a log line, and return whether it triggers the fault."""
+        for point, pattern in self._patterns.items() if node in self._nodes else ():
+            if match := pattern.search(line):
+                self._line_counts[point, node] += 1
+                if self._line_counts[point, node] >= self._events[point].count:
+                    self._trigger(Occurrence(point, node, log_text(node, match)))
+                    return True
+        return False
+
+    def take_call(self, node: str) -> None:
+        """Trigger the fault at the call that one of its traps has just selected."""
+        hit = self._source.traps[node].remove_traps(self._name, used=True)
+        assert hit is not None
+        point = self._disk_points[hit.trap]
+        if not self._events[point].count:
+            point = point_of(hit) + (f"#{hit.number}" if hit.number > 1 else "")
+        self._held_ns = self._run.testbed.time_ns()
+        self._trigger(Occurrence(point, node, call_text(node, hit)))
+
+    def _trigger(self, occurrence: Occurrence) -> None:
+        self._stop_observing()
+        if not self._observed.done():  # the wait may have just been canceled
+            self._observed.set_result(occurrence)
+
+    def _stop_observing(self) -> None:
+        for traps in self._source.traps.values():
+            traps.remove_traps(self._name)
+        self._source.discard(self._name)
