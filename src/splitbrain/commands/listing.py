@@ -201,7 +201,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         from splitbrain.nemesis.events import EVENTS
 
         events = EVENTS if kind == "trigger-points" else {}
-        return [(name, f"on real nodes: {text}") for name, text in events.items()] + [
+        return [(name, f"event: {text}") for name, text in events.items()] + [
             (point.name, _description(point))
             for make in catalog.systems.values()
             for point in with_defaults(make()).places.values()
