@@ -24,7 +24,7 @@ PUBLIC = {
     "splitbrain": """
         ANY Agreement Anomaly Budget CannotError Checker Definite Dialect EndpointSystem Fault
         DriverOptions proxied NamespacedSystem together
-        Compacted WatchBatch WatchEvent WatchStart report_revision
+        Compacted WatchBatch WatchEvent WatchStart report_revision always sometimes
         FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker Op
         Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported

@@ -25,6 +25,7 @@ TOPICS = {
     "System Fault Limit stand_in",
     "Routine operations": "operation maintenance",
     "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied",
+    "Assertions in simulated programs": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
     "Checkers": "Checker History Op Result Anomaly Step Budget",

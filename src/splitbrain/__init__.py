@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.testbed import Program
     from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart
     from splitbrain.contracts.workload import Taken, Workload
+    from splitbrain.env.assertions import always, sometimes
     from splitbrain.env.coverage import Agreement, CoveragePoint
     from splitbrain.env.random import Stream
     from splitbrain.errors import (
@@ -111,6 +112,7 @@ __all__ = [
     "WatchStart",
     "Workload",
     "__version__",
+    "always",
     "bundled",
     "check",
     "fault",
@@ -122,6 +124,7 @@ __all__ = [
     "proxied",
     "report_revision",
     "run",
+    "sometimes",
     "stand_in",
     "together",
 ]
@@ -183,6 +186,8 @@ _HOMES = {
     "outcome": "splitbrain.systems.program",
     "proxied": "splitbrain.contracts.clients",
     "report_revision": "splitbrain.contracts.revisions",
+    "always": "splitbrain.env.assertions",
+    "sometimes": "splitbrain.env.assertions",
     "run": "splitbrain.runner.request",
     "stand_in": "splitbrain.skeletons",
     "together": "splitbrain.systems.together",
@@ -192,7 +197,10 @@ _HOMES = {
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:  # ``_Module`` then tries the old names
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
-    return getattr(__import__(_HOMES[name], fromlist=[name]), name)
+    value = getattr(__import__(_HOMES[name], fromlist=[name]), name)
+    if name in ("always", "sometimes"):  # services call these in their inner loops
+        globals()[name] = value
+    return value
 
 
 def __dir__() -> list[str]:

@@ -346,6 +346,9 @@ def mistake_in(exc: BaseException) -> str | None:
     original exception is examined, unless the client used ``from None``. Exception classes that are
     not built in are qualified with their module.
     """
+    if "remote_mistake" in vars(exc):  # determined in the simulated process that raised it
+        mistake: str | None = vars(exc)["remote_mistake"]
+        return mistake
     while isinstance(exc, Definite | Undetermined):
         cause = exc.__cause__ or (None if exc.__suppress_context__ else exc.__context__)
         if cause is None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import contextlib
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
@@ -39,6 +40,17 @@ def reporting(function: Callable[[], T]) -> Callable[[], T]:
         return function()
 
     return call
+
+
+@contextlib.contextmanager
+def collecting() -> Iterator[list[int]]:
+    """Yield a list that receives the revisions reported inside the block."""
+    reported: list[int] = []
+    token = _REPORTED.set(reported)
+    try:
+        yield reported
+    finally:
+        _REPORTED.reset(token)
 
 
 async def with_revision(pending: Awaitable[Op], fields: Mapping[str, str] | None = None) -> Op:

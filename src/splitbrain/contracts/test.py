@@ -168,6 +168,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             power=Fault.POWER in faults,
             clock_faults=not CLOCK_FAULTS.isdisjoint(faults),
             disk_faults=self.watches_disk or not DISK_FAULTS.isdisjoint(faults),
+            python_programs=getattr(self.system, "simulated", False),
             ports=tuple(self.system.ports),
             needs=self.system.needs,
             binaries=self.binaries,

@@ -53,6 +53,7 @@ class Visits:
     Attributes:
         node: the node whose callback is running, or ran most recently.
         counts: how often each coverage point was reached, by name, in order of first visit.
+        declared: the description of each coverage point of a Python program, reached or not.
         waiting: the functions waiting for each trigger point, by name. Each is called with that
             name and the node that reached the point.
         struck_ns: the last time that a waiting function injected a fault.
@@ -66,6 +67,7 @@ class Visits:
         "_shared",
         "counts",
         "damaged",
+        "declared",
         "node",
         "statements",
         "struck_ns",
@@ -76,6 +78,7 @@ class Visits:
     def __init__(self) -> None:
         self.node = ""
         self.counts: dict[str, int] = {}
+        self.declared: dict[str, str] = {}
         self.waiting: dict[str, list[Callable[[str, str], None]]] = {}
         self.struck_ns = -1
         self.statements: dict[tuple[Hashable, ...], tuple[Any, str]] = {}

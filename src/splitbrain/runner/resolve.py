@@ -392,7 +392,7 @@ def abilities_of(
         clocks: whether to test if a program's clocks can be changed, which starts a process.
     """
     excluded = {**substrate.impossible(spec), **system.impossible(spec)}
-    if system.needs_mounts:
+    if system.needs_mounts and spec.substrate != "sim":
         why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
         if (reason := why_no_mounts(spec)) is not None:
             excluded = {**dict.fromkeys(DISK_FAULTS | {Fault.POWER}, reason), **excluded}

@@ -65,6 +65,7 @@ class EndpointSystem(ProgramSystem):
     test runs.
     """
 
+    simulated = False
     takes_endpoints = True
     fault_model: Mapping[Fault, Limit] = {}
     election_s = 2.5  # a guess, because the real election timeout is unknown

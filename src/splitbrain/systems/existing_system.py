@@ -104,6 +104,7 @@ def reject_faults(spec: TestSpec) -> None:
 class DatabaseSystem(ProgramSystem):
     """A database that the test either starts or reaches through ``--endpoints``."""
 
+    simulated = False
     takes_endpoints = True
     vocabularies = frozenset({"kv", "txn"})
     timestamps = False

@@ -43,6 +43,7 @@ class NamespacedSystem(ProgramSystem):
         namespace: the name of the run's namespace, such as ``splitbrain_3f2a9c01b7d4``.
     """
 
+    simulated = False
     takes_endpoints = True
     namespace: str = ""
 

@@ -163,6 +163,7 @@ def _since(*version: int) -> Callable[[TestSpec], bool]:
 class Nats(ProgramSystem):
     """A NATS JetStream cluster that splitbrain starts."""
 
+    simulated = False
     name, client, vocabularies, election_s = "nats", Session, frozenset({"queue"}), 2.0
     ports, same_addresses, data_files = ("routes",), True, ("**/*.blk",)
     needs: Mapping[str, str] = {"nats-server": "nats-server"}

@@ -8,7 +8,7 @@ import functools
 import importlib
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -36,6 +36,9 @@ from splitbrain.errors import (
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import selected_program
+
+if TYPE_CHECKING:
+    from splitbrain.systems.simulated.client_process import ClientProcess
 
 T = TypeVar("T")
 
@@ -150,6 +153,8 @@ class ProgramSystem(System):
             Partitions then require a substrate in which each node has its own IP address
             (``netns``, ``docker`` or ``ssh``).
         drivers: maps each Python package that the client imports to its ``pip install`` argument.
+        simulated: whether ``--on sim`` may run the program if it is written in Python. Set it to
+            False if the program uses features that the simulator does not support.
 
     ``ProgramSystem`` also inherits the attributes of ``System``.
     """
@@ -157,6 +162,7 @@ class ProgramSystem(System):
     client: Callable[[str, float], Any] | Mapping[str, Callable[[str, float], Any]]
     same_addresses: bool = False
     drivers: Mapping[str, str] = {}
+    simulated: bool = True
     needs_mounts = True
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(_TOLERATED_FAULTS, Limit())
     asked_who_leads = True
@@ -283,11 +289,16 @@ class ProgramSystem(System):
         )
 
     def refuse_control(self, spec: TestSpec) -> None:
-        """Raise Unsupported if the test uses the simulator."""
-        if spec.substrate == "sim":
+        """Raise Unsupported if the test uses the simulator, but the system does not support it."""
+        if spec.substrate != "sim":
+            return
+        if not self.simulated:
             raise Unsupported(
                 f"{self.name} runs as real processes and cannot be simulated. Use --on local."
             )
+        from splitbrain.systems.simulated.client_process import require_python  # slow to import
+
+        require_python(self.program, tuple(self.ports), spec)
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -431,6 +442,12 @@ class Running:
         self._system = system
         self._spec = spec
         self._testbed = testbed
+        self._simulated = _client_process(system, spec, testbed)
+
+    @property
+    def _probes(self) -> ProgramSystem | ClientProcess:
+        """The object whose ``serves``, ``primaries`` and similar methods can reach the nodes."""
+        return self._simulated or self._system
 
     async def ready(self) -> None:
         """Form the cluster if necessary, and wait until every node is ready for clients."""
@@ -440,10 +457,13 @@ class Running:
         if routine and is_new and not routine.unavailable(self._spec):
             await self._wait_for_listeners()
             await self._initialize(routine.method)
-        await self._wait_for_nodes(self._system.serves)
+        await self._wait_for_nodes(self._probes.serves)
 
     async def _wait_for_listeners(self) -> None:
-        await self._wait_for_nodes(functools.partial(ProgramSystem.serves, self._system))
+        if self._simulated is not None:
+            await self._wait_for_nodes(functools.partial(self._simulated.call, "accepts"))
+        else:
+            await self._wait_for_nodes(functools.partial(ProgramSystem.serves, self._system))
 
     async def _wait_for_nodes(self, serves: Callable[[str], Awaitable[bool]]) -> None:
         for name in self._testbed.nodes:
@@ -456,7 +476,10 @@ class Running:
         self.awaited = "initialize has not returned"
         while True:
             try:
-                await call_plugin(initialize, self._spec, self._testbed)
+                if self._simulated is not None:
+                    await self._simulated.call("initialize")
+                else:
+                    await call_plugin(initialize, self._spec, self._testbed)
             except (OSError, Definite) as error:
                 self.awaited = f"initialize failed with {error!r}"
             except SplitbrainError:
@@ -490,20 +513,20 @@ class Running:
             raise NodeFailed(crash.node, crash.reason, crash.log)
 
     async def primaries(self) -> Sequence[str]:
-        return await self._system.primaries(self._spec, self._testbed)
+        return await self._probes.primaries(self._spec, self._testbed)
 
     async def server_versions(self) -> Sequence[str]:
-        return await server_versions_at(self._system, self._server_addresses())
+        return await server_versions_at(self._probes, self._server_addresses())
 
     async def version_on(self, node: str) -> str | None:
         """Return the version that a node's server reports, or None if it is not ready."""
         address = self._testbed.client_address(node)
-        if not await self._system.serves(address):
+        if not await self._probes.serves(address):
             return None
-        return await self._system.server_version(address)
+        return await self._probes.server_version(address)
 
     async def server_time(self, node: str) -> float | None:
-        return await self._system.server_time(self._testbed.client_address(node))
+        return await self._probes.server_time(self._testbed.client_address(node))
 
     def _client_address(self, node: str) -> str:
         return self._testbed.client_address(node)
@@ -525,6 +548,8 @@ class Running:
         raise AttributeError(f"{type(self).__name__!r} has no attribute {vocabulary!r}")
 
     async def _session_at(self, vocabulary: str, node: str) -> Any:
+        if self._simulated is not None:
+            return await self._simulated.session(vocabulary, self._client_address(node))
         spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
         address = await proxied(self._client_address(node))
         session = await session_of(functools.partial(self._system.open_client, spec, address))
@@ -544,7 +569,22 @@ class Running:
         await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
 
 
-async def server_versions_at(system: ProgramSystem, addresses: Iterable[str]) -> list[str]:
+def _client_process(
+    system: ProgramSystem, spec: TestSpec, testbed: Any
+) -> ClientProcess | None:
+    """Start a simulated process for the clients, if the nodes are simulated."""
+    if not hasattr(testbed, "start_clients"):
+        return None
+    from splitbrain.systems.simulated.client_process import (
+        ClientProcess,  # only for simulations
+    )
+
+    return ClientProcess(system, spec, testbed)
+
+
+async def server_versions_at(
+    system: ProgramSystem | ClientProcess, addresses: Iterable[str]
+) -> list[str]:
     """The versions that ``ProgramSystem.server_version`` reports for these addresses."""
     versions = [await system.server_version(address) for address in dict.fromkeys(addresses)]
     return [version for version in versions if version]
@@ -562,6 +602,13 @@ async def session_of(make: Callable[[], Any]) -> Any:
         thread.end()
         return session
     return _InThread(session, thread)
+
+
+def unwrapped(wrapper: Any) -> Any:
+    """Return the plugin's own session or transaction, which may be wrapped because it blocks."""
+    if isinstance(wrapper, _InThread):
+        return wrapper._session
+    return wrapper._inner if isinstance(wrapper, _Awaitable) else wrapper
 
 
 class Prefixed:

@@ -124,6 +124,7 @@ class Session(Versioned):
 class ZooKeeper(ProgramSystem):
     """A ZooKeeper ensemble that splitbrain starts."""
 
+    simulated = False
     name, client, election_s, bound = "zookeeper", Session, 2.0, True
     ports, same_addresses, data_files = ("quorum", "election"), True, ("**/log.*",)
     needs: Mapping[str, str] = {"/usr/share/zookeeper/bin/zkServer.sh": "zookeeper"}

@@ -10,11 +10,13 @@ from __future__ import annotations
 from splitbrain.contracts import testbed as topology
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
-from splitbrain.substrates.sim.testbed import SimSubstrate
+from splitbrain.substrates.sim.python.options import PythonOptions
+from splitbrain.substrates.sim.substrate import SimSubstrate
 
 SUBSTRATES = {"sim": SimSubstrate}
 OPTIONS = {
     **KnobOptions.declarations(),
     **SimOptions.declarations(),
+    **PythonOptions.declarations(),
     **TestbedOptions.declarations(),
 }

@@ -1,26 +1,17 @@
-"""The ``sim`` substrate, which runs everything deterministically in one process on virtual time.
-
-    substrate = SimSubstrate()
-    result = substrate.run(main)        # main opens a testbed with substrate.open(run)
-
-A run is a pure function of its spec, provided that plugins use only the random streams and clocks
-that they are given. They must not depend on id(), hash order or the machine's clock.
-"""
+"""The simulated testbed: its nodes, links and clocks."""
 
 from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import (
     UNCAUGHT,
     Links,
@@ -42,12 +33,9 @@ from splitbrain.substrates.sim.knobs import (
 )
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import SimCaller, SimNet
-from splitbrain.substrates.sim.node import LIMITS_UNSUPPORTED, Logbook, SimClock, SimNode
-
-T = TypeVar("T")
+from splitbrain.substrates.sim.node import Logbook, SimClock, SimNode
 
 _GRID_NS = 1_000_000
-_HOUR_NS = 3_600_000_000_000
 _FAILED_CALL = (Definite, Undetermined, OSError, EOFError)
 """Errors that an abandoned call can raise. They are not reported as uncaught exceptions."""
 
@@ -91,7 +79,7 @@ class SimClocks:
         await self._nodes[node].run_callback(inject)
 
 
-class _NodeWithClock(SimNode):
+class NodeWithClock(SimNode):
     """A node whose wall clock is ahead from each start until a clock fault is healed."""
 
     def __init__(self, name: str, *, ahead_ns: int, **settings: Any) -> None:
@@ -118,6 +106,8 @@ class SimTestbed:
         knobs: the simulator's timing settings for this run.
     """
 
+    node_class = NodeWithClock
+
     def __init__(self, loop: SimLoop, run: RunInfo, knobs: Knobs) -> None:
         self.knobs = knobs
         self._loop = loop
@@ -142,7 +132,7 @@ class SimTestbed:
         )
         clocks = clocks_ahead_ms(spec)
         self.nodes = {
-            name: _NodeWithClock(
+            name: self.node_class(
                 name,
                 loop=loop,
                 net=net,
@@ -272,38 +262,3 @@ class SimTestbed:
         self._logbook.close()
         watch(None)
         self._loop.set_exception_handler(None)
-
-
-class SimSubstrate:
-    """Runs nodes in one process on a virtual clock. The seed determines the whole run."""
-
-    name = "sim"
-    missing: Mapping[Fault, str] = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
-    supports: frozenset[Fault] = frozenset(Fault) - missing.keys()
-    has_moments = True
-
-    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Return an empty mapping, because no option rules out a fault."""
-        return {}
-
-    def run(self, main: Callable[[], Awaitable[T]]) -> T:
-        """Run ``main`` to completion on a new virtual-time loop."""
-        return SimLoop().run(main)  # type: ignore[abstract] # the rest are set dynamically
-
-    async def open(self, run: RunInfo) -> SimTestbed:
-        """Create the testbed. Knobs that no option sets are derived from the seed.
-
-        The simulation is aborted once virtual time exceeds ten times the time limit plus one hour.
-        """
-        loop = asyncio.get_running_loop()
-        if not isinstance(loop, SimLoop):
-            raise HarnessError(
-                "a simulated testbed must be opened inside SimSubstrate.run, which provides "
-                "its event loop"
-            )
-        random = run.random.child("substrate")
-        knobs = Knobs.draw(random, run.spec.options)
-        if knobs.order == "shuffled":
-            loop.shuffle = random.stream("order")
-        loop.horizon_ns = loop.now_ns + round(run.spec.time_limit_s * 10e9) + _HOUR_NS
-        return SimTestbed(loop, run, knobs)

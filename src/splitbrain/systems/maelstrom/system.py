@@ -66,6 +66,7 @@ class MaelstromOptions(Options, owner="maelstrom"):
 class Maelstrom(ProgramSystem):
     """Your own nodes in any language, using Maelstrom's JSON protocol on stdin and stdout."""
 
+    simulated = False
     name = "maelstrom"
     vocabularies = frozenset({"kv", "txn", "rpc"})
     isolation = ("serializable",)

@@ -82,6 +82,7 @@ class SqlSystem(WithVariants, ProgramSystem):
             ``numeric`` or ``named``.
     """
 
+    simulated = False
     dialect: Dialect
     levels: Mapping[str, str] = {"serializable": "strong-serializable"}
     paramstyle: str = "format"

@@ -1,0 +1,18 @@
+"""The code that runs inside a simulated Python process.
+
+A *zygote* replaces the lowest layer of the standard library, imports the rest on top of it, and
+then forks one process for each start of a node. ``threading``, ``socket``, ``selectors`` and
+``asyncio`` are therefore the real modules. The other side is ``substrates.sim.python``.
+
+- ``channel``: the messages that a process exchanges with the simulator.
+- ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
+- ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
+- ``descriptors``: the table of simulated file descriptors, and pipes.
+- ``escapes``: stops code that would bypass the simulation.
+- ``coverage``: loads the user's modules with coverage counters.
+- ``program``: runs a command line, as ``python`` would.
+- ``zygote``: installs the replacements, and forks.
+
+Importing these modules changes nothing. They must not import ``threading``, ``socket`` or
+``random`` at module level, because those modules must load after the replacements are installed.
+"""

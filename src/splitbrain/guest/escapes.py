@@ -1,0 +1,196 @@
+"""Stops code that would bypass the simulation.
+
+A seccomp filter makes the kernel send SIGSYS when C code opens a socket, waits for real time,
+starts a thread or runs another program. ``faulthandler`` then records the Python traceback. This
+guards against accidents. It is not a security boundary.
+"""
+
+from __future__ import annotations
+
+import _posixsubprocess
+import _signal
+import ctypes
+import errno
+import faulthandler
+import os
+import posix
+import struct
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+from splitbrain.guest import channel, scheduler
+from splitbrain.guest.patching import replace, replace_functions
+
+WATCHDOG_SIGNAL: Final = _signal.SIGXCPU
+_FATAL_SIGNALS: Final = (_signal.SIGHUP, _signal.SIGINT, _signal.SIGKILL, _signal.SIGTERM)
+
+# The numbers are those of x86-64.
+_FORBIDDEN: Final = {
+    "poll": 7, "select": 23, "pause": 34, "nanosleep": 35, "alarm": 37, "setitimer": 38,
+    "socket": 41, "socketpair": 53, "vfork": 58, "execve": 59, "kill": 62,
+    "rt_sigtimedwait": 128, "rt_sigsuspend": 130, "epoll_create": 213, "timer_create": 222,
+    "clock_nanosleep": 230, "pselect6": 270, "ppoll": 271, "timerfd_create": 283,
+    "eventfd2": 290, "epoll_create1": 291, "execveat": 322, "io_uring_setup": 425,
+}  # fmt: skip
+_SYNCS: Final = {"msync": 26, "fsync": 74, "fdatasync": 75, "sync": 162, "syncfs": 306}
+_MMAP, _SOCKET, _CLONE, _CLONE3 = 9, 41, 56, 435
+_AF_UNIX, _CLONE_VM, _MAP_STACK = 1, 0x100, 0x20000
+
+_LOAD, _JUMP_IF_EQUAL, _JUMP_IF_SET, _RETURN = 0x20, 0x15, 0x45, 0x06
+_NUMBER_OFFSET, _ARGUMENTS_OFFSET = 0, 16
+_TRAP, _ERRNO, _ALLOW = 0x30000, 0x50000, 0x7FFF0000
+_PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _SECCOMP_MODE_FILTER = 22, 38, 2
+
+libc: Final = ctypes.PyDLL(None, use_errno=True)
+
+
+def _instruction(code: int, operand: int, skip_if_false: int = 0) -> bytes:
+    return struct.pack("HBBI", code, 0, skip_if_false, operand)
+
+
+def _rule(call: int, action: int) -> bytes:
+    return _instruction(_JUMP_IF_EQUAL, call, 1) + _instruction(_RETURN, action)
+
+
+def _rule_by_argument(
+    call: int, argument: int, test: int, operand: int, then: int, otherwise: int
+) -> bytes:
+    return b"".join(
+        (
+            _instruction(_JUMP_IF_EQUAL, call, 4),
+            _instruction(_LOAD, _ARGUMENTS_OFFSET + 8 * argument),
+            _instruction(test, operand, 1),
+            _instruction(_RETURN, then),
+            _instruction(_RETURN, otherwise),
+        )
+    )
+
+
+def _add_filter(*rules: bytes) -> None:
+    code = b"".join(
+        (_instruction(_LOAD, _NUMBER_OFFSET), *rules, _instruction(_RETURN, _ALLOW))
+    )
+    buffer = ctypes.create_string_buffer(code)
+    program = struct.pack("HP", len(code) // 8, ctypes.addressof(buffer))
+    if libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) or libc.prctl(
+        _PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, program, 0, 0
+    ):
+        raise OSError(ctypes.get_errno(), "cannot install a seccomp filter")
+
+
+def forbid_system_calls() -> None:
+    """Filter the system calls of this process and its children."""
+    _add_filter(
+        # Looking up a user tries the socket of nscd first, and continues without it.
+        _rule_by_argument(
+            _SOCKET, 0, _JUMP_IF_EQUAL, _AF_UNIX, _ERRNO | errno.EAFNOSUPPORT, _TRAP
+        ),
+        # pthread_create blocks SIGSYS before it calls clone, but not yet while it maps the stack.
+        _rule_by_argument(_MMAP, 3, _JUMP_IF_SET, _MAP_STACK, _TRAP, _ALLOW),
+        _rule_by_argument(_CLONE, 0, _JUMP_IF_SET, _CLONE_VM, _TRAP, _ALLOW),
+        _rule(_CLONE3, _ERRNO | errno.ENOSYS),  # the C library then uses clone
+        *(_rule(call, _TRAP) for call in _FORBIDDEN.values()),
+        *(_rule(call, _ERRNO) for call in _SYNCS.values()),  # they succeed at once
+    )
+
+
+def forbid_syncs() -> None:
+    """Stop at a sync in C code. The simulator would miss it, and lose data that is durable."""
+    _add_filter(*(_rule(call, _TRAP) for call in _SYNCS.values()))
+
+
+def record_tracebacks(fd: int) -> None:
+    """Write the Python traceback to ``fd`` before a signal terminates the process."""
+    faulthandler.enable(fd, all_threads=False)
+    for number in (_signal.SIGSYS, WATCHDOG_SIGNAL):
+        faulthandler.register(number, fd, all_threads=False, chain=True)
+
+
+def _escaping(action: str) -> Callable[..., NoReturn]:
+    return lambda *_, **__: scheduler.escape(action)
+
+
+class _Process:
+    """The simulated process ID, and the exit status of each child that has not been waited for."""
+
+    pid = 1
+
+    def __init__(self) -> None:
+        self.children: dict[int, int] = {}
+
+
+_process: Final = _Process()
+
+
+def _fork() -> int:
+    """Run a child process to its end at once. Programs write snapshots in this way."""
+    scheduler.call("flush")
+    simulated_pid = _process.pid + scheduler.next_number()
+    pid = posix.fork()
+    if not pid:
+        scheduler.state.can_switch = False
+        scheduler.state.sequence += 1 << 32  # its handles must not collide with the parent's
+        _process.pid = simulated_pid
+        return 0
+    status = _process.children[simulated_pid] = posix.waitpid(pid, 0)[1]
+    if os.WIFSIGNALED(status) and os.WTERMSIG(status) == _signal.SIGSYS:
+        scheduler.escape("started a subprocess")
+    return simulated_pid
+
+
+def _wait_for_child(pid: int, options: int) -> tuple[int, int]:
+    found = pid if pid > 0 else next(iter(_process.children), 0)
+    if found not in _process.children:
+        raise ChildProcessError(errno.ECHILD, os.strerror(errno.ECHILD))
+    return found, _process.children.pop(found)
+
+
+def exit_process(status: int, reason: str = "") -> NoReturn:
+    """End the process without running any more of its code."""
+    if scheduler.state.can_switch:
+        scheduler.call("exit", status, reason)
+    scheduler.call("flush")
+    posix._exit(status)
+
+
+def _kill(pid: int, number: int) -> None:
+    if pid == _process.pid:
+        if number in _FATAL_SIGNALS and _signal.getsignal(number) in (_signal.SIG_DFL, None):
+            exit_process(128 + number, f"terminated by its own signal {number}")
+        if number:
+            _signal.raise_signal(number)
+    elif pid not in _process.children:
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+
+
+def install() -> None:
+    """Replace the functions that concern other processes and signals."""
+    subprocess = _escaping("started a subprocess")
+    replace_functions(_posixsubprocess, fork_exec=subprocess)
+    replace_functions(
+        os,
+        **dict.fromkeys(
+            ("system", "posix_spawn", "posix_spawnp", "execv", "execve"), subprocess
+        ),
+        fork=_fork,
+        waitpid=_wait_for_child,
+        wait=lambda: _wait_for_child(-1, 0),
+        _exit=exit_process,
+        kill=_kill,
+        getpid=lambda: _process.pid,
+        getppid=lambda: 1,
+        cpu_count=lambda: 4,
+        sched_getaffinity=lambda _: {0, 1, 2, 3},
+    )
+    timer = _escaping("set a signal timer")
+    replace_functions(_signal, alarm=timer, setitimer=timer, set_wakeup_fd=lambda *_, **__: -1)
+
+
+def reject_blocking_tls(context_class: Any) -> None:
+    """Stop at TLS over a blocking socket, because OpenSSL would use the descriptor itself."""
+    replace(context_class, wrap_socket=_escaping("used TLS on a socket outside asyncio"))
+
+
+def start(pid: int) -> None:
+    _process.pid = pid
+    record_tracebacks(channel.TRACEBACK_FD)

@@ -1,0 +1,496 @@
+"""Reports a program's changes to its data directory, and simulates the duration of ``fsync``.
+
+Files are real, so reads, ``mmap`` and locks work as usual. The simulator repeats each reported
+change on a lossy disk, which determines what survives a power loss. While a fault waits for a disk
+call, the process is held before and after each call.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import errno
+import fcntl
+import io
+import mmap
+import os
+import posix
+import stat
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from splitbrain.guest import channel, descriptors, scheduler
+from splitbrain.guest.channel import effects
+from splitbrain.guest.patching import Builtin, os_error, replace, replace_functions
+from splitbrain.guest.scheduler import WaitQueue, state
+
+_WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+_LOCK_RETRY_S: Final = 0.001
+
+
+class _File:
+    """An open file or directory in the data directory. ``handle`` names it in effects."""
+
+    def __init__(self, handle: int, flags: int) -> None:
+        self.handle = handle
+        self.flags = flags
+        self.references = 1
+
+
+class _Disk:
+    """The data directory's real path, and whether the disk is full."""
+
+    path = "\0"
+    is_full = False
+
+
+_disk: Final = _Disk()
+_files: Final[dict[int, _File]] = {}
+_syncs: Final[dict[int, tuple[WaitQueue, list[int]]]] = {}
+"""The waiting thread and the result of each unfinished sync."""
+_real_open: Final = io.open
+
+
+def _tracked(path: Any, dir_fd: int | None = None, *, follow: bool = False) -> str | None:
+    """Return a path relative to the data directory, with a leading slash, or None if it is outside."""
+    name = os.fsdecode(path)
+    if dir_fd is not None:
+        name = os.path.join(f"/proc/self/fd/{dir_fd}", name)
+    directory, last = os.path.split(name.rstrip("/"))
+    try:
+        directory_fd = posix.open(directory or ".", os.O_PATH)
+    except OSError:
+        return None
+    real = os.path.normpath(f"{posix.readlink(f'/proc/self/fd/{directory_fd}')}/{last}")
+    posix.close(directory_fd)
+    if follow and os.path.islink(real):
+        real = os.path.realpath(real)
+    if real == _disk.path:
+        return "/"
+    return real[len(_disk.path) :] if real.startswith(f"{_disk.path}/") else None
+
+
+def _point(side: str, kind: str, target: int | str, source: str = "") -> None:
+    """Offer a trigger point. ``target`` is a path or the handle of an open file."""
+    if state.is_observed:
+        scheduler.call("disk-call", side, kind, target, source)
+
+
+def _check_space() -> None:
+    if _disk.is_full:
+        effects.append(("disk", "no_space"))
+        raise os_error(errno.ENOSPC)
+
+
+def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
+    name = _tracked(path, dir_fd, follow=True)
+    if name is None:
+        if os.fspath(path) in ("/dev/urandom", "/dev/random"):
+            scheduler.escape(f"opened {os.fspath(path)} instead of calling os.urandom")
+        return posix.open(path, flags, mode, dir_fd=dir_fd)
+    scheduler.preempt()
+    if flags & os.O_TMPFILE == os.O_TMPFILE:
+        return posix.open(path, flags, mode, dir_fd=dir_fd)
+    exists = posix.access(path, os.F_OK, dir_fd=dir_fd)
+    kind = ""
+    if not exists and flags & os.O_CREAT:
+        kind = "create"
+    elif exists and flags & os.O_TRUNC and not flags & os.O_EXCL:
+        kind = "truncate"
+    if kind:
+        _point("before", kind, name)
+    if kind == "create":
+        _check_space()
+    fd = posix.open(path, flags, mode, dir_fd=dir_fd)
+    file = _files[fd] = _File(scheduler.next_number(), flags)
+    effects.append(("disk", "open", file.handle, name, kind, posix.fstat(fd).st_mode))
+    if kind:
+        _point("after", kind, name)
+    return fd
+
+
+def _forget(fd: int) -> None:
+    file = _files.pop(fd, None)
+    if file is not None:
+        file.references -= 1
+        if not file.references and state.can_switch:
+            effects.append(("disk", "close", file.handle))
+
+
+def _write(fd: int, data: Any, offset: int | None = None) -> int:
+    """Write to a tracked file. No other thread may run, because C code may be holding a lock."""
+    file, data = _files[fd], bytes(memoryview(data))
+    if not data or not file.flags & _WRITING:
+        return posix.write(fd, data)
+    size = posix.fstat(fd).st_size
+    position = posix.lseek(fd, 0, os.SEEK_CUR) if offset is None else offset
+    position = size if file.flags & os.O_APPEND else position
+    _point("before", "write", file.handle)
+    if position + len(data) > size:
+        _check_space()
+    written = posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
+    effects.append(("disk", "write", file.handle, position, data[:written]))
+    _point("after", "write", file.handle)
+    if file.flags & os.O_DSYNC:
+        is_data_only = file.flags & os.O_SYNC != os.O_SYNC
+        span = position, position + written
+        if code := scheduler.call("sync", 0, file.handle, is_data_only, span):
+            raise os_error(code)
+    return written
+
+
+def _truncate_open_file(fd: int, size: int) -> None:
+    handle = _files[fd].handle
+    _point("before", "truncate", handle)
+    if size > posix.fstat(fd).st_size:
+        _check_space()
+    posix.ftruncate(fd, size)
+    effects.append(("disk", "truncate", handle, size))
+    _point("after", "truncate", handle)
+
+
+def _truncate(path: Any, length: int) -> None:
+    if isinstance(path, int):
+        (_truncate_open_file if path in _files else posix.ftruncate)(path, length)
+        return
+    fd = os.open(path, os.O_WRONLY)
+    try:
+        _truncate(fd, length)
+    finally:
+        os.close(fd)
+
+
+def _allocate(fd: int, offset: int, length: int) -> None:
+    if offset + length > posix.fstat(fd).st_size:
+        _truncate_open_file(fd, offset + length)
+
+
+def _sync(file: Any, *, is_data_only: bool = False) -> None:
+    fd = descriptors.fd_of(file)
+    if fd in descriptors.table:
+        raise os_error(errno.EINVAL)
+    posix.fstat(fd)
+    if fd in _files:
+        _sync_handle(_files[fd].handle, is_data_only)
+
+
+def _sync_handle(handle: int, is_data_only: bool) -> None:
+    """Block the calling thread until the simulated disk has synced a file, or all files for 0."""
+    _point("before", "fsync", handle or "/")
+    if state.can_switch:
+        number = scheduler.next_number()
+        waiters, result = _syncs[number] = {}, []
+        effects.append(("sync", number, handle, is_data_only, None))
+        scheduler.wait((waiters,))
+        code = result[0]
+    else:
+        code = scheduler.call("sync", 0, handle, is_data_only, None)
+    if code:
+        raise os_error(code)
+    _point("after", "fsync", handle or "/")
+
+
+def _on_synced(number: int, code: int) -> None:
+    waiters, result = _syncs.pop(number)
+    result.append(code)
+    scheduler.wake_all(waiters)
+
+
+def _change_entry(kind: str, name: str, perform: Callable[[], None], *effect: Any) -> None:
+    source = effect[1] if kind == "rename" else ""
+    scheduler.preempt()
+    _point("before", kind, name, source)
+    if kind == "create":
+        _check_space()
+    perform()
+    effects.append(("disk", *effect))
+    _point("after", kind, name, source)
+
+
+def _removing(remove: Callable[..., None]) -> Callable[..., None]:
+    def call(path: Any, *, dir_fd: int | None = None) -> None:
+        name = _tracked(path, dir_fd)
+        if name is None or not os.path.lexists(_disk.path + name):
+            return remove(path, dir_fd=dir_fd)
+        return _change_entry(
+            "unlink", name, lambda: remove(path, dir_fd=dir_fd), "unlink", name
+        )
+
+    return call
+
+
+def _mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
+    name = _tracked(path, dir_fd)
+    if name is None or os.path.lexists(_disk.path + name):
+        return posix.mkdir(path, mode, dir_fd=dir_fd)
+    effect = "create", name, stat.S_IFDIR | mode & 0o755, ""
+    return _change_entry(
+        "create", name, lambda: posix.mkdir(path, mode, dir_fd=dir_fd), *effect
+    )
+
+
+def _symlink(
+    src: Any, dst: Any, target_is_directory: bool = False, *, dir_fd: int | None = None
+) -> None:
+    name = _tracked(dst, dir_fd)
+    if name is None:
+        return posix.symlink(src, dst, dir_fd=dir_fd)
+    effect = "create", name, stat.S_IFLNK | 0o777, os.fsdecode(src)
+    return _change_entry(
+        "create", name, lambda: posix.symlink(src, dst, dir_fd=dir_fd), *effect
+    )
+
+
+def _linking(real: Callable[..., None], kind: str, effect: str) -> Callable[..., None]:
+    """Wrap ``rename`` or ``link``. The data directory is a file system of its own."""
+
+    def call(src: Any, dst: Any, **named: Any) -> None:
+        old, new = (
+            _tracked(src, named.get("src_dir_fd")),
+            _tracked(dst, named.get("dst_dir_fd")),
+        )
+        if old is None or new is None:
+            if old != new and all(
+                os.path.isdir(os.path.dirname(it) or ".") for it in (src, dst)
+            ):
+                raise os_error(errno.EXDEV)
+            return real(src, dst, **named)
+        return _change_entry(kind, new, lambda: real(src, dst, **named), effect, old, new)
+
+    return call
+
+
+class _FileIO(io.FileIO):
+    """A raw file in the data directory."""
+
+    def write(self, data: Any) -> int:
+        if not self.writable():
+            return super().write(data)
+        return _write(self.fileno(), data)
+
+    def truncate(self, size: int | None = None) -> int:
+        if not self.writable():
+            return super().truncate(size)
+        size = self.tell() if size is None else size
+        _truncate_open_file(self.fileno(), size)
+        return size
+
+    def close(self) -> None:
+        if not self.closed and self.closefd:
+            _forget(self.fileno())
+        super().close()
+
+
+class _SimulatedIO(io.RawIOBase):
+    """A raw file for a simulated pipe or socket."""
+
+    def __init__(self, fd: int, mode: str, closefd: bool) -> None:
+        self.name, self.mode, self.closefd = fd, mode, closefd
+
+    def fileno(self) -> int:
+        return self.name
+
+    def readable(self) -> bool:
+        return "r" in self.mode
+
+    def writable(self) -> bool:
+        return "r" not in self.mode or "+" in self.mode
+
+    def readinto(self, buffer: Any) -> int | None:
+        try:
+            data = descriptors.table[self.name].read(len(buffer))
+        except BlockingIOError:
+            return None
+        buffer[: len(data)] = data
+        return len(data)
+
+    def write(self, data: Any) -> int | None:
+        try:
+            return descriptors.table[self.name].write(bytes(data))
+        except BlockingIOError:
+            return None
+
+    def close(self) -> None:
+        if not self.closed and self.closefd:
+            descriptors.close_descriptor(self.name)
+        super().close()
+
+
+def open_file(
+    file: Any,
+    mode: str = "r",
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+    closefd: bool = True,
+    opener: Callable[[str, int], int] | None = None,
+) -> Any:
+    """Open a file as the built-in ``open`` does."""
+    raw_mode = mode.replace("t", "").replace("b", "")
+    raw: Any
+    if isinstance(file, int) and file in descriptors.table:
+        raw = _SimulatedIO(file, raw_mode, closefd)
+    elif opener is None and not (
+        file in _files if isinstance(file, int) else _tracked(file, follow=True)
+    ):
+        opener = None if isinstance(file, int) else _open_for_io
+        return _real_open(file, mode, buffering, encoding, errors, newline, closefd, opener)
+    else:
+        name = file if isinstance(file, int) else os.fspath(file)
+        raw = _FileIO(name, raw_mode, closefd, opener or _open_for_io)
+        if raw.fileno() not in _files:  # the opener chose a file elsewhere
+            raw.__class__ = _UntrackedIO
+    return _buffered(raw, mode, buffering, encoding, errors, newline)
+
+
+class _UntrackedIO(io.FileIO):
+    pass
+
+
+def _open_for_io(path: str, flags: int) -> int:
+    return _open(path, flags, 0o666)
+
+
+def _buffered(raw: Any, mode: str, buffering: int, *text_options: Any) -> Any:
+    if buffering == 0:
+        if "b" not in mode:
+            raw.close()
+            raise ValueError("can't have unbuffered text I/O")
+        return raw
+    size = buffering if buffering > 1 else 4096  # the block size of ext4
+    layer: Any = io.BufferedReader if "r" in mode else io.BufferedWriter
+    buffer = (io.BufferedRandom if "+" in mode else layer)(raw, size)
+    if "b" in mode:
+        return buffer
+    encoding, errors, newline = text_options
+    text = io.TextIOWrapper(buffer, encoding, errors, newline, buffering == 1)
+    replace(text, mode=mode)
+    return text
+
+
+class _Map(mmap.mmap):
+    """A memory map. The simulator finds its changes by comparing the file with its own copy."""
+
+    def __init__(self, fileno: int, *_: Any, **__: Any) -> None:
+        self._handle = 0
+        if fileno in _files:
+            self._handle = scheduler.next_number()
+            effects.append(("disk", "map", self._handle, _files[fileno].handle))
+
+    def flush(self, *span: int) -> None:
+        if self.closed:
+            raise ValueError("mmap closed or invalid")
+        if self._handle:
+            _sync_handle(self._handle, True)
+
+
+class _SortedEntries:
+    """The result of ``os.scandir``, in an order that does not depend on the real file system."""
+
+    def __init__(self, path: Any = ".") -> None:
+        with posix.scandir(path) as entries:
+            self._entries = iter(sorted(entries, key=lambda entry: entry.name))
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self._entries)
+
+    def __enter__(self) -> _SortedEntries:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._entries = iter(())
+
+
+def _flock(file: Any, operation: int, real: Callable[[Any, int], None] = fcntl.flock) -> None:
+    """Wait for a lock in virtual time, because its holder is another thread of this process."""
+    while True:
+        try:
+            return real(file, operation | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if operation & fcntl.LOCK_NB:
+                raise
+            scheduler.wait((), scheduler.deadline_after(_LOCK_RETRY_S))
+
+
+def _on_tracked_files(tracked: Callable[..., Any], other: Callable[..., Any]) -> Any:
+    return lambda fd, *arguments: (tracked if fd in _files else other)(fd, *arguments)
+
+
+def install() -> None:
+    """Replace the file functions. ``descriptors.install`` must have been called."""
+    close, duplicate, duplicate_to = os.close, os.dup, os.dup2
+
+    def share(fd: int, copy: int) -> int:
+        if fd != copy:
+            _forget(copy)
+            if fd in _files:
+                _files[copy] = _files[fd]
+                _files[fd].references += 1
+        return copy
+
+    def forget_and_close(fd: int) -> None:
+        _forget(fd)
+        close(fd)
+
+    tracked: dict[str, Callable[..., Any]] = {
+        "write": _write,
+        "pwrite": _write,
+        "writev": lambda fd, buffers: _write(fd, b"".join(buffers)),
+        "pwritev": lambda fd, buffers, offset: _write(fd, b"".join(buffers), offset),
+        "ftruncate": _truncate_open_file,
+        "posix_fallocate": _allocate,
+    }
+    replace_functions(
+        os,
+        open=_open,
+        close=forget_and_close,
+        dup=lambda fd: share(fd, duplicate(fd)),
+        dup2=lambda fd, *rest, **named: share(fd, duplicate_to(fd, *rest, **named)),
+        truncate=_truncate,
+        fsync=_sync,
+        fdatasync=lambda file: _sync(file, is_data_only=True),
+        sync=lambda: _sync_handle(0, False),
+        mkdir=_mkdir,
+        symlink=_symlink,
+        link=_linking(posix.link, "create", "link"),
+        rename=_linking(posix.rename, "rename", "rename"),
+        replace=_linking(posix.replace, "rename", "rename"),
+        unlink=_removing(posix.unlink),
+        remove=_removing(posix.unlink),
+        rmdir=_removing(posix.rmdir),
+        listdir=lambda path=".": sorted(posix.listdir(path)),
+        scandir=_SortedEntries,
+        **{name: _on_tracked_files(it, getattr(os, name)) for name, it in tracked.items()},
+    )
+    replace_functions(fcntl, flock=_flock)
+    replace(mmap, mmap=_Map)
+    for module in (io, builtins):
+        replace(module, open=Builtin("open", open_file))
+
+
+def _set_full(is_full: bool) -> None:
+    _disk.is_full = is_full
+
+
+def start(is_full: bool) -> None:
+    """Begin to track the node's data directory."""
+    _disk.path, _disk.is_full = os.path.realpath(f"{channel.ROOT}/data"), is_full
+    channel.handlers.update(synced=_on_synced, disk_full=_set_full)
+
+
+def flush_all() -> None:
+    """Flush the buffers of all open files, as the interpreter does when it exits."""
+    import gc
+
+    for buffer in (sys.stdout, sys.stderr, *gc.get_objects()):
+        if issubclass(type(buffer), io.TextIOWrapper | io.BufferedWriter | io.BufferedRandom):
+            with contextlib.suppress(OSError, ValueError):
+                buffer.flush()

@@ -1,0 +1,119 @@
+"""Runs a program in the main thread, as the ``python`` command would."""
+
+from __future__ import annotations
+
+import atexit
+import builtins
+import os
+import sys
+from types import ModuleType
+from typing import Any, Final
+
+from splitbrain.guest import channel, coverage, descriptors, escapes, files, scheduler
+from splitbrain.guest.descriptors import Description, PipeReader
+from splitbrain.guest.patching import replace
+
+_STARTUP_S: Final = (0.02, 0.2)
+"""The range of the time that the interpreter takes to start."""
+
+
+class _Log(Description):
+    """Standard output or standard error. Each line is sent to the node's log."""
+
+    file_type = descriptors.PipeWriter.file_type
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._rest = b""
+
+    def events(self) -> int:
+        return 4  # POLLOUT
+
+    def write(self, data: bytes) -> int:
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        for line in lines:
+            if scheduler.state.is_observed:
+                scheduler.call("log", line)
+            else:
+                channel.effects.append(("log", line))
+        return len(data)
+
+    def close(self) -> None:
+        if self._rest:
+            self.write(b"\n")
+
+
+def open_standard_streams() -> None:
+    """Replace the standard streams with an empty input and the log. Output is line-buffered."""
+    for fd, description in enumerate((PipeReader(), _Log(), _Log())):
+        descriptors.open_descriptor(description, fd)
+    for fd, name in enumerate(("stdin", "stdout", "stderr")):
+        errors = "backslashreplace" if name == "stderr" else "strict"
+        stream = files.open_file(fd, "w" if fd else "r", 1, "utf-8", errors, closefd=False)
+        replace(sys, **{name: stream, f"__{name}__": stream})
+
+
+def _execute(kind: str, target: str, arguments: list[str]) -> None:
+    main = sys.modules["__main__"] = ModuleType("__main__")
+    replace(main, __builtins__=builtins)
+    if kind == "module":
+        import runpy
+
+        sys.argv = ["-m", *arguments]
+        sys.path.insert(0, os.getcwd())
+        vars(runpy)["_run_module_as_main"](target)
+    elif kind == "code":
+        sys.argv = ["-c", *arguments]
+        sys.path.insert(0, "")
+        exec(compile(target, "<string>", "exec", dont_inherit=True), vars(main))  # noqa: S102
+    else:
+        sys.argv = [target, *arguments]
+        sys.path.insert(0, os.path.dirname(target))
+        replace(main, __file__=target)
+        with open(target, "rb") as file:
+            code = coverage.compile_file(target, "", file.read())
+        exec(code, vars(main))  # noqa: S102
+
+
+def _report(error: BaseException) -> str:
+    """Print an uncaught exception's traceback, and return a summary of one line."""
+    import traceback
+
+    frames = error.__traceback__
+    while frames is not None and frames.tb_frame.f_code.co_filename == __file__:
+        frames = frames.tb_next
+    sys.excepthook(type(error), error.with_traceback(frames), frames)
+    stack = traceback.extract_tb(frames)
+    location = ""
+    if stack:
+        last = next((it for it in stack[::-1] if coverage.is_user_file(it.filename)), stack[-1])
+        location = f" ({os.path.basename(last.filename)}:{last.lineno} in {last.name})"
+    text = " ".join(str(error).split())
+    return f"{type(error).__name__}{': ' + text if text else ''}{location}"
+
+
+def run(kind: str, target: str, arguments: list[str]) -> None:
+    """Run a ``script``, a ``module`` or ``code``, and then end the process."""
+    import threading
+
+    shortest, longest = _STARTUP_S
+    delay_s = shortest + (longest - shortest) * scheduler.random.random()
+    scheduler.wait((), scheduler.deadline_after(delay_s))
+    status: Any = 0
+    reason = ""
+    try:
+        _execute(kind, target, arguments)
+    except SystemExit as request:
+        status = request.code or 0
+        if not isinstance(status, int):
+            sys.stderr.write(f"{status}\n")
+            status = 1
+    except BaseException as error:  # noqa: BLE001 - reported as CPython does
+        status, reason = 1, _report(error)
+    vars(threading)["_shutdown"]()
+    atexit._run_exitfuncs()
+    files.flush_all()
+    for fd in (1, 2):
+        if isinstance(log := descriptors.table.get(fd), _Log):
+            log.close()
+    escapes.exit_process(status, reason)

@@ -1,0 +1,244 @@
+"""Runs the threads of a simulated process, one at a time, in an order that the seed chooses.
+
+Each thread is a greenlet, and runs until it blocks or reaches a *preemption point*. Computation
+takes no virtual time. A thread that polls without blocking is put to sleep briefly, so that the
+time still advances.
+"""
+
+from __future__ import annotations
+
+import _random
+import sys
+from collections.abc import Callable, Iterable
+from heapq import heapify, heappop, heappush
+from typing import Any, Final, NoReturn
+
+from greenlet import getcurrent, greenlet
+
+from splitbrain.guest import channel
+
+MAIN_IDENT: Final = 1
+
+_CALLS_BEFORE_SLEEP: Final = 1000
+_BUSY_SLEEP_NS: Final = 2_000_000
+_CLOCK_READ_NS: Final = 250
+"""The time that reading a clock takes. Two readings still differ after conversion to float."""
+_TIMER_SLACK_NS: Final = 200_000
+"""The maximum lateness of a timer. Without it, nodes would stay exactly in step."""
+_PREEMPTION_RATES: Final = (0.02, 0.2, 0.5)
+_STALE_TIMERS_MAX: Final = 1000
+
+Waiter = list[Any]
+"""A list that holds a blocked thread, or None once that thread has been woken."""
+WaitQueue = dict[int, Waiter]
+
+
+class Thread(greenlet):  # type: ignore[misc]
+    """A simulated thread.
+
+    Attributes:
+        on_exit: functions to call when the thread ends.
+    """
+
+    def __init__(self, function: Callable[[], None], ident: int) -> None:
+        super().__init__(parent=_hub)
+        self.ident = ident
+        self.on_exit: list[Callable[[], None]] = []
+        self._function = function
+
+    def run(self) -> None:
+        sys.set_asyncgen_hooks(None, None)
+        try:
+            self._function()
+        finally:
+            del self._function
+            while self.on_exit:
+                self.on_exit.pop()()
+            del threads[self.ident]
+
+
+class _State:
+    """The mutable state of the scheduler.
+
+    Attributes:
+        now_ns: the monotonic clock.
+        wall_offset_ns: the difference between the wall clock and the monotonic clock.
+        is_observed: whether a fault is waiting for a disk call or a log line.
+        can_switch: False in the child of ``os.fork``, which has only one thread.
+        swap_loop: sets asyncio's running loop, and returns the previous one.
+    """
+
+    def __init__(self) -> None:
+        self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
+        self.is_observed = False
+        self.can_switch = True
+        self.preemption_rate = 0.0
+        self.timers_max = _STALE_TIMERS_MAX
+        self.last_ident = 0
+        self.answer: Any = None
+        self.swap_loop: Callable[[Any], Any] = lambda _: None
+
+
+state: Final = _State()
+random: Final = _random.Random(0)
+"""The stream for all decisions of the simulated operating system."""
+threads: Final[dict[int, Thread]] = {}
+"""The threads that have not ended, by identifier."""
+
+_hub: Final = getcurrent()
+_runnable: Final[list[Thread]] = []
+_timers: Final[list[tuple[int, int, Waiter]]] = []
+
+
+def seed(value: int) -> None:
+    random.seed(value)
+    state.preemption_rate = _PREEMPTION_RATES[int(random.random() * len(_PREEMPTION_RATES))]
+
+
+def next_number() -> int:
+    """Return a number that is unique in this process."""
+    state.sequence += 1
+    return state.sequence
+
+
+def current_ident() -> int:
+    """Return the running thread's identifier. Imports in the zygote count as the main thread."""
+    return getattr(getcurrent(), "ident", MAIN_IDENT)
+
+
+def spawn(function: Callable[[], None]) -> Thread:
+    """Start a thread. The first one is the main thread."""
+    if not state.can_switch or not state.now_ns:
+        _reject("started a thread")
+    state.last_ident += 1
+    thread = threads[state.last_ident] = Thread(function, state.last_ident)
+    _runnable.append(thread)
+    return thread
+
+
+def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> None:
+    """Block until one of the queues is woken or the deadline passes. The caller must check which."""
+    thread = getcurrent()
+    if thread is _hub or not state.can_switch:
+        _reject("blocked")
+    waiter = [thread]
+    key = state.sequence = state.sequence + 1
+    for queue in queues:
+        queue[key] = waiter
+    if deadline_ns is not None:
+        heappush(_timers, (deadline_ns, key, waiter))
+    # The running loop and these hooks belong to the real thread, which all greenlets share.
+    loop, hooks = state.swap_loop(None), sys.get_asyncgen_hooks()
+    _hub.switch()
+    if loop is not None:
+        state.swap_loop(loop)
+    sys.set_asyncgen_hooks(*hooks)
+    for queue in queues:
+        queue.pop(key, None)
+
+
+def _reject(action: str) -> NoReturn:
+    if not state.now_ns:
+        raise RuntimeError(f"a preloaded module {action} while it was being imported")
+    where = "in a finalizer" if state.can_switch else "in a child process"
+    escape(f"{action} {where}")
+
+
+def wake_all(queue: WaitQueue) -> None:
+    for waiter in queue.values():
+        if waiter[0] is not None:
+            _runnable.append(waiter[0])
+            waiter[0] = None
+
+
+def deadline_after(seconds: float | None) -> int | None:
+    """Return when a timeout expires, or None if there is no timeout."""
+    if seconds is None:
+        return None
+    return state.now_ns + int(seconds * 1e9) + 1 + int(random.random() * _TIMER_SLACK_NS)
+
+
+def has_passed(deadline_ns: int | None) -> bool:
+    return deadline_ns is not None and state.now_ns >= deadline_ns
+
+
+def preempt() -> None:
+    """Mark a point at which CPython could switch threads, and sometimes switch."""
+    state.calls += 1
+    if state.calls > _CALLS_BEFORE_SLEEP:
+        _sleep_if_possible(_BUSY_SLEEP_NS)
+    elif _runnable and random.random() < state.preemption_rate:
+        _sleep_if_possible(0)
+
+
+def read_clock_ns() -> int:
+    state.calls += 1
+    if state.calls > _CALLS_BEFORE_SLEEP:
+        _sleep_if_possible(_BUSY_SLEEP_NS)
+    if state.now_ns:  # the zygote has no time yet
+        state.now_ns += _CLOCK_READ_NS
+    return state.now_ns
+
+
+def _sleep_if_possible(duration_ns: int) -> None:
+    if state.can_switch and getcurrent() is not _hub:
+        wait((), state.now_ns + duration_ns)
+
+
+def call(*effect: Any) -> Any:
+    """Hold the whole process until the simulator has handled an effect, and return its answer.
+
+    No other thread runs meanwhile, so this is safe inside C code that holds a lock.
+    """
+    channel.effects.append(effect)
+    channel.reply(None, is_held=True)
+    state.answer = None
+    _begin_step()
+    return state.answer
+
+
+def escape(action: str) -> NoReturn:
+    """Stop the run, because the program did something that cannot be simulated."""
+    frame: Any = sys._getframe(1)
+    stack = []
+    while frame is not None:
+        stack.append((frame.f_code.co_filename, frame.f_lineno or 0, frame.f_code.co_name))
+        frame = frame.f_back
+    while True:
+        call("escape", action, stack)
+
+
+def _begin_step() -> None:
+    monotonic_ns, wall_ns, state.is_observed, events = channel.receive()
+    state.now_ns = max(state.now_ns, monotonic_ns)
+    state.wall_offset_ns = wall_ns - monotonic_ns
+    handlers = channel.handlers
+    for name, *arguments in events:
+        handlers[name](*arguments)
+
+
+def _set_answer(answer: Any) -> None:
+    state.answer = answer
+
+
+def run_forever() -> NoReturn:
+    """Run steps until the simulator kills the process."""
+    channel.handlers["answer"] = _set_answer
+    timers, runnable, draw = _timers, _runnable, random.random
+    while True:
+        state.calls = 0
+        _begin_step()
+        while True:
+            while timers and (timers[0][0] <= state.now_ns or timers[0][2][0] is None):
+                waiter = heappop(timers)[2]
+                if waiter[0] is not None:
+                    runnable.append(waiter[0])
+                    waiter[0] = None
+            if not runnable:
+                break
+            runnable.pop(int(draw() * len(runnable))).switch()
+        if len(timers) > state.timers_max:
+            timers[:] = [timer for timer in timers if timer[2][0] is not None]
+            heapify(timers)
+            state.timers_max = 2 * len(timers) + _STALE_TIMERS_MAX
+        channel.reply(timers[0][0] if timers else None)

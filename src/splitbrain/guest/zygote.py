@@ -1,0 +1,169 @@
+"""The process from which all simulated processes are forked.
+
+It starts as ``python -S``, so that nothing has imported ``threading`` or ``socket`` yet. For each
+byte on its *requests* socket it forks a child, which takes its descriptors from the *descriptors*
+socket. The loop keeps no objects, so every child starts with the same heap. With address space
+randomization off, sets of objects then have the same order in every run.
+"""
+
+from __future__ import annotations
+
+import _signal
+import _socket
+import gc
+import marshal
+import os
+import posix
+import struct
+import sys
+from importlib import import_module
+from typing import Any, Final, NoReturn
+
+from splitbrain.guest import (
+    assertions,
+    channel,
+    clocks,
+    coverage,
+    descriptors,
+    endpoints,
+    entropy,
+    escapes,
+    files,
+    polling,
+    program,
+    scheduler,
+    sockets,
+    threads,
+)
+from splitbrain.guest.escapes import libc
+
+PASSED_FDS: Final = (
+    channel.CHANNEL_FD,
+    channel.ROOT_FD,
+    channel.TRACEBACK_FD,
+    channel.COVERAGE_FD,
+)
+"""The numbers that a child gives to the descriptors that it receives."""
+
+_COMMON_MODULES: Final = (
+    "argparse", "asyncio", "concurrent.futures.thread", "dataclasses", "encodings.idna",
+    "hashlib", "http.client", "http.server", "json", "logging", "pathlib", "pickle", "queue",
+    "runpy", "secrets", "tempfile", "traceback", "urllib.request", "uuid",
+)  # fmt: skip
+"""Standard modules that are imported once instead of at each start of a node."""
+_ADDR_NO_RANDOMIZE: Final = 0x40000
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def _disable_address_randomization() -> None:
+    """Restart the interpreter with fixed addresses, unless a container forbids that."""
+    persona = libc.personality(0xFFFFFFFF)
+    if (
+        not persona & _ADDR_NO_RANDOMIZE
+        and libc.personality(persona | _ADDR_NO_RANDOMIZE) != -1
+    ):
+        os.execv(sys.executable, sys.orig_argv)  # noqa: S606
+
+
+def _install() -> None:
+    loaded = {"threading", "socket", "selectors", "random", "signal"} & sys.modules.keys()
+    assert not loaded, f"{loaded} must not be imported before the simulation is installed"
+    for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
+        module.install()
+    clocks.install_datetime()
+    assertions.install()
+    program.open_standard_streams()
+    for name in _COMMON_MODULES:
+        import_module(name)
+    if "ssl" in sys.modules:
+        escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
+
+    from asyncio import _get_running_loop, _set_running_loop
+
+    def swap_loop(loop: Any) -> Any:
+        previous = _get_running_loop()
+        if previous is not loop:
+            _set_running_loop(loop)
+        return previous
+
+    scheduler.state.swap_loop = swap_loop
+
+
+def _on_start(settings: dict[str, Any]) -> None:
+    seed = settings["seed"]
+    scheduler.seed(seed)
+    entropy.seed(seed + 1)
+    escapes.start(pid=100 + int(scheduler.random.random() * 30000))
+    if settings["forbids_syncs"]:
+        escapes.forbid_syncs()
+    endpoints.start(settings["name"], settings["addresses"])
+    files.start(settings["is_disk_full"])
+    os.fchdir(channel.ROOT_FD)
+    os.environ.update(settings["environment"], TMPDIR=os.path.join(channel.ROOT, "tmp"))
+    sys.path[:0] = filter(None, settings["environment"].get("PYTHONPATH", "").split(":"))
+    if settings["covered"] is not None:
+        coverage.start(settings["covered"])
+    module, function, *arguments = settings["entry"]
+    scheduler.spawn(lambda: getattr(import_module(module), function)(*arguments))
+
+
+def _run_child(source: _socket.socket) -> NoReturn:
+    libc.prctl(_PR_SET_PDEATHSIG, _signal.SIGKILL, 0, 0, 0)
+    _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
+    _, ((_, _, packed),), _, _ = source.recvmsg(1, 256)
+    source.close()
+    for (fd,), number in zip(struct.iter_unpack("i", packed), PASSED_FDS, strict=True):
+        posix.dup2(fd, number)
+        posix.close(fd)
+    posix.write(channel.CHANNEL_FD, struct.pack("i", posix.getpid()))
+    channel.handlers["start"] = _on_start
+    gc.enable()
+    try:
+        scheduler.run_forever()
+    except BaseException:  # noqa: BLE001 - a bug in the simulation
+        _fail(channel.TRACEBACK_FD)
+
+
+def _fail(fd: int) -> NoReturn:
+    import traceback
+
+    posix.write(fd, traceback.format_exc().encode())
+    posix._exit(70)
+
+
+def main(paths_added: int) -> NoReturn:
+    """Load the modules that the first message names, and then fork on request."""
+    _disable_address_randomization()
+    del sys.path[-paths_added:]
+    requests = _socket.socket(fileno=posix.dup2(0, 910))
+    source = _socket.socket(fileno=posix.dup2(1, 911))
+    errors_fd = posix.dup2(2, 912)
+    null = posix.open(os.devnull, os.O_PATH)
+    for fd in (0, 1, 2, channel.ROOT_FD):
+        posix.dup2(null, fd)
+    posix.close(null)
+    try:
+        paths, preloads = marshal.loads(requests.recv(1 << 20))  # noqa: S302
+        _install()
+        import_module("site").main()
+        sys.path[:0] = paths
+        escapes.record_tracebacks(errors_fd)
+        escapes.forbid_system_calls()
+        for module, *call in preloads:
+            loaded = import_module(module)
+            if call:
+                getattr(loaded, call[0])(*call[1:])
+    except BaseException:  # noqa: BLE001 - reported to the simulator
+        _fail(errors_fd)
+    channel.effects.clear()
+    _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # the kernel reaps the children
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    requests.send(b".")
+    request, fork, receive = bytearray(1), libc.fork, requests.recv_into
+    while receive(request):
+        if not fork():
+            requests.close()
+            _run_child(source)
+    posix._exit(0)

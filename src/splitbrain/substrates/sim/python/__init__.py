@@ -1,0 +1,13 @@
+"""Runs unmodified Python programs in the simulator.
+
+Each start of a node is a real process that takes turns with the simulator. The code inside that
+process is ``splitbrain.guest``. This package is the simulator's side:
+
+- ``process``: starts zygotes, forks processes from them, and exchanges one step at a time.
+- ``machine``: connects a process to virtual time and to the network.
+- ``tcp``: TCP and UDP on top of the simulated links.
+- ``disk``: a node's files, and what a power loss leaves of them.
+- ``instrument``: compiles the user's code with coverage counters.
+- ``command``: turns a command line into what the interpreter should run.
+- ``node`` and ``testbed``: the ``Node`` and ``Testbed`` of such a test.
+"""

@@ -1,0 +1,30 @@
+"""The options for simulated Python programs."""
+
+from __future__ import annotations
+
+from splitbrain.contracts.option import Options, option
+
+
+class PythonOptions(Options, owner="sim"):
+    sim_hash_seed: int = option(
+        0,
+        "PYTHONHASHSEED of simulated Python programs, which determines the order of their sets.",
+        between=(0, 2**32 - 1),
+    )
+    sim_preload: tuple[str, ...] = option(
+        (),
+        "Comma-separated modules that are imported once, instead of at each start of a "
+        "simulated Python program. Use this for large libraries such as aiohttp. All nodes "
+        "share any random numbers that these modules generate while they are imported.",
+    )
+    sim_cover: tuple[str, ...] = option(
+        (),
+        "Comma-separated installed packages whose coverage is measured in a simulated Python "
+        "program. Code that is not installed in site-packages is always measured.",
+    )
+    sim_watchdog_s: float = option(
+        10.0,
+        "Number of CPU seconds that a simulated Python program may run without blocking. After "
+        "that, the run stops and reports the line that was executing.",
+        between=(0.1, 86400.0),
+    )

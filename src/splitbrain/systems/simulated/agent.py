@@ -1,0 +1,109 @@
+"""The main program of the simulated process in which a plugin's clients run."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib
+import importlib.util
+import inspect
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from splitbrain.checkers.transactions.evidence import Footprint
+from splitbrain.contracts.revisions import collecting
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.threads import call_plugin
+from splitbrain.guest import channel
+from splitbrain.systems.program import ProgramSystem, session_of, unwrapped
+from splitbrain.systems.simulated.client_process import TestbedView
+from splitbrain.systems.simulated.remote import Peer, Remote, Shared, shared
+
+
+def load(name: str, path: str, digest: int) -> None:
+    """Load the module that defines the system. ``digest`` makes an edited file start a new zygote."""
+    with contextlib.suppress(ImportError, ValueError):
+        spec = None if name == "__main__" else importlib.util.find_spec(name)
+        if spec is not None and spec.origin == path:
+            importlib.import_module(name)
+            return
+    # Under another name, a script does not run its ``if __name__ == "__main__"`` block.
+    spec = importlib.util.spec_from_file_location(name.replace("__main__", "__script__"), path)
+    assert spec is not None, f"{path} is a Python file"
+    assert spec.loader is not None, f"{path} is a Python file"
+    module = sys.modules[name] = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    for value in vars(module).values():
+        if isinstance(value, type) and value.__module__ == spec.name:
+            value.__module__ = name
+
+
+class _Session:
+    """Serves the calls of one session, and returns their side effects along with their outcome."""
+
+    def __init__(self, session: Any) -> None:
+        self._session = session
+
+    async def call(
+        self, method: str, arguments: tuple[Any, ...], named: Any
+    ) -> tuple[Any, ...]:
+        """Return the result, the exception, the reported revisions and the footprint."""
+        result = failure = None
+        if method == "close" and not hasattr(self._session, "close"):
+            return None, None, (), None
+        if method == "transact":
+            arguments = (partial(_run_body, arguments[0]), *arguments[1:])
+        with collecting() as revisions:
+            try:
+                result = getattr(self._session, method)(*arguments, **named)
+                result = await result if inspect.isawaitable(result) else result
+            except Exception as error:  # noqa: BLE001 - raised in the harness
+                result, failure = None, error
+        if hasattr(result, "__anext__"):
+            result = shared(result)
+        footprint = next((it for it in arguments if isinstance(it, Footprint)), None)
+        return result, failure, revisions, footprint and msgspec.structs.asdict(footprint)
+
+
+async def _run_body(body: Remote, txn: Any) -> Any:
+    return await body.run(shared(txn, unwrapped(txn)))
+
+
+class _Agent:
+    """The object on which the harness makes its first calls."""
+
+    def attach(self, system: ProgramSystem, spec: TestSpec, testbed: TestbedView) -> None:
+        self._system, self._spec, self._testbed = system, spec, testbed
+
+    def probe(self, method: str, address: str) -> Awaitable[Any]:
+        probe: Callable[[str], Awaitable[Any]] = getattr(self._system, method)
+        return probe(address)
+
+    def accepts(self, address: str) -> Awaitable[bool]:
+        return ProgramSystem.serves(self._system, address)
+
+    def primaries(self) -> Awaitable[Any]:
+        return self._system.primaries(self._spec, self._testbed)  # type: ignore[arg-type]
+
+    def initialize(self) -> Awaitable[Any]:
+        routine = self._system.routine_operations()["initialize"]
+        return call_plugin(routine.method, self._spec, self._testbed)
+
+    async def open(self, vocabulary: str, address: str) -> Shared:
+        spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
+        session = await session_of(partial(self._system.open_client, spec, address))
+        return shared(_Session(session), unwrapped(session))
+
+
+def main() -> None:
+    async def serve() -> None:
+        peer = Peer(lambda data: channel.effects.append(("remote", data)), _Agent())
+        channel.handlers["remote"] = peer.receive
+        channel.effects.append(("ready",))
+        await asyncio.Event().wait()
+
+    asyncio.run(serve())

@@ -1,0 +1,181 @@
+"""Starts the simulated process of a plugin's clients, and forwards calls to it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import zlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
+
+from splitbrain.checkers.transactions.evidence import Footprint
+from splitbrain.contracts.revisions import report_revision
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.testbed import Links, Program
+from splitbrain.errors import Unsupported
+from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
+from splitbrain.substrates.sim.python.options import PythonOptions
+from splitbrain.substrates.sim.python.process import Image, require_support
+from splitbrain.systems.simulated.remote import Peer, Remote, invoke, release, shared
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.sim.python.testbed import PythonTestbed
+
+_AGENT: Final = "splitbrain.systems.simulated.agent"
+
+
+class NodeView(NamedTuple):
+    """The addresses and directories of a node."""
+
+    name: str
+    address: str
+    ports: Mapping[str, str]
+    data_dir: str = DATA_DIR
+    config_dir: str = CONFIG_DIR
+    python: str = sys.executable
+    control_path: str = ""
+
+
+class TestbedView:
+    """What a plugin's methods can use of the testbed while they run in the clients' process."""
+
+    def __init__(self, nodes: Mapping[str, NodeView]) -> None:
+        self.nodes = nodes
+
+    def node(self, name: str) -> NodeView:
+        return self.nodes[name]
+
+    def links(self, node: str) -> Links:
+        return Links.direct(self.nodes, node)  # type: ignore[arg-type]
+
+    def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
+        return self.nodes[node].ports[port] if port else self.nodes[node].address
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise Unsupported(
+            f"a plugin cannot use testbed.{name} in a simulation. Use --on local."
+        )
+
+
+def require_python(
+    program: Callable[[TestSpec, Any, Links], Program], ports: Sequence[str], spec: TestSpec
+) -> None:
+    """Raise Unsupported if the first node's program cannot be simulated, before the test starts."""
+    require_support()
+    address = "192.0.2.1:7001"
+    nodes = {
+        name: NodeView(name, address, dict.fromkeys(ports, address)) for name in spec.nodes
+    }
+    try:
+        first = program(spec, nodes[spec.nodes[0]], TestbedView(nodes).links(spec.nodes[0]))
+    except Exception:  # noqa: BLE001 - if the error is real, starting the node reports it
+        return
+    python_entry(first)
+
+
+def _image(system: object, spec: TestSpec) -> Image:
+    """Return a zygote that has loaded the agent, and the modules of the system's classes."""
+    preloads: dict[tuple[Any, ...], None] = {(_AGENT,): None}
+    for name in reversed([base.__module__ for base in type(system).__mro__]):
+        path = getattr(sys.modules.get(name), "__file__", None)
+        if path is not None and not name.startswith("splitbrain.") and name != "typing":
+            digest = zlib.crc32(Path(path).read_bytes())
+            preloads[_AGENT, "load", name, os.path.abspath(path), digest] = None
+    paths = tuple(os.path.abspath(path) for path in sys.path)
+    return Image(PythonOptions.of(spec).sim_hash_seed, paths, tuple(preloads))
+
+
+class ClientProcess:
+    """Has the methods of a ``ProgramSystem`` that use the network, and runs them in the simulator."""
+
+    def __init__(self, system: object, spec: TestSpec, testbed: PythonTestbed) -> None:
+        view = TestbedView(
+            {name: NodeView(name, it.address, it.ports) for name, it in testbed.nodes.items()}
+        )
+        is_ready = asyncio.Event()
+        self._peer = peer = Peer(lambda data: machine.post("remote", data))
+        handlers: dict[str, Callable[..., Any]] = {
+            "remote": peer.receive,
+            "ready": is_ready.set,
+        }
+        machine = testbed.start_clients(_image(system, spec), (_AGENT, "main"), handlers)
+
+        async def attach() -> None:
+            await is_ready.wait()
+            await peer.call(0, "attach", system, spec, view)
+
+        self._attached = asyncio.ensure_future(attach())
+
+    async def call(self, method: str, *arguments: Any) -> Any:
+        """Call a method of ``agent._Agent``."""
+        if self._attached.done():
+            self._attached.result()
+        else:
+            await asyncio.shield(self._attached)
+        return await self._peer.call(0, method, *arguments)
+
+    async def serves(self, address: str) -> bool:
+        return bool(await self.call("probe", "serves", address))
+
+    async def server_version(self, address: str) -> str:
+        return str(await self.call("probe", "server_version", address))
+
+    async def server_time(self, address: str) -> float | None:
+        time: float | None = await self.call("probe", "server_time", address)
+        return time
+
+    async def primaries(self, spec: TestSpec, testbed: object) -> Sequence[str]:
+        return tuple(await self.call("primaries"))
+
+    async def session(self, vocabulary: str, address: str) -> Any:
+        return _Session(await self.call("open", vocabulary, address))
+
+
+class _Body:
+    """A transaction body, which runs in the harness on a transaction in the clients' process."""
+
+    def __init__(self, body: Callable[[Any], Awaitable[Any]]) -> None:
+        self._body = body
+
+    async def run(self, txn: Remote) -> Any:
+        try:
+            return await self._body(txn)
+        finally:
+            release(txn)
+
+
+class _Session:
+    """A session in the clients' process."""
+
+    def __init__(self, remote: Remote) -> None:
+        self._remote = remote
+
+    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+        getattr(self._remote, name)  # raises AttributeError if the client has no such method
+        return partial(self._call, name)
+
+    async def _call(self, method: str, /, *arguments: Any, **named: Any) -> Any:
+        if method == "transact":
+            arguments = (shared(_Body(arguments[0])), *arguments[1:])
+        result, error, revisions, fields = await invoke(
+            self._remote, "call", method, arguments, named
+        )
+        for revision in revisions:
+            report_revision(revision)
+        for footprint in (it for it in arguments if isinstance(it, Footprint)):
+            for name, value in fields.items():
+                setattr(footprint, name, value)
+        if error is not None:
+            raise error
+        return result
+
+    async def close(self) -> None:
+        try:
+            await self._call("close")
+        finally:
+            release(self._remote)

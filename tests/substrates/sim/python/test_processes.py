@@ -1,0 +1,163 @@
+import asyncio
+import os
+
+import pytest
+
+from splitbrain.contracts.testbed import Program
+from splitbrain.env.coverage import Visits
+from splitbrain.errors import Unsupported
+from splitbrain.substrates.sim.python.command import python_entry
+from tests.substrates.sim.python.programs import finish, output, run_program, simulate, start
+
+DRAWS = """
+import os, random, secrets, threading, time, uuid
+random.seed()
+print(random.random())
+print(random.Random().random())
+print(secrets.token_hex(8))
+print(os.urandom(8))
+print(uuid.uuid4())
+print(uuid.uuid1())
+print(time.monotonic())
+order = []
+threads = [threading.Timer(1, order.append, [it]) for it in range(12)]
+for thread in threads: thread.start()
+for thread in threads: thread.join()
+print(order)
+"""
+
+
+def draws(seed):
+    async def test(testbed):
+        for node in testbed.nodes.values():
+            await start(node, DRAWS)
+        return [await finish(node) for node in testbed.nodes.values()]
+
+    return simulate(test, nodes=("n1", "n2"), seed=seed)
+
+
+def test_randomness_and_thread_order_repeat_but_differ_between_nodes_and_seeds():
+    first, second = draws(1)
+    assert [first, second] == draws(1)
+    assert len(first) == 8
+    for lines in zip(first, second, draws(2)[0], strict=True):
+        assert len(set(lines)) == 3, lines
+
+
+def test_sets_of_objects_have_the_same_order_in_every_process():
+    source = """
+    class Item:
+        def __init__(self, number): self.number = number
+    print([it.number for it in {Item(it) for it in range(200)}], {"a", "b", "c", "d", "e"})
+    """
+    assert len({tuple(run_program(source)) for _ in range(4)}) == 1
+    assert run_program(source) != run_program(source, options={"sim-hash-seed": 1})
+
+
+@pytest.mark.parametrize(
+    ("statement", "action"),
+    [
+        ("subprocess.run(['true'])", "started a subprocess"),
+        ("os.system('true')", "started a subprocess"),
+        ("ctypes.CDLL(None).socket(2, 1, 0)", "called C code"),
+        ("ctypes.CDLL(None).usleep(1000)", "called C code"),
+        ("faulthandler.dump_traceback_later(100, file=2)", "called C code"),  # starts a thread
+        ("socket.socket(socket.AF_UNIX)", "opened a socket that is neither TCP nor UDP"),
+        ("while True: pass", "ran for 0.2 s without blocking"),
+    ],
+)
+def test_escape_stops_the_run_and_names_the_line(statement, action):
+    source = f"import ctypes, faulthandler, os, socket, subprocess\n\n{statement}\n"
+    with pytest.raises(Unsupported) as caught:
+        run_program(source, options={"sim-watchdog-s": 0.2})
+    assert str(caught.value).startswith(f"node n1 {action}")
+    assert "config/main.py:3 in <module>" in str(caught.value)
+    assert "--on local" in str(caught.value)
+
+
+def test_sync_in_c_code_stops_only_runs_that_may_lose_power():
+    source = """
+    import sqlite3
+    database = sqlite3.connect("data/db")
+    database.execute("create table t (x)")
+    print("created")
+    """
+    assert run_program(source) == ["created"]
+    with pytest.raises(Unsupported, match=r"fsync at config/main\.py:3"):
+        run_program(source, power=True)
+
+
+def test_uncaught_exception_is_a_crash_with_its_traceback():
+    async def test(testbed):
+        await start(testbed.node("n1"), "def load():\n    {}['x']\nload()")
+        return await finish(testbed.node("n1")), testbed.crashes()
+
+    lines, (crash,) = simulate(test)
+    assert crash.reason == "KeyError: 'x' (main.py:2 in load)"
+    assert lines[:2] == [
+        "Traceback (most recent call last):",
+        '  File "config/main.py", line 3, in <module>',
+    ]
+
+
+def test_coverage_survives_a_kill_and_lists_unreached_blocks():
+    source = """
+    import time, splitbrain
+    def serve(size):
+        "A docstring stays first."
+        if size > 1:
+            print("large")
+        else:
+            splitbrain.sometimes(True, "small")
+        splitbrain.sometimes(size > 5, "huge")
+        splitbrain.sometimes(size == 2, "pair")
+        splitbrain.always(size % 2, "odd-size")
+        print(serve.__doc__)
+        time.sleep(100)
+    serve(2)
+    """
+    visits = Visits()
+
+    async def test(testbed):
+        await start(testbed.node("n1"), source)
+        await asyncio.sleep(1)
+        return await output(testbed.node("n1"))
+
+    assert simulate(test, visits=visits) == ["large", "A docstring stays first."]
+    assert set(visits.counts) == {"main.py:4", "main.py:5", "main.py:8", "pair"}
+    assert visits.declared.keys() - visits.counts.keys() == {"main.py:7", "small", "huge"}
+    (violation,) = visits.violations.values()
+    assert violation.text == "always('odd-size') was false at config/main.py:10"
+
+
+def test_run_leaves_no_descriptors_or_directories():
+    async def test(testbed):
+        await start(
+            testbed.node("n1"), "open('data/x', 'w').write('x'); __import__('time').sleep(9)"
+        )
+        await asyncio.sleep(1)
+        return testbed.node("n1").directory
+
+    simulate(test, power=True)  # starts the zygote, which stays
+    before = os.listdir("/proc/self/fd")
+    assert not simulate(test, power=True).parent.exists()
+    assert len(os.listdir("/proc/self/fd")) <= len(before)
+
+
+@pytest.mark.parametrize(
+    ("argv", "expected"),
+    [
+        (("python3", "-u", "a.py", "-m"), ("script", "a.py", ["-m"])),
+        (("python", "-m", "a.b", "c"), ("module", "a.b", ["c"])),
+        (("python3", "-O", "a.py"), "its command is not python FILE"),
+        (("/opt/other/python3", "a.py"), "it uses /opt/other/python3"),
+        (("sh", "-c", "python3 a.py"), "sh is not a Python program"),
+    ],
+)
+def test_command_lines(argv, expected):
+    program = Program(name="store", argv=argv)
+    if isinstance(expected, str):
+        with pytest.raises(Unsupported, match=expected):
+            python_entry(program)
+    else:
+        assert python_entry(program) == expected
