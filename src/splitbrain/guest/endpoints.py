@@ -285,7 +285,8 @@ class Stream(Endpoint):
         self.notify()
 
     def close(self) -> None:
-        self._unbind()
+        if self.local:  # the ends of a socket pair have no address
+            self._unbind()
         if self.state == "listening":
             self._stop_listening()
         elif self.twin is not None:
