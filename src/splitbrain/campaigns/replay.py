@@ -31,6 +31,13 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
+from splitbrain.systems.program import ProgramSystem
+
+NONDETERMINISM_CAUSES = (
+    "Likely causes are a clock or random numbers that C code reads (such as SQLite's 'now' and "
+    "random()), an order that depends on memory addresses (such as that of a set of objects), "
+    "and files that are kept outside the node's data directory."
+)
 
 
 class ReplayResult(ReplayOutput, frozen=True, kw_only=True):
@@ -100,6 +107,8 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             "two replays also differ from each other, so the test is not deterministic. A "
             "plugin may be reading the wall clock or iterating over a set"
         )
+        if isinstance(catalogs.make_system(original.spec, catalog), ProgramSystem):
+            why = f"{why.partition('. ')[0]}. {NONDETERMINISM_CAUSES}"
     else:
         index = _first_difference(stored, repeated, whole=not partial, encode=_without_messages)
         if index is None:
@@ -108,7 +117,7 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             )
         why = (
             "two replays match each other, so the stored run was probably recorded with a "
-            "different version of splitbrain, Python or a plugin (this is splitbrain "
+            "different version of splitbrain, Python, a plugin or the program (this is splitbrain "
             f"{splitbrain.__version__} on Python {platform.python_version()})"
         )
     difference = Difference(

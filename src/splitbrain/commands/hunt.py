@@ -43,7 +43,7 @@ _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operati
 """Settings that a hunt always chooses itself, or that come from shared flags."""
 _DRAWN_SETTINGS = ("nodes", "concurrency", "rate", "time_limit", "nemesis", "nemesis_interval")
 _DEFAULTS = {
-    "on": "sim if the system can be simulated, otherwise netns or local",
+    "on": "netns or local for a system that runs programs, otherwise sim",
     **dict.fromkeys(_DRAWN_SETTINGS, "chosen at random for each run"),
 }
 """For the help, the defaults that differ from those of ``splitbrain run``."""
@@ -70,7 +70,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     groups={
         "Search": ("--minutes", "--seed", "--first", "--shrink", "--jobs", "--dask"),
         "System under test": ("--system", "--on", "--bug", "--option", "--load"),
-        "Test settings for real nodes": (
+        "Test settings for programs": (
             "--nodes", "--topology", "--time-limit", "--concurrency", "--rate", "--nemesis",
             "--nemesis-interval", "--level", "--check", "--stop-on-anomaly",
         ),
@@ -143,8 +143,9 @@ def command(
     promises to withstand. To use only certain workloads, name them as arguments. When a run fails,
     the hunt reduces it to a smaller test that still fails, and writes a report.
 
-    On real nodes, any setting or option that you specify stays fixed, and several clusters run at
-    once while the CPUs have room. A simulated hunt accepts only --system, --bug, --option and --load.
+    Any setting or option that you specify stays fixed. On real nodes, several clusters run at once
+    while the CPUs have room. With --on sim, a Python program runs in the simulator, and its branch
+    coverage guides the hunt. A simulated hunt of minitikv accepts only --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.configurations import Choice, Target
@@ -183,7 +184,9 @@ def command(
     if target.real is not None and "on" not in settings:
         click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
-    screen.end(request, outcome, target.places)
+    screen.end(request, outcome, target.places, system if target.simulates_program else "")
+    if outcome.unsupported:
+        screen.complain(f"the hunt stopped early: {outcome.unsupported}")
     if outcome.lost_scheduler:
         screen.complain(
             f"the hunt ended early, because the connection to the Dask scheduler {dask} was "
@@ -216,9 +219,13 @@ class Screen(LiveScreen):
             self._groups.add(group_of(finding))
 
     def end(
-        self, request: Request, outcome: HuntResult, coverage_points: Sequence[str]
+        self,
+        request: Request,
+        outcome: HuntResult,
+        coverage_points: Sequence[str],
+        program: str = "",
     ) -> None:
-        """Print the summary of the whole hunt."""
+        """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
         from splitbrain.campaigns.hunt.findings import by_cause
 
         knowledge = outcome.own
@@ -226,11 +233,11 @@ class Screen(LiveScreen):
         self._print(f"{_effort_text(knowledge)}: {plural(finding_count, 'finding')}")
         for reason, tally in knowledge.undecided.items():
             self._print(f"undecided  {plural(tally.runs, 'run')}: {reason}")
-        if coverage_points:
-            reached = len(outcome.total.places.keys() & coverage_points)
-            self._print(
-                f"coverage   {reached} of {len(coverage_points)} coverage points reached so far"
-            )
+        if runs := _coverage(outcome.total, coverage_points, program):
+            reached = sum(map(bool, runs.values()))
+            self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
+        if outcome.nondeterminism:
+            self._print(f"warning    {outcome.nondeterminism.splitlines()[0]}")
         if knowledge.faults:
             per_minute = 60 * knowledge.faults / outcome.seconds
             self._print(
@@ -242,7 +249,17 @@ class Screen(LiveScreen):
             self._print(f"page       {outcome.page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
-            click.echo(msgspec.json.encode(hunt_output(request, outcome, coverage_points)))
+            output = hunt_output(request, outcome, coverage_points, program)
+            click.echo(msgspec.json.encode(output))
+
+
+def _coverage(
+    knowledge: HuntTotals, coverage_points: Sequence[str], program: str
+) -> dict[str, int]:
+    """Return the number of runs that reached each point of a system and of its program's code."""
+    reached = {name: tally.runs for name, tally in knowledge.places.items()}
+    code = knowledge.code[program].runs if program in knowledge.code else {}
+    return {name: reached.get(name, 0) for name in coverage_points} | code
 
 
 def _effort_text(knowledge: HuntTotals) -> str:
@@ -253,7 +270,7 @@ def _effort_text(knowledge: HuntTotals) -> str:
 
 
 def hunt_output(
-    request: Request, outcome: HuntResult, coverage_points: Sequence[str]
+    request: Request, outcome: HuntResult, coverage_points: Sequence[str], program: str = ""
 ) -> HuntOutput:
     """Return the JSON object for a hunt."""
     from splitbrain.results.hunts import HuntOutput
@@ -268,9 +285,12 @@ def hunt_output(
         simulated_seconds=knowledge.simulated_s,
         processor_seconds=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
-        places={name: tally.runs for name, tally in knowledge.places.items()},
+        places={name: tally.runs for name, tally in knowledge.places.items()}
+        | {name: runs for name, runs in _coverage(knowledge, (), program).items() if runs},
         never_reached=tuple(
-            name for name in coverage_points if name not in outcome.total.places
+            name
+            for name, runs in _coverage(outcome.total, coverage_points, program).items()
+            if not runs
         ),
         findings=tuple(knowledge.findings.values()),
         directory=str(request.directory),
@@ -281,6 +301,8 @@ def hunt_output(
             for kinds in knowledge.behaviors.values()
             for kind, tallies in kinds.items()
         },
+        nondeterminism=outcome.nondeterminism,
+        unsupported=outcome.unsupported,
     )
 
 

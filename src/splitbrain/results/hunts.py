@@ -167,8 +167,13 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         findings: failures grouped by cause, including those of earlier hunts that were rerun.
         directory: the directory in which hunts store their state.
         substrate: where the nodes ran.
-        faults: the number of faults that were injected into real nodes; 0 in simulation.
+        faults: the number of faults that were injected into real nodes or a simulated Python
+            program; 0 for other simulations.
         behaviors: on real nodes, the number of distinct behaviors of each kind that were observed.
+        nondeterminism: how two runs of a simulated Python program with the same seed differed;
+            usually empty.
+        unsupported: the error that ended the hunt, if a Python program could not be simulated;
+            usually empty.
     """
 
     exit: int
@@ -186,6 +191,8 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     substrate: str = "sim"
     faults: int = 0
     behaviors: Mapping[str, int] = {}
+    nondeterminism: str = ""
+    unsupported: str = ""
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

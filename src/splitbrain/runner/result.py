@@ -40,6 +40,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         exceptions: uncaught exceptions in clients, faults and background tasks. They do not affect
             the verdict.
         places: an older name for ``coverage``.
+        declared: for a simulated Python program, the description of each coverage point by name,
+            including those that the run did not reach.
         digest: the SHA-256 of history.jsonl. Simulations of the same spec have the same digest.
         in_memory: the recording of a run that has no directory.
     """
@@ -60,6 +62,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     digest: str = ""
     in_memory: StoredRun | None = None
     details: tuple[str, ...] = ()
+    declared: Mapping[str, str] = {}
 
     @property
     def verdict(self) -> Verdict:

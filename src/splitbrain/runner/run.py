@@ -12,8 +12,7 @@ import asyncio
 import hashlib
 import os
 import secrets
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -27,6 +26,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import Journal, NullJournal
+from splitbrain.env.coverage import Visits
 from splitbrain.env.signals import Signals
 from splitbrain.errors import (
     BadOperation,
@@ -52,6 +52,7 @@ from splitbrain.results.runs import (
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, write_run_report
@@ -78,6 +79,7 @@ class BrokenRun(msgspec.Struct, frozen=True, kw_only=True):
         interrupted: whether the user aborted the run.
         depends_on_seed: whether another seed might avoid the error. False if the user, the request
             or the machine caused it.
+        unsupported: whether the system did something that the substrate does not support.
     """
 
     error: str
@@ -86,6 +88,7 @@ class BrokenRun(msgspec.Struct, frozen=True, kw_only=True):
     directory: Path | None
     interrupted: bool
     depends_on_seed: bool
+    unsupported: bool = False
 
     @classmethod
     def of(
@@ -98,6 +101,7 @@ class BrokenRun(msgspec.Struct, frozen=True, kw_only=True):
             directory=directory,
             interrupted=isinstance(error, Abandoned),
             depends_on_seed=not isinstance(error, Abandoned | CannotError | RequestError),
+            unsupported=isinstance(error, Unsupported),
         )
 
 
@@ -188,11 +192,11 @@ class _Execution:
         self._test = test
         self._catalog = catalog
         self._progress = progress
-        self._began_s = time.process_time()
+        self._began_s = cpu_s()
         self._directory: Path | None = None
         self._seconds = 0.0
         self._interrupted = False
-        self._coverage: Mapping[str, int] = {}
+        self._visits = Visits()
         self._digest = ""
 
     def record_in_memory(self) -> StoredRun:
@@ -265,7 +269,7 @@ class _Execution:
                     "the run was aborted by a second interrupt signal, without a verdict; "
                     "all faults were healed"
                 ) from error
-        self._seconds, self._coverage = end.time_s, info.visits.counts
+        self._seconds, self._visits = end.time_s, info.visits
         self._interrupted = end.interrupted and not self._stop_reason
 
     def _watch(self, recorder: Recorder, stop: asyncio.Event, state: Progress) -> None:
@@ -312,7 +316,7 @@ class _Execution:
                 recording,
                 result,
                 lambda spec: run(spec, self._catalog, store=None).result,
-                pace=(time.process_time() - self._began_s) / max(self._seconds, 1e-3),
+                pace=(cpu_s() - self._began_s) / max(self._seconds, 1e-3),
                 seconds=options.trigger_seconds,
             )
         except KeyboardInterrupt:
@@ -345,7 +349,8 @@ class _Execution:
             if is_complete
             else 0.0,
             exceptions=tuple(uncaught_exceptions(history, recording.events)),
-            places=self._coverage,
+            places=self._visits.counts,
+            declared=self._visits.declared,
             digest=self._digest,
         )
 

@@ -14,7 +14,6 @@ The repetitions have a CPU time limit, and never affect the verdict.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -29,6 +28,7 @@ from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import TriedFault
+from splitbrain.runner.cpu_time import cpu_s
 
 _AFTER_S: Final = 0.2
 """A repetition ends this long after the time of the anomaly."""
@@ -69,7 +69,7 @@ def try_faults(
     distances = {band.ops: _distance_ns(band, times_ns) for band in bands}
     bands.sort(key=lambda band: (distances[band.ops], -band.start_ns))
     active_count = sum(distance == 0 for distance in distances.values())
-    repetitions = _Repetitions(run, simulate, until_ns, pace, time.process_time() + seconds)
+    repetitions = _Repetitions(run, simulate, until_ns, pace, cpu_s() + seconds)
     # Time may run out, or a plugin may not support a second run. Neither affects the verdict.
     with suppress(BudgetExhausted, Exception):
         repetitions.try_bands(bands, active_count, anomaly.kind)
@@ -140,7 +140,7 @@ class _Repetitions:
                 return
 
     def _repeat(self, faults: Sequence[ScheduledFault]) -> Result:
-        if time.process_time() + self._repetition_s > self._end_s:
+        if cpu_s() + self._repetition_s > self._end_s:
             raise BudgetExhausted("time")
         return self._simulate(msgspec.structs.replace(self._spec, schedule=tuple(faults)))
 

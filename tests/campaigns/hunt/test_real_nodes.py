@@ -13,11 +13,11 @@ import pytest
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, observations
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt.draws import Hints
 from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
 from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
 from splitbrain.campaigns.hunt.observations import KINDS, Observation, Observer
-from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.tasks import Reply, Run

@@ -2,7 +2,8 @@
 
 Two machines with different code produce different runs from the same spec, even if their version
 strings match. The digests cover splitbrain's Python files, the plugin files, and any modules that
-plugins import from outside installed packages.
+plugins import from outside installed packages. A simulated program is not imported by its plugin,
+so its hunts also compare the Python files and packages in the plugin's directory.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -32,12 +33,14 @@ class Code(msgspec.Struct, frozen=True, kw_only=True):
         package: the digest of splitbrain.
         plugins: the digest of each plugin file, by path. It is empty if the file is missing.
         modules: the digest of each module that the plugins import, by name.
+        programs: the digest of each file that may be part of a simulated program, by path.
     """
 
     python: str
     package: str
     plugins: Mapping[str, str]
     modules: Mapping[str, str]
+    programs: Mapping[str, str] = {}
 
     def difference(self, other: Code, worker: str) -> str:
         """Describe how a worker's code differs from this code, or return "" if it matches."""
@@ -58,22 +61,38 @@ class Code(msgspec.Struct, frozen=True, kw_only=True):
                 if digests.get(name) != own_digest:
                     problem = "differs" if digests.get(name) else "is missing"
                     return f"{label} {name} {problem} on worker {worker}"
+        for path, own_digest in self.programs.items():
+            # A missing file is either unrelated to the program, or makes every run fail.
+            if other.programs.get(path) not in ("", None, own_digest):
+                return f"the file {path} differs on worker {worker}"
         return ""
 
 
-def local_code(load: Sequence[str]) -> Code:
+def local_code(load: Sequence[str], *, simulates_program: bool = False) -> Code:
     """Return the fingerprint of this machine's code, which every worker must match."""
     files = imported_files(load)
-    return read_code(load, {name: file for name, file in files.items() if is_user_file(file)})
+    modules = {name: file for name, file in files.items() if is_user_file(file)}
+    return read_code(load, modules, _files_beside(load) if simulates_program else ())
 
 
-def read_code(load: Sequence[str], module_files: Mapping[str, str]) -> Code:
+def _files_beside(load: Sequence[str]) -> Iterator[str]:
+    """Yield the Python files in the plugins' directories, and in the packages there."""
+    for directory in dict.fromkeys(Path(path).parent for path in load):
+        yield from map(str, directory.glob("*.py"))
+        for marker in directory.glob("*/__init__.py"):
+            yield from map(str, marker.parent.rglob("*.py"))
+
+
+def read_code(
+    load: Sequence[str], module_files: Mapping[str, str], program_files: Iterable[str] = ()
+) -> Code:
     """Compute the fingerprint of the code that is currently on disk."""
     return Code(
         python=f"{sys.version_info.major}.{sys.version_info.minor}",
         package=package_digest(),
         plugins={path: _file_digest(path) for path in load},
         modules={name: _file_digest(file) for name, file in module_files.items()},
+        programs={path: _file_digest(path) for path in program_files},
     )
 
 

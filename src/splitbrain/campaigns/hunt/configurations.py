@@ -4,7 +4,7 @@ A configuration is a plain TestSpec. Every random choice is stored as a flag or 
 ``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
 
 ``Steering`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
-settings. The draws themselves are in ``simulated`` and ``real``.
+settings. The draws themselves are in ``simulated``, ``real`` and ``programs``.
 """
 
 from __future__ import annotations
@@ -15,12 +15,15 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.campaigns.hunt.draws import Draws, Hints
 from splitbrain.campaigns.hunt.feedback import Feedback
 from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.real import Hints, RealDraws
+from splitbrain.campaigns.hunt.programs import ProgramDraws
+from splitbrain.campaigns.hunt.real import RealDraws
 from splitbrain.campaigns.hunt.simulated import draw_configuration
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.runner.catalog import Catalog, make_system
@@ -41,7 +44,7 @@ class Choice(msgspec.Struct, frozen=True):
     Attributes:
         seed: the seed of both the configuration and its run.
         near: a configuration from which most settings are inherited, or None to start from scratch.
-        hints: what the earlier runs on real nodes contribute.
+        hints: what the earlier runs of a program contribute.
     """
 
     seed: int
@@ -59,7 +62,7 @@ class Steering:
     True
 
     Args:
-        feedback: on real nodes, the replacement for coverage points.
+        feedback: for a program, the replacement for a system's own coverage points.
     """
 
     def __init__(self, seed: int, feedback: Feedback | None = None) -> None:
@@ -93,7 +96,7 @@ class Steering:
 
 
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
-"""The settings that a simulated hunt accepts. All others are drawn for each run."""
+"""The settings that a system written for the simulator accepts. All others are drawn for each run."""
 _IMPLIED_SUBSTRATES = {
     "endpoints": "local",
     "compose": "docker",
@@ -114,6 +117,7 @@ class Target:
 
     Attributes:
         real: the draws for real nodes, or None if the hunt is simulated.
+        simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
         given_options: the names of the options that the user specified.
 
     Raises:
@@ -130,11 +134,19 @@ class Target:
         self._settings = settings
         self._catalog = catalog
         self.real: RealDraws | None = None
+        self._draws: Draws | None = None
+        self.simulates_program = False
         for name in workloads:
             if name not in catalog.workloads:
                 raise UnknownName("workload", name, catalog.workloads)
         if (substrates := self._substrates()) != ("sim",):
-            self.real = self._best_draws(substrates)
+            self._draws = self.real = self._best_draws(substrates)
+            return
+        if isinstance(self._simulated_system()[0], ProgramSystem) or settings.get(
+            "client_program"
+        ):
+            self._draws = ProgramDraws(workloads, settings, catalog)
+            self.simulates_program = True
             return
         if drawn_settings := sorted(settings.keys() - _SIMULATED):
             raise RequestError(
@@ -158,14 +170,7 @@ class Target:
         for setting, substrate in _IMPLIED_SUBSTRATES.items():
             if settings.get(setting):
                 return (substrate,)
-        spec = TestSpec(
-            workload="",
-            system=settings.get("system", DEFAULTS["system"]),
-            substrate="sim",
-            options=options_of(settings.get("options", {})),
-            load=self.load,
-        )
-        system = make_system(spec, self._catalog)
+        system, spec = self._simulated_system()
         if settings.get("client_program") or isinstance(system, ProgramSystem):
             return "local", "netns"
         try:
@@ -174,6 +179,17 @@ class Target:
         except Unsupported:
             return "local", "netns"
         return ("sim",)
+
+    def _simulated_system(self) -> tuple[System, TestSpec]:
+        """Return the system, and the incomplete spec from which it was created."""
+        spec = TestSpec(
+            workload="",
+            system=self._settings.get("system", DEFAULTS["system"]),
+            substrate="sim",
+            options=options_of(self._settings.get("options", {})),
+            load=self.load,
+        )
+        return make_system(spec, self._catalog), spec
 
     def _best_draws(self, substrates: Sequence[str]) -> RealDraws:
         """Use the substrate that can inject the most of the faults that the system withstands."""
@@ -198,8 +214,8 @@ class Target:
 
     def configuration(self, choice: Choice) -> TestSpec:
         """Return the configuration that a choice identifies."""
-        if self.real is not None:
-            return self.real.draw(choice.seed, choice.near, choice.hints)
+        if self._draws is not None:
+            return self._draws.draw(choice.seed, choice.near, choice.hints)
         spec = self._simulation(choice, self._workloads)
         for attempt in range(_REDRAWS if self.given_options else 0):
             with contextlib.suppress(RequestError, Unsupported):

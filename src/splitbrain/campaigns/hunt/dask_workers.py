@@ -74,19 +74,27 @@ class DaskWorkers:
     Args:
         load: the plugin files, which must also exist on every worker.
         local_workers: the workers for runs that produce a report.
+        simulates_program: whether the files beside the plugins must also match.
 
     Raises:
         RequestError: the address is malformed, or is remote and unencrypted.
         HostError: the scheduler is unreachable or has no workers, or a worker has different code.
     """
 
-    def __init__(self, address: str, load: Sequence[str], local_workers: LocalWorkers) -> None:
+    def __init__(
+        self,
+        address: str,
+        load: Sequence[str],
+        local_workers: LocalWorkers,
+        *,
+        simulates_program: bool = False,
+    ) -> None:
         check_address(address)
         need_driver("distributed", "dask")
         self._address = address
         self._local_workers = local_workers
         self._hunt_id = secrets.token_hex(8)
-        self._code = msgspec.json.encode(local_code(load))
+        self._code = msgspec.json.encode(local_code(load, simulates_program=simulates_program))
         self._client = _connect(address)
         self._threads = 0
         self._counted_s = -_COUNT_INTERVAL_S
@@ -290,7 +298,7 @@ def difference(hunt: str, code: bytes, dask_worker: Any) -> str:
     if hunt not in _module_files:
         files = imported_files(load)
         _module_files[hunt] = {name: files[name] for name in expected.modules if name in files}
-    actual = read_code(load, _module_files[hunt])
+    actual = read_code(load, _module_files[hunt], expected.programs)
     if actual.package == expected.package:  # the worker may predate an upgrade on disk
         actual = msgspec.structs.replace(actual, package=_LOADED_DIGEST)
     return expected.difference(actual, dask_worker.address)

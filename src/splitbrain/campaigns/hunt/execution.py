@@ -6,6 +6,9 @@ get a short grace period. Findings from earlier hunts are retried first.
 
 On real nodes, an error or a failure that overload may have caused becomes a finding only if it recurs
 with no other run on the machine.
+
+The first configuration of a simulated program also runs twice, to check that it is deterministic. The
+hunt stops if the program does something that the simulator does not support.
 """
 
 from __future__ import annotations
@@ -23,9 +26,16 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-from splitbrain.campaigns.hunt.feedback import STEERING, Feedback, behaviors_of
+from splitbrain.campaigns.hunt.draws import RECOVERY_LIMIT_S
+from splitbrain.campaigns.hunt.feedback import (
+    STEERING,
+    CoverageFeedback,
+    Feedback,
+    behaviors_of,
+)
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     STUCK,
@@ -38,13 +48,13 @@ from splitbrain.campaigns.hunt.findings import (
     without_numbers,
 )
 from splitbrain.campaigns.hunt.observations import Kind, Observation
-from splitbrain.campaigns.hunt.real import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
     Reply,
     Report,
     Run,
+    RunTwice,
     Shrink,
     ShrinkConfiguration,
     Task,
@@ -74,7 +84,9 @@ _SHRINK_RUNS_MIN = 4
 _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun alone."""
 _BROKEN_RUNS_MAX = 4
-"""A hunt on real nodes ends if this many runs end with errors before any has a verdict."""
+"""A hunt of a program ends if this many runs end with errors before any has a verdict."""
+_COST_MAX = 2.0
+"""A run of a simulated program is not varied if it took this many times the mean CPU time."""
 _OVERLOADED = "failed on an overloaded machine"
 _BROKE_ONCE = "an error that did not recur"
 
@@ -109,7 +121,8 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         places: the number of coverage points reached, including by earlier hunts.
         followed: the number of findings that are being rerun or shrunk.
-        faults, behaviors: on real nodes, the numbers of injected faults and of distinct behaviors.
+        faults: the number of faults that were injected into real nodes or a simulated program.
+        behaviors: on real nodes, the number of distinct behaviors.
         kinds: the kind of each finding.
     """
 
@@ -148,6 +161,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         page: the directory's HTML page, if it was written.
         substrate: where the nodes ran.
         lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
+        unsupported: the error that ended the hunt, if a program could not be simulated.
+        nondeterminism: how two runs of a simulated program with one seed differed, if they did.
     """
 
     own: HuntTotals
@@ -158,6 +173,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     page: Path | None = None
     lost_scheduler: bool = False
     substrate: str = "sim"
+    unsupported: str = ""
+    nondeterminism: str = ""
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -169,6 +186,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         """The exit code of the worst run. Unknown verdicts count only if every run had one."""
         undecided = sum(tally.runs for tally in self.own.undecided.values())
         codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
+        codes.append(4 if self.unsupported else 0)
         for finding in self.findings:
             harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK
             codes.append(4 if harness else 3 if stuck else 1)
@@ -200,7 +218,10 @@ def run_hunt(
         else:
             workers = pool = stack.enter_context(LocalWorkers(jobs or jobs_here()))
             if dask:
-                workers = cluster = stack.enter_context(DaskWorkers(dask, target.load, pool))
+                cluster = DaskWorkers(
+                    dask, target.load, pool, simulates_program=target.simulates_program
+                )
+                workers = stack.enter_context(cluster)
 
         def is_scheduler_lost() -> bool:
             return cluster is not None and cluster.lost
@@ -212,6 +233,7 @@ def run_hunt(
             reporter=reporter,
             catalogs=catalogs,
             fixed=target.given_options,
+            simulates_program=target.simulates_program,
             stopped=lambda: signals.count > 0 or is_scheduler_lost(),
         ).run()
         result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
@@ -231,6 +253,7 @@ class Hunt:
         configuration: returns the spec for a choice.
         stopped: returns whether the user has requested a stop.
         fixed: the options that shrinking must keep.
+        simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
 
     Raises:
         MalformedFile, NewerStore: the directory is corrupt, or was written by a newer version.
@@ -247,6 +270,7 @@ class Hunt:
         catalogs: Catalogs,
         stopped: Callable[[], bool],
         fixed: frozenset[str] = frozenset(),
+        simulates_program: bool = False,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._request = request
@@ -265,8 +289,15 @@ class Hunt:
         self._fixed = fixed
         self._example = configuration(Choice(0))
         self._is_real = self._example.substrate != "sim"
-        self._feedback = Feedback(self._example.system, request.feedback)
-        self._steering = Steering(request.seed, self._feedback if self._is_real else None)
+        self._simulates_program = simulates_program
+        self._is_program = self._is_real or simulates_program
+        self._feedback = (
+            CoverageFeedback(self._example.system)
+            if simulates_program
+            else Feedback(self._example.system, request.feedback)
+        )
+        self._steering = Steering(request.seed, self._feedback if self._is_program else None)
+        self._unsupported = self._nondeterminism = ""
         self._run_numbers, self._task_numbers = count(1), count(1)
         self._running_tasks: dict[int, Task] = {}
         self._queued_tasks: deque[Task] = deque()
@@ -316,6 +347,8 @@ class Hunt:
             interrupted=self._is_stopped(),
             saved=not self._save_error,
             substrate=self._example.substrate,
+            unsupported=self._unsupported,
+            nondeterminism=self._nondeterminism,
         )
 
     def _finish(self) -> None:
@@ -338,16 +371,18 @@ class Hunt:
         """Whether it is too late for a new run, which needs at least half of its usual time."""
         is_spent = self._knowledge.processor_s >= self._request.processor_s
         cannot_run = (
-            self._is_real and self._own_knowledge.runs == self._broken_runs >= _BROKEN_RUNS_MAX
+            self._is_program
+            and self._own_knowledge.runs == self._broken_runs >= _BROKEN_RUNS_MAX
         )
         is_late = self._seconds + self._real_run_s / 2 >= self._request.seconds
         return is_spent or cannot_run or is_late
 
     def _is_over(self) -> bool:
-        if self._is_stopped():
+        if self._is_stopped() or self._unsupported:
             return True
         is_grace_over = self._seconds >= self._request.seconds + _GRACE_S
-        if self._followups:
+        tasks = (*self._running_tasks.values(), *self._queued_tasks)
+        if self._followups or any(isinstance(task, RunTwice) for task in tasks):
             return is_grace_over
         if self._request.first and any(
             finding.key in self._reported and not finding.gone
@@ -366,8 +401,11 @@ class Hunt:
             elif self._is_time_over() or (self._request.first and self._followups):
                 return
             else:
-                choice = self._steering.choose(next(self._run_numbers), self._knowledge)
-                task = self._make_run(self._configuration(choice))
+                number = next(self._run_numbers)
+                spec = self._configuration(self._steering.choose(number, self._knowledge))
+                task = self._make_run(spec)
+                if number == 1 and self._simulates_program:
+                    self._queued_tasks.append(RunTwice(next(self._task_numbers), spec))
             self._running_tasks[task.number] = task
             self._workers.start(task)
 
@@ -430,10 +468,24 @@ class Hunt:
 
     def _handle_reply(self, reply: Reply) -> None:
         task, value = self._running_tasks.pop(reply.number), reply.value
+        if self._simulates_program and isinstance(value, BrokenRun) and value.unsupported:
+            self._stop_unsupported(task.spec, value)
+        elif isinstance(task, RunTwice):  # an error also occurs in the ordinary run of the spec
+            self._learn(HuntTotals(processor_s=reply.processor_s))
+            if isinstance(value, str) and value:
+                self._nondeterminism = value
+                self._reporter.complain(value)
+        else:
+            self._handle_result(task, reply)
+
+    def _handle_result(self, task: Task, reply: Reply) -> None:
+        value = reply.value
         failure = (
             finding_of(value, task.spec) if isinstance(value, RunResult | BrokenRun) else None
         )
         is_alone = isinstance(task, Run) and task.alone
+        if failure and failure.cause.checker == HARNESS and _is_unimplemented(reply):
+            failure = None  # the feedback skips this workload from now on
         doubt = self._doubt(reply, failure, is_alone=is_alone) if isinstance(task, Run) else ""
         if doubt:
             assert failure is not None
@@ -469,6 +521,11 @@ class Hunt:
             self._advance(repeated_finding)
         elif failure is not None:
             self._record_failure(failure, value if isinstance(value, RunResult) else None)
+
+    def _stop_unsupported(self, spec: TestSpec, run: BrokenRun) -> None:
+        command = command_of(spec, self._catalogs)
+        text = f"{run.sentence}\nrepeat  {command}" if command else run.sentence
+        self._unsupported = self._unsupported or text
 
     def _doubt(self, reply: Reply, failure: Finding | None, *, is_alone: bool) -> str:
         """Return why a failure on real nodes does not count as a finding, or ""."""
@@ -533,8 +590,18 @@ class Hunt:
                 undecided={_reason_of(run, seen): run_tally}
                 if run.unknown and not is_exception
                 else {},
-                places={name: coverage_tally for name, count in run.places.items() if count},
+                places={
+                    name: coverage_tally
+                    for name, count in run.places.items()
+                    if count and name not in run.declared
+                },
             )
+            if run.declared:
+                is_cheap = (
+                    reply.processor_s <= _COST_MAX * average_s or not self._knowledge.runs
+                )
+                code = CodeCoverage.of(run, spec if is_cheap else None)
+                counted += HuntTotals(code={spec.system: code})
         self._learn(counted)
 
     def _complain_once(self, text: str) -> None:
@@ -604,11 +671,14 @@ class Hunt:
 
     def _figures(self) -> Figures:
         findings = [each for each in self._own_knowledge.findings.values() if not each.gone]
+        code = self._knowledge.code.get(self._example.system, CodeCoverage())
         return Figures(
             seconds=self._seconds,
             runs=self._own_knowledge.runs,
             simulated_s=self._own_knowledge.simulated_s,
-            places=len(self._knowledge.places),
+            places=sum(len(file.runs) for file in code.files.values())
+            if self._simulates_program
+            else len(self._knowledge.places),
             findings=len(by_cause(findings)),
             kinds=tuple(finding.cause.kind for finding in findings),
             followed=len(self._followups),
@@ -648,6 +718,10 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
         failed=finding.failed + (failure is not None),
         identical=failure is not None and failure.digest == finding.digest,
     )
+
+
+def _is_unimplemented(reply: Reply) -> bool:
+    return reply.observation is not None and bool(reply.observation.unimplemented)
 
 
 def _reason_of(run: RunResult, seen: Observation | None) -> str:

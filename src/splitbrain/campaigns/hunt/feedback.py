@@ -1,4 +1,4 @@
-"""Steers a hunt on real nodes toward the configurations that produced rare behaviors."""
+"""Steers a hunt of a program toward the configurations that produced rare behaviors or coverage."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import statistics
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
+from splitbrain.campaigns.hunt.draws import Hints
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
 from splitbrain.campaigns.hunt.log_templates import pattern_of
 from splitbrain.campaigns.hunt.observations import Kind, Observation
-from splitbrain.campaigns.hunt.real import Hints
 from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
@@ -23,6 +24,8 @@ _BEHAVIORS_MAX = 2000
 """How many behaviors of one kind are stored for a system, in case its log has random words."""
 _WARM_UP_RUNS = 50
 """Until then, configurations drawn from scratch reach at least as many new behaviors."""
+_COVERAGE_WARM_UP_RUNS = 10
+"""Until then, all code is rare."""
 _BLOCKED_RUNS_MAX = 3
 """A workload that has never had a successful operation is skipped after this many runs."""
 _COST_MAX = 1.25
@@ -41,7 +44,9 @@ def behaviors_of(spec: TestSpec, observation: Observation, known: HuntTotals) ->
             for text in sorted(texts)
             if (runs := old.get(text, Tally()).runs) or len(old) < _BEHAVIORS_MAX
         }
-    return HuntTotals(faults=observation.faults, behaviors={spec.system: behaviors})
+    return HuntTotals(
+        faults=observation.faults, behaviors={spec.system: behaviors} if behaviors else {}
+    )
 
 
 class Feedback:
@@ -127,6 +132,21 @@ class Feedback:
         kind = stream.choice(kinds)
         text = stream.weighted(weights[kind])
         return stream.choice(cheap(by_kind[kind][text].configurations)), self.hints()
+
+
+class CoverageFeedback(Feedback):
+    """The feedback for a simulated program, which is the branch coverage of its code."""
+
+    def __init__(self, system: str) -> None:
+        super().__init__(system, ())
+
+    def suggest(self, stream: Stream, known: HuntTotals) -> tuple[TestSpec | None, Hints]:
+        """Choose a configuration, with a higher probability if it reached rarely executed code."""
+        code = known.code.get(self._system, CodeCoverage())
+        weights = {seed: 1 / runs for seed, (runs, _) in sorted(code.rarest_points().items())}
+        if not weights or known.runs < _COVERAGE_WARM_UP_RUNS:
+            return None, self.hints()
+        return code.configurations[stream.weighted(weights)], self.hints()
 
 
 def _rarities(tallies: Mapping[str, Tally]) -> dict[str, float]:

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED, REPLICAS
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
@@ -145,9 +146,10 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         undecided: the runs with an unknown verdict, by reason.
         places: the runs that reached each coverage point, by name.
         findings: the findings, by key.
-        faults: the number of faults that were injected into real nodes.
+        faults: the number of faults that were injected into real nodes and simulated programs.
         behaviors: the runs on real nodes that showed each behavior (see ``observations``), by
             system, kind and text.
+        code: the branch coverage of simulated programs, by system.
     """
 
     runs: int = 0
@@ -158,6 +160,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     findings: Mapping[str, Finding] = {}
     faults: int = 0
     behaviors: Mapping[str, Mapping[str, Mapping[str, Tally]]] = {}
+    code: Mapping[str, CodeCoverage] = {}
 
     def __add__(self, newer: HuntTotals) -> HuntTotals:
         return HuntTotals(
@@ -169,6 +172,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             findings=_merge(self.findings, newer.findings, _merge_findings),
             faults=self.faults + newer.faults,
             behaviors=_merge(self.behaviors, newer.behaviors, _merge_kinds),
+            code=_merge(self.code, newer.code, operator.add),
         )
 
 

@@ -109,14 +109,6 @@ class Observer:
         tolerated_s = min(most_s, max(least_s, test.system.election_timeout_s(run.spec) / 2))
         if Fault.PAUSE in fault_model_of(test.system, run.spec):
             tolerated_s = _PAUSE_MAX_S
-        completions = [
-            op for op in run.history if op.process != NEMESIS and op.type != "invoke"
-        ]
-        starts = [
-            fault.parameters
-            for fault in run.faults
-            if fault.f.startswith("start-") and fault.parameters.get("struck_ns", 0) is not None
-        ]
         periods = [
             templates_of(self._log_lines(run.spec.nodes, *sizes), _PER_KIND_MAX)
             for sizes in pairwise((*self._period_sizes, self._last_sizes))
@@ -125,21 +117,18 @@ class Observer:
         recurrences = range(_PERIODS_MIN, len(periods) - 1)
         behaviors: dict[Kind, Iterable[str]] = {
             "log": counts,
-            "errors": error_pairs(completions, run.spec.concurrency),
+            "errors": error_pairs(_completions(run), run.spec.concurrency),
             "leaders": leader_sequences(run.events),
-            "disk": _disk_calls(starts),
+            "disk": _disk_calls(_starts(run)),
         }
-        return Observation(
+        return msgspec.structs.replace(
+            history_observation(run),
             behaviors={
                 kind: frozenset(sorted(set(texts))[:_PER_KIND_MAX])
                 for kind, texts in behaviors.items()
             },
             recurring=frozenset(text for text, count in counts.items() if count in recurrences),
-            faults=len(starts),
-            startup_s=phase_marks(run.history).get("main", 0) / 1e9,
             overloaded=self._stall_s > tolerated_s,
-            unimplemented=_unimplemented(completions),
-            obstacle=_obstacle(completions, run.events),
         )
 
     def _log_lines(
@@ -155,6 +144,30 @@ class Observer:
                 data = file.read(min(end - start + 1, bytes_max))
                 # The first and the last line may be incomplete.
                 yield from data.decode(errors="replace").split("\n")[bool(start) : -1]
+
+
+def history_observation(run: StoredRun) -> Observation:
+    """Return the part of a summary that also applies to a simulated program."""
+    completions = _completions(run)
+    return Observation(
+        faults=len(_starts(run)),
+        startup_s=phase_marks(run.history).get("main", 0) / 1e9,
+        unimplemented=_unimplemented(completions),
+        obstacle=_obstacle(completions, run.events),
+    )
+
+
+def _completions(run: StoredRun) -> list[Op]:
+    return [op for op in run.history if op.process != NEMESIS and op.type != "invoke"]
+
+
+def _starts(run: StoredRun) -> list[Mapping[str, Any]]:
+    """Return the parameters of each fault that was injected."""
+    return [
+        fault.parameters
+        for fault in run.faults
+        if fault.f.startswith("start-") and fault.parameters.get("struck_ns", 0) is not None
+    ]
 
 
 def _code(op: Op) -> str:

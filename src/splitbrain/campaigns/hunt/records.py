@@ -20,13 +20,22 @@ from urllib.parse import quote
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage, location_of
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, by_cause, is_violation
 from splitbrain.campaigns.hunt.observations import KINDS
 from splitbrain.campaigns.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
-from splitbrain.results.hunt_page import Campaign, ListedBehaviors, ListedFinding, hunt_page
+from splitbrain.results.hunt_page import (
+    Campaign,
+    ListedBehaviors,
+    ListedCode,
+    ListedFile,
+    ListedFinding,
+    ListedPoint,
+    hunt_page,
+)
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
@@ -70,7 +79,7 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            return msgspec.convert(raw, HuntTotals)
+            return msgspec.convert(raw, HuntTotals, str_keys=True)
         except msgspec.MsgspecError as error:
             problem = (
                 f"not a valid hunt record: {error}. Fix the file, or use a different "
@@ -158,6 +167,7 @@ def write_page(
         places=coverage(knowledge, catalog),
         faults=knowledge.faults,
         behaviors=_listed_behaviors(knowledge, catalogs),
+        code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)
             for name, tally in rarest
@@ -165,6 +175,33 @@ def write_page(
         },
     )
     write_bytes(records.page, hunt_page(campaign).encode())
+
+
+def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedCode:
+    """List the code of a program that no run reached, and the code that the fewest runs reached."""
+    points = {
+        name: ListedPoint(name, location_of(name)[1], text, file.runs.get(name, 0))
+        for file in code.files.values()
+        for name, text in file.points.items()
+    }
+    files = [
+        ListedFile(
+            path,
+            len(file.points),
+            sorted(
+                (points[name] for name in file.points if name not in file.runs),
+                key=lambda point: (point.line, point.name),
+            ),
+        )
+        for path, file in sorted(code.files.items())
+    ]
+    rarest = sorted(code.rarest_points().items(), key=lambda item: item[1])[:_COMMANDS_MAX]
+    commands = [
+        (points[name], command_of(code.configurations[seed], catalogs))
+        for seed, (_, name) in rarest
+        if name in points
+    ]
+    return ListedCode(system, files, commands)
 
 
 def _listed_behaviors(knowledge: HuntTotals, catalogs: Catalogs) -> Sequence[ListedBehaviors]:

@@ -3,8 +3,9 @@
     Run      run a spec, either in memory or with a run directory and a report
     Shrink   search for a smaller run with the same kind of anomaly
     Report   run the shrunk spec with a run directory, a report and a pytest file
+    RunTwice check that a simulated program is deterministic
 
-On real nodes, ``ShrinkConfiguration`` replaces the last two.
+On real nodes, ``ShrinkConfiguration`` replaces ``Shrink`` and ``Report``.
 
 An error in a run never stops a worker. It is returned as a ``BrokenRun``, which counts as a
 finding.
@@ -27,8 +28,9 @@ from typing import ClassVar, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.determinism import nondeterminism_of
 from splitbrain.campaigns.hunt.findings import finding_of
-from splitbrain.campaigns.hunt.observations import Observation, Observer
+from splitbrain.campaigns.hunt.observations import Observation, Observer, history_observation
 from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
@@ -38,12 +40,14 @@ from splitbrain.errors import HostError, error_with_origin
 from splitbrain.harness.driver import Progress
 from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.pool import WorkerExit, WorkerPool
 from splitbrain.runner.report import write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
 from splitbrain.runner.stop_on_anomaly import has_registers
+from splitbrain.systems.program import ProgramSystem
 
 _RUN_CPU_S = 300.0
 """The CPU time after which a simulation is considered hung. A normal one takes a few seconds."""
@@ -108,22 +112,30 @@ class ShrinkConfiguration(msgspec.Struct, frozen=True):
         return self.first.spec
 
 
-Task = Run | Shrink | Report | ShrinkConfiguration
+class RunTwice(msgspec.Struct, frozen=True):
+    """Run a spec twice, and describe how the runs differ."""
+
+    number: int
+    spec: TestSpec
+    store: ClassVar[str] = ""
+
+
+Task = Run | Shrink | Report | ShrinkConfiguration | RunTwice
 
 
 class Reply(msgspec.Struct, frozen=True):
     """A worker's response to the task with the same number.
 
     Attributes:
-        value: a ``RunResult`` for a ``Run``, a ``Shrunk`` for a ``Shrink`` and a ``SmallRun`` for the
-            other tasks. It is a ``BrokenRun`` if the task raised an error, and None if a remote
-            worker was lost.
+        value: a ``RunResult`` for a ``Run``, a ``Shrunk`` for a ``Shrink``, a string for a
+            ``RunTwice`` and a ``SmallRun`` for the other tasks. It is a ``BrokenRun`` if the task
+            raised an error, and None if a remote worker was lost.
         processor_s: the CPU time that the task took, including that of its child processes.
-        observation: the summary of a finished run on real nodes.
+        observation: the summary of a finished run on real nodes, or of a simulated program.
     """
 
     number: int
-    value: RunResult | Shrunk | SmallRun | BrokenRun | None
+    value: RunResult | Shrunk | SmallRun | str | BrokenRun | None
     processor_s: float = 0.0
     observation: Observation | None = None
 
@@ -141,7 +153,7 @@ def perform(
 ) -> Reply:
     """Execute a task in the main thread. Only real nodes use ``signals`` and ``on_phase``."""
     began_s = _processor_s()
-    value: RunResult | Shrunk | SmallRun | BrokenRun
+    value: RunResult | Shrunk | SmallRun | str | BrokenRun
     observer, observation = Observer(), None
     try:
         catalog = catalogs.of(task.spec.load)
@@ -151,13 +163,16 @@ def perform(
             value = write_small_run(task.small, task.kind, catalog, Path(task.store))
         elif isinstance(task, ShrinkConfiguration):
             value = _shrink_configuration(task, catalog, signals)
+        elif isinstance(task, RunTwice):
+            with _limit_processor_time(2 * _RUN_CPU_S):
+                value = nondeterminism_of(task.spec, catalog)
         elif task.spec.substrate != "sim":
             value, observation = _run_on_nodes(task, catalog, observer, signals, on_phase)
         elif task.store:
             value = run(task.spec, catalog, store=Path(task.store)).portable()
         else:
             with _limit_processor_time(_RUN_CPU_S):
-                value = run(task.spec, catalog, store=None).portable()
+                value, observation = _simulate(task.spec, catalog)
         if isinstance(value, SmallRun):
             value = msgspec.structs.replace(value, finished=value.finished.portable())
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
@@ -167,7 +182,16 @@ def perform(
 
 def _processor_s() -> float:
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + children.ru_utime + children.ru_stime
+    return cpu_s() + children.ru_utime + children.ru_stime
+
+
+def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation | None]:
+    """Run a spec in memory. Only the run of a program is summarized."""
+    test = resolve(spec, catalog)
+    result = run(test, catalog, store=None)
+    assert result.in_memory is not None
+    is_program = isinstance(test.system, ProgramSystem)
+    return result.portable(), history_observation(result.in_memory) if is_program else None
 
 
 def _run_on_nodes(

@@ -8,13 +8,15 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
+from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import Search
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import HostError
+from splitbrain.errors import HostError, RequestError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
+from splitbrain.systems.program import ProgramSystem
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,8 +53,16 @@ def shrink_spec(
     Raises:
         CannotError: the original spec does not reproduce the anomaly.
     """
-    search = Search(kind, lambda tried: run(tried, catalog, store=None), seconds, progress)
-    return search.shrink(spec)
+    reductions = None
+    if isinstance(make_system(spec, catalog), ProgramSystem):
+        reductions = Reductions(spec, kind, catalog, is_invalid=True, fixed=frozenset())
+
+    def run_test(candidate: TestSpec) -> RunResult:
+        if reductions is not None and not reductions.permits_script(candidate):
+            raise RequestError("the smaller test exceeds what the system promises to withstand")
+        return run(candidate, catalog, store=None)
+
+    return Search(kind, run_test, seconds, progress).shrink(spec)
 
 
 def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) -> SmallRun:

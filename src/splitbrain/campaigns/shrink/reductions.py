@@ -1,4 +1,4 @@
-"""The ways in which the configuration of a run on real nodes can be made smaller.
+"""The ways in which the configuration of a run of a program can be made smaller.
 
 A smaller configuration must still be one in which the failure is a bug. It therefore keeps the
 consistency level, stays within the fault model, and loses only options that are known to be
@@ -14,9 +14,10 @@ from msgspec.structs import replace
 from splitbrain.campaigns.shrink.flaky_search import Reduction
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
 from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
-from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import Choices, explanation_of, fault_model_of
+from splitbrain.contracts.test import Test
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -26,6 +27,7 @@ from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
 from splitbrain.substrates.ssh.hosts import SshOptions
 from splitbrain.workloads.keys import KeyWindow
 from splitbrain.workloads.kv import KvOptions
@@ -57,6 +59,15 @@ _LOAD = frozenset(
     }
 )
 """The options that change the operations, but not how they are checked."""
+_TIMING = frozenset(
+    {
+        **KnobOptions.declarations(),
+        **SimOptions.declarations(),
+        **TestbedOptions.declarations(),
+        **TriggerOptions.declarations(),
+    }
+)
+"""The options that change only the timing of a simulation."""
 _LOCATIONS = frozenset(
     {
         **RunOptions.named(endpoints=""),
@@ -211,6 +222,30 @@ class Reductions:
         further_nodes = make_system(smaller, self._catalog).further_nodes(smaller)
         return replace(smaller, nodes=(*nodes, *further_nodes))
 
+    def permits_script(self, spec: TestSpec) -> bool:
+        """Whether a failure of a smaller simulated test would still be a bug in the program.
+
+        Raises:
+            SplitbrainError: the test cannot run.
+        """
+        original, test = self._original, resolve(spec, self._catalog)
+        optional = self._optional | self._unneeded | self._builtin(_TIMING | _BOOKKEEPING)
+        if not original.spec.options.keys() - spec.options.keys() <= optional:
+            return False
+        fault_model = fault_model_of(test.system, spec)
+        if len(spec.nodes) < len(original.spec.nodes):
+            limited = {f"start-{kind}" for kind in minority_kinds(fault_model) & test.named}
+            sizes = [len(fault.targets) for fault in spec.schedule if fault.f in limited]
+            if limited and 2 * max([1, *sizes]) >= len(spec.nodes):
+                return False
+        outside = original.named.difference(fault_model_of(original.system, original.spec))
+        return test.named.difference(fault_model) <= outside and self._has_same_guarantee(test)
+
+    def _has_same_guarantee(self, test: Test) -> bool:
+        explanation = explanation_of(test.system, test.spec, self._kind, None)
+        is_same_level = test.spec.level == self._original.spec.level
+        return is_same_level and explanation in ("", self._explanation)
+
     def _keeps_promises(self, spec: TestSpec) -> bool:
         """Whether the failure would be no more expected than in the original configuration."""
         original, test = self._original, resolve(spec, self._catalog)
@@ -223,9 +258,4 @@ class Reductions:
             needs_more = minority_kinds(fault_model_of(test.system, spec))
             if test.named & (needs_more | (BETWEEN_NODES if len(spec.nodes) == 1 else set())):
                 return False
-        return (
-            test.outside <= original.outside
-            and test.spec.level == original.spec.level
-            and explanation_of(test.system, test.spec, self._kind, None)
-            in ("", self._explanation)
-        )
+        return test.outside <= original.outside and self._has_same_guarantee(test)

@@ -49,6 +49,7 @@ from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import point_latest
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, run
 
@@ -96,7 +97,7 @@ class Search:
         seconds: float,
         progress: Callable[[Shrunk], None] | None,
         *,
-        clock: Callable[[], float] = time.process_time,
+        clock: Callable[[], float] = cpu_s,
     ) -> None:
         self._kind = kind
         self._run_test = run_test

@@ -37,6 +37,46 @@ class ListedBehaviors(msgspec.Struct, frozen=True):
     commands: Mapping[str, str]
 
 
+class ListedPoint(msgspec.Struct, frozen=True):
+    """A block of a program's code, or a ``sometimes`` condition, whose ``line`` is 0."""
+
+    name: str
+    line: int
+    text: str
+    runs: int
+
+
+class ListedFile(msgspec.Struct, frozen=True):
+    """The number of coverage points in a source file, and those that no run reached.
+
+    The ``sometimes`` conditions are listed as a file without a path.
+    """
+
+    path: str
+    count: int
+    missed: Sequence[ListedPoint]
+
+
+class ListedCode(msgspec.Struct, frozen=True):
+    """The branch coverage of a simulated program.
+
+    Attributes:
+        rarest: rarely reached points, each with the command of a run that reached it.
+    """
+
+    system: str
+    files: Sequence[ListedFile]
+    rarest: Sequence[tuple[ListedPoint, str]]
+
+    @property
+    def count(self) -> int:
+        return sum(file.count for file in self.files)
+
+    @property
+    def missed(self) -> int:
+        return sum(len(file.missed) for file in self.files)
+
+
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     """The combined results of all hunts in one directory.
 
@@ -46,7 +86,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
         gone: the findings that no longer fail.
         commands: for each rarely reached coverage point, the command of a run that reached it.
-        faults: the number of faults that were injected into real nodes.
+        faults: the number of faults that were injected into real nodes and simulated programs.
     """
 
     runs: int
@@ -60,6 +100,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     commands: Mapping[str, str]
     faults: int = 0
     behaviors: Sequence[ListedBehaviors] = ()
+    code: Sequence[ListedCode] = ()
 
 
 def hunt_page(campaign: Campaign) -> str:

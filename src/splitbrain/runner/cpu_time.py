@@ -1,0 +1,12 @@
+"""The clock for the CPU time limits and CPU time figures of simulations."""
+
+from __future__ import annotations
+
+import time
+
+from splitbrain.substrates.sim.python.process import guest_cpu_s
+
+
+def cpu_s() -> float:
+    """Return the CPU seconds used so far by this process and by the programs that it simulated."""
+    return time.process_time() + guest_cpu_s()
