@@ -8,7 +8,7 @@ import importlib
 import importlib.util
 import inspect
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -42,6 +42,24 @@ def load(name: str, path: str, digest: int) -> None:
             value.__module__ = name
 
 
+class _Stream:
+    """An asynchronous generator, such as a watch."""
+
+    def __init__(self, items: AsyncGenerator[Any, None]) -> None:
+        self._items = items
+        self._lock = asyncio.Lock()  # a cancelled ``next`` must end before ``close`` begins
+
+    async def next(self) -> tuple[Any] | None:
+        async with self._lock:
+            async for item in self._items:
+                return (item,)
+        return None
+
+    async def close(self) -> None:
+        async with self._lock:
+            await self._items.aclose()
+
+
 class _Session:
     """Serves the calls of one session, and returns their side effects along with their outcome."""
 
@@ -63,8 +81,8 @@ class _Session:
                 result = await result if inspect.isawaitable(result) else result
             except Exception as error:  # noqa: BLE001 - raised in the harness
                 result, failure = None, error
-        if hasattr(result, "__anext__"):
-            result = shared(result)
+        if inspect.isasyncgen(result):
+            result = shared(_Stream(result))
         footprint = next((it for it in arguments if isinstance(it, Footprint)), None)
         return result, failure, revisions, footprint and msgspec.structs.asdict(footprint)
 

@@ -6,7 +6,7 @@ import asyncio
 import os
 import sys
 import zlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
@@ -149,6 +149,16 @@ class _Body:
             release(txn)
 
 
+async def _stream(items: Remote) -> AsyncIterator[Any]:
+    """Yield the items of an asynchronous generator in the clients' process."""
+    try:
+        while (item := await items.next()) is not None:
+            yield item[0]
+    finally:
+        await items.close()
+        release(items)
+
+
 class _Session:
     """A session in the clients' process."""
 
@@ -172,7 +182,7 @@ class _Session:
                 setattr(footprint, name, value)
         if error is not None:
             raise error
-        return result
+        return _stream(result) if isinstance(result, Remote) else result
 
     async def close(self) -> None:
         try:

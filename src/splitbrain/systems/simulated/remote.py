@@ -48,12 +48,6 @@ class Remote:
             raise AttributeError(f"the client has no method {name!r}")
         return partial(self._peer.call, self._number, name)
 
-    def __aiter__(self) -> Remote:
-        return self
-
-    def __anext__(self) -> Awaitable[Any]:
-        return self._peer.call(self._number, "__anext__")
-
 
 # These are functions, because the names of methods would hide those of the remote object.
 
@@ -69,11 +63,14 @@ def release(remote: Remote) -> None:
 
 
 def _rebuild_error(
-    kind: type[BaseException] | str, arguments: tuple[Any, ...], state: dict[str, Any]
+    kind: type[BaseException], arguments: tuple[Any, ...], state: dict[str, Any], name: str = ""
 ) -> BaseException:
-    """Recreate an exception without calling its ``__init__``, whose parameters are unknown."""
-    if isinstance(kind, str):
-        kind = type(kind, (Exception,), {})
+    """Recreate an exception without calling its ``__init__``, whose parameters are unknown.
+
+    With ``name``, the result stands in for a subclass of ``kind`` that is not imported here.
+    """
+    if name:
+        kind = type(name, (kind,), {"__str__": Exception.__str__})
     error = kind.__new__(kind, *arguments)
     if issubclass(kind, OSError) and len(arguments) == 2:
         OSError.__init__(error, *arguments)
@@ -106,8 +103,9 @@ class _Pickler(pickle.Pickler):
             arguments = value.args if _is_portable(value.args) else (str(value),)
             state |= {name: it for name, it in vars(value).items() if _is_portable(it)}
             return _rebuild_error, (kind, arguments, state)
-        # The harness records only the name and the message of a driver's exception.
-        return _rebuild_error, (kind.__name__, (str(value),), state)
+        base = next(it for it in kind.__mro__ if it.__module__ == "builtins")
+        base = Exception if issubclass(base, BaseExceptionGroup) else base
+        return _rebuild_error, (base, (str(value),), state, kind.__name__)
 
 
 def _is_ours(kind: type) -> bool:
