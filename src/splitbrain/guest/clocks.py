@@ -32,7 +32,9 @@ def _clock_ns(clock: int) -> int:
 def sleep(seconds: float) -> None:
     if not seconds >= 0:
         raise ValueError("sleep length must be non-negative")
-    scheduler.wait((), scheduler.deadline_after(seconds))
+    deadline_ns = scheduler.deadline_after(seconds)
+    while not scheduler.has_passed(deadline_ns):  # a signal ends a wait early
+        scheduler.wait((), deadline_ns)
 
 
 def _defaulting_to_now(convert: Callable[[float], Any]) -> Callable[..., Any]:

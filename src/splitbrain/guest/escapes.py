@@ -22,7 +22,6 @@ from splitbrain.guest import channel, scheduler
 from splitbrain.guest.patching import replace, replace_functions
 
 WATCHDOG_SIGNAL: Final = _signal.SIGXCPU
-_FATAL_SIGNALS: Final = (_signal.SIGHUP, _signal.SIGINT, _signal.SIGKILL, _signal.SIGTERM)
 
 # The numbers are those of x86-64.
 _FORBIDDEN: Final = {
@@ -155,8 +154,6 @@ def exit_process(status: int, reason: str = "") -> NoReturn:
 
 def _kill(pid: int, number: int) -> None:
     if pid == _process.pid:
-        if number in _FATAL_SIGNALS and _signal.getsignal(number) in (_signal.SIG_DFL, None):
-            exit_process(128 + number, f"terminated by its own signal {number}")
         if number:
             _signal.raise_signal(number)
     elif pid not in _process.children:
@@ -183,7 +180,7 @@ def install() -> None:
         sched_getaffinity=lambda _: {0, 1, 2, 3},
     )
     timer = _escaping("set a signal timer")
-    replace_functions(_signal, alarm=timer, setitimer=timer, set_wakeup_fd=lambda *_, **__: -1)
+    replace_functions(_signal, alarm=timer, setitimer=timer)
 
 
 def reject_blocking_tls(context_class: Any) -> None:

@@ -182,7 +182,8 @@ def _sync_handle(handle: int, is_data_only: bool) -> None:
         number = scheduler.next_number()
         waiters, result = _syncs[number] = {}, []
         effects.append(("sync", number, handle, is_data_only, None))
-        scheduler.wait((waiters,))
+        while not result:
+            scheduler.wait((waiters,))
         code = result[0]
     else:
         code = scheduler.call("sync", 0, handle, is_data_only, None)

@@ -66,6 +66,8 @@ class _State:
         is_observed: whether a fault is waiting for a disk call or a log line.
         can_switch: False in the child of ``os.fork``, which has only one thread.
         swap_loop: sets asyncio's running loop, and returns the previous one.
+        interruption: a function that the main thread must call as soon as possible.
+        main_waiter: the main thread's latest waiter.
     """
 
     def __init__(self) -> None:
@@ -76,6 +78,8 @@ class _State:
         self.timers_max = _STALE_TIMERS_MAX
         self.last_ident = 0
         self.answer: Any = None
+        self.interruption: Callable[[], None] | None = None
+        self.main_waiter: Waiter = [None]
         self.swap_loop: Callable[[Any], Any] = lambda _: None
 
 
@@ -122,6 +126,10 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     if thread is _hub or not state.can_switch:
         _reject("blocked")
     waiter = [thread]
+    if thread.ident == MAIN_IDENT:
+        state.main_waiter = waiter
+        if state.interruption is not None:
+            wake_all({0: waiter})
     key = state.sequence = state.sequence + 1
     for queue in queues:
         queue[key] = waiter
@@ -135,6 +143,15 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     sys.set_asyncgen_hooks(*hooks)
     for queue in queues:
         queue.pop(key, None)
+    if state.interruption is not None and thread.ident == MAIN_IDENT:
+        interruption, state.interruption = state.interruption, None
+        interruption()
+
+
+def interrupt(function: Callable[[], None]) -> None:
+    """Make the main thread call a function inside ``wait``, which then returns early."""
+    state.interruption = function
+    wake_all({0: state.main_waiter})
 
 
 def _reject(action: str) -> NoReturn:

@@ -32,6 +32,7 @@ from splitbrain.guest import (
     polling,
     program,
     scheduler,
+    signals,
     sockets,
     threads,
 )
@@ -70,6 +71,7 @@ def _install() -> None:
     assert not loaded, f"{loaded} must not be imported before the simulation is installed"
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
         module.install()
+    signals.install()
     clocks.install_datetime()
     assertions.install()
     program.open_standard_streams()

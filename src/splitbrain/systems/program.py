@@ -566,7 +566,8 @@ class Running:
         return {}
 
     async def stop(self) -> None:
-        await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
+        if self._simulated is None:  # a simulated testbed just kills its nodes when it closes
+            await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
 
 
 def _client_process(

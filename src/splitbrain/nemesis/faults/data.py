@@ -185,13 +185,15 @@ class _DataFault(FaultInjector):
         return Proof(target=name, effective=True, observed=observed)
 
     async def _files(self, name: str) -> tuple[str, ...]:
-        """List the files in the node's data directory, if commands can be run on the node.
+        """List the files in the node's data directory, if that is possible on this substrate.
 
         Symbolic links are not followed, so no file outside the directory is listed.
         """
         node = self.run.testbed.node(name)
         if not node.data_dir:
             return ()
+        if list_files := getattr(node, "data_files", None):  # a simulated node has no commands
+            return tuple(list_files())
         find = ("find", node.data_dir, "-type", "f", "-size", "+0")
         try:
             result = await node.exec(find)

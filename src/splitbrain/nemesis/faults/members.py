@@ -223,6 +223,10 @@ class ChangeMembers(RoutineFault):
             return False
         if node.state().status != "killed":  # a rolling restart was already in progress
             await node.kill()
+        if erase := getattr(node, "erase_data", None):  # a simulated node has no commands
+            erase()
+            change.is_erased = True
+            return True
         command = ("sh", "-c", _ERASE, "sh", node.data_dir)
         if not node.data_dir.strip("/"):
             raise HarnessError(
@@ -328,6 +332,10 @@ class ChangeMembers(RoutineFault):
         return type(self).joining_program(self.run.spec, self.run.testbed, change.node.name)
 
     def _idle_program(self, change: _Replacement) -> Program:
+        if self.run.spec.substrate == "sim":
+            return Program(
+                name="idle", argv=("python3", "-c", "import time; time.sleep(86400)")
+            )
         image = self._program(change).image
         return Program(name="idle", argv=IDLE_ARGV, image=image)
 

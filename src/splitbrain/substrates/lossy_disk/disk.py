@@ -272,6 +272,10 @@ class LossyDisk:
         """
         self._journal.sync(inode, data_only=data_only, span=span)
 
+    def begin_sync(self, inode: Inode, *, data_only: bool = False) -> Callable[[], None]:
+        """Start a sync during which the disk can change. Return the function that completes it."""
+        return self._journal.begin_sync(inode, data_only=data_only)
+
     def sync_all(self) -> None:
         self.sync(self.root)
         for inode in self._inodes:

@@ -234,6 +234,33 @@ class Journal:
         if span is None or not inode.content.is_dirty:
             self._dirty_since_ns.pop(inode, None)
 
+    def begin_sync(self, inode: Inode, *, data_only: bool) -> Callable[[], None]:
+        """Start a sync that takes time, and return the function that completes it.
+
+        Later changes do not become durable. If the sync is never completed, because its caller was
+        killed, it continues as a background write.
+        """
+        self.advance()
+        needs = inode.fdatasync_needs if data_only else inode.fsync_needs
+        needs = self._last_number if inode.is_directory else needs
+        content, start_ns = inode.content, self._now_ns
+        is_dirty = content.is_dirty
+        growth_needs, size = inode.growth_needs, content.size
+        if is_dirty:
+            self._start_background_write(inode, start_ns)
+
+        def complete() -> None:
+            self._commit(needs)
+            if is_dirty:
+                has_grown = size > content.synced_size
+                with self._backing.writing(inode) as fd:
+                    if fd is not None:
+                        content.save_batches(fd, start_ns)
+                if has_grown:
+                    self._commit(growth_needs)
+
+        return complete
+
     def changed_names(self, paths: Mapping[Inode, str]) -> set[str]:
         """Return the paths whose inode or attributes differ from those in the backing directory."""
         names = set()

@@ -1,28 +1,41 @@
-"""The data directory of a simulated Python program.
+"""The data directory of a simulated Python program, and the faults of its disk.
 
-The program works on real files. If a test may cut the power or fail the disk, each change is
-repeated on a ``LossyDisk``, the core of our FUSE file system. A power loss then replaces the real
-files with what that disk has made durable.
+The program works on real files. If a test may cut the power or fail the disk, a ``Shadow`` tracks
+which of their contents are durable. The faults follow ``lossy_disk.disk.Faults``.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import shutil
-import stat
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from splitbrain.contracts.testbed import LostData
 from splitbrain.env.random import Random
-from splitbrain.substrates.lossy_disk.disk import LossyDisk
-from splitbrain.substrates.lossy_disk.inode import PAGE, Inode
+from splitbrain.substrates.lossy_disk.disk import SyncCounts
 from splitbrain.substrates.sim.loop import SimLoop
+from splitbrain.substrates.sim.python.shadow import Shadow, empty_directory
 
-_MAP_SCAN_NS: Final = 5_000_000_000
-"""How often mapped files are compared, so that background writeback also covers their changes."""
+_SCAN_NS: Final = 5_000_000_000
+"""How often to look for unreported changes, so that background writeback also covers them."""
+
+
+class _Sync(msgspec.Struct, eq=False):
+    """A sync in progress.
+
+    Attributes:
+        due_ns: when it would end without a fault.
+        finish: makes the data durable, and returns the error code or 0.
+        done: receives that code.
+    """
+
+    due_ns: int
+    finish: Callable[[int], int]
+    done: Callable[[int], None]
 
 
 class ProgramDisk:
@@ -32,9 +45,8 @@ class ProgramDisk:
         is_lossy: whether to track unsynced changes.
 
     Attributes:
-        extra_ns: the delay that a fault adds to each sync.
         error: the error code of the active fault, or None.
-        lost: what the last power loss discarded.
+        lost: what the last power loss discarded, until the next process starts.
     """
 
     def __init__(
@@ -42,49 +54,103 @@ class ProgramDisk:
     ) -> None:
         self.path = directory / "data"
         self.path.mkdir()
-        self.extra_ns = 0
         self.error: int | None = None
         self.lost: LostData | None = None
         self._loop = loop
         self._random = random
         self._durations = random.stream("sync")
         self._sync_ns = sync_ns
-        self._power_losses = 0
-        self._counts: dict[str, Any] = dict.fromkeys(
-            ("syncs", "sync_ns", "errors", "growths"), 0
-        )
-        self._counts["error"] = ""
+        self._extra_ns = self._power_losses = 0
+        self._counts = SyncCounts()
         self._paths: dict[int, str] = {}
-        self._inodes: dict[int, Inode] = {}
-        self._mapped: dict[Inode, None] = {}
-        self._is_scanning = False
-        self._lossy: LossyDisk | None = None
+        """The path of each open file by handle, or "" once it has been removed."""
+        self._syncs: list[_Sync] = []
+        self._is_in_use = self._is_scanning = False
+        self._shadow: Shadow | None = None
         if is_lossy:
-            (directory / "durable").mkdir()
-            self._lossy = LossyDisk(str(directory / "durable"), lambda: loop.now_ns)
+            self._shadow = Shadow(self.path, directory / "durable", lambda: loop.now_ns)
+
+    # --- faults ---
 
     def counts(self) -> Mapping[str, Any]:
-        """Return the counters of ``lossy_disk.disk.SyncCounts``."""
-        return dict(self._counts)
+        """Return the fields of ``SyncCounts``."""
+        growths = self._counts.growths + (self._shadow.growths if self._shadow else 0)
+        return {**msgspec.structs.asdict(self._counts), "growths": growths}
 
-    def path_of(self, target: int | str) -> str:
-        """Return the relative path of an open file, or of a path that starts with a slash."""
-        return (self._paths[target] if isinstance(target, int) else target)[1:] or "."
+    def slow(self, extra_ns: int) -> None:
+        """Set the delay of each sync, including the syncs in progress."""
+        self._extra_ns = extra_ns
+        for sync in self._syncs:
+            self._schedule(sync)
+
+    def fail(self, code: int | None) -> None:
+        """Make syncs fail with EIO, or growth with ENOSPC. None heals the fault."""
+        if code is not None and self.error is None:
+            self._counts.error = ""
+        self.error = code
+
+    def _count_error(self, code: int) -> int:
+        self._counts.errors += 1
+        self._counts.error = str(OSError(code, os.strerror(code)))
+        return code
+
+    def lose_power(self) -> None:
+        """Discard unsynced changes. The process must have ended."""
+        assert self._shadow, "a test that cuts the power must track unsynced changes"
+        self._power_losses += 1
+        self.lost = self._shadow.lose_power(self._random.draw("power", self._power_losses))
+
+    # --- changes by splitbrain, which are durable at once ---
+
+    def settle(self) -> None:
+        """Make everything that has been written so far durable."""
+        if self._shadow is not None:
+            self._shadow.sync_all()
+
+    def on_put(self, path: Path) -> None:
+        if self._shadow is not None and path.is_relative_to(self.path):
+            self._shadow.sync_path(f"/{path.relative_to(self.path)}")
+
+    def erase(self) -> None:
+        empty_directory(self.path)
+        self.settle()
 
     # --- the program's changes ---
+
+    def on_process_start(self) -> None:
+        self.lost, self._is_in_use = None, True
+        if self._shadow is not None and not self._is_scanning:
+            self._is_scanning = True
+            self._loop.post_ns(self._loop.now_ns + _SCAN_NS, self._scan, self._shadow)
+
+    def _scan(self, shadow: Shadow) -> None:
+        self._is_scanning = self._is_in_use
+        if self._is_in_use:
+            shadow.compare()
+            self._loop.post_ns(self._loop.now_ns + _SCAN_NS, self._scan, shadow)
+
+    def on_process_exit(self) -> None:
+        """Close the process's files. The writes of its unfinished syncs continue in the background."""
+        if self._shadow is not None:
+            self._shadow.close_all()
+        self._is_in_use = False
+        self._paths.clear()
+        self._syncs.clear()
+
+    def path_of(self, target: int | str) -> str:
+        """Return the relative form of a path or of an open file's path, or "" for a removed file."""
+        path = self._paths[target] if isinstance(target, int) else target
+        return path and (path[1:] or ".")
 
     def apply(self, change: str, *arguments: Any) -> None:
         """Repeat a change that ``guest.files`` has reported."""
         if change == "no_space":
-            self._counts["growths"] += 1
+            self._counts.growths += 1
             self._count_error(errno.ENOSPC)
             return
         self._track_names(change, arguments)
-        if self._lossy is not None:
-            try:
-                getattr(self, f"_{change}")(self._lossy, *arguments)
-            except (FileNotFoundError, FileExistsError, NotADirectoryError, KeyError):
-                self._compare_all(self._lossy)  # C code has changed the files unobserved
+        if self._shadow is not None:
+            self._shadow.apply(change, *arguments)
 
     def _track_names(self, change: str, arguments: tuple[Any, ...]) -> None:
         if change == "open":
@@ -93,166 +159,76 @@ class ProgramDisk:
             self._paths[arguments[0]] = self._paths[arguments[1]]
         elif change == "close":
             del self._paths[arguments[0]]
-        elif change == "rename":
-            old, new = arguments
+        elif change in ("rename", "unlink"):
+            old, removed = arguments[0], arguments[-1]
             for handle, path in self._paths.items():
-                if f"{path}/".startswith(f"{old}/"):
-                    self._paths[handle] = new + path[len(old) :]
-
-    def _open(self, disk: LossyDisk, handle: int, path: str, kind: str, mode: int) -> None:
-        if kind == "create":
-            self._create(disk, path, mode, "")
-        inode = self._inodes[handle] = disk.inode(path)
-        disk.open(inode)
-        if kind == "truncate":
-            disk.truncate(inode, 0)
-
-    def _map(self, disk: LossyDisk, handle: int, file: int) -> None:
-        inode = self._inodes[handle] = self._inodes[file]
-        disk.open(inode)
-        self._mapped[inode] = None
-        if not self._is_scanning:
-            self._scan_maps(disk)
-
-    def _scan_maps(self, disk: LossyDisk) -> None:
-        if self._is_scanning:
-            self._compare_mapped(disk, list(self._mapped))
-        self._is_scanning = bool(self._mapped)
-        if self._is_scanning:
-            self._loop.post_ns(self._loop.now_ns + _MAP_SCAN_NS, self._scan_maps, disk)
-
-    def _close(self, disk: LossyDisk, handle: int) -> None:
-        disk.close(self._inodes.pop(handle))
-
-    def _write(self, disk: LossyDisk, handle: int, offset: int, data: bytes) -> None:
-        inode = self._inodes[handle]
-        self._counts["growths"] += offset + len(data) > inode.content.size
-        disk.write(inode, data, offset)
-
-    def _truncate(self, disk: LossyDisk, handle: int, size: int) -> None:
-        disk.truncate(self._inodes[handle], size)
-
-    def _create(self, disk: LossyDisk, path: str, mode: int, target: str) -> Inode:
-        self._counts["growths"] += 1
-        return disk.create(path, mode, uid=os.getuid(), gid=os.getgid(), target=target)
-
-    def _link(self, disk: LossyDisk, source: str, path: str) -> None:
-        disk.link(source, path)
-
-    def _rename(self, disk: LossyDisk, old: str, new: str) -> None:
-        disk.rename(old, new)
-
-    def _unlink(self, disk: LossyDisk, path: str) -> None:
-        disk.unlink(path)
+                if change == "rename" and f"{path}/".startswith(f"{old}/"):
+                    self._paths[handle] = removed + path[len(old) :]
+                elif path == removed:
+                    self._paths[handle] = ""
 
     # --- syncs ---
 
-    def sync_duration_ns(self) -> int:
-        return int(self._sync_ns * (1 + self._durations.random())) + self.extra_ns
+    def start_sync(self, handle: int, is_data_only: bool, done: Callable[[int], None]) -> None:
+        """Sync a file, or all files for handle 0. Pass the error code, or 0, to ``done``.
 
-    def finish_sync(
-        self, handle: int, is_data_only: bool, span: tuple[int, int] | None, duration_ns: int
-    ) -> int:
-        """Make a file durable, or all files for handle 0. Return the error code, or 0."""
-        self._counts["syncs"] += 1
-        self._counts["sync_ns"] += duration_ns
-        disk, inode = self._lossy, self._inodes.get(handle)
-        if disk is None:
-            return 0
+        Data that other threads write in the meantime does not become durable.
+        """
+        sync = _Sync(self._due_ns(), self._begin(handle, is_data_only, None), done)
+        self._syncs.append(sync)
+        self._schedule(sync)
+
+    def sync_now(
+        self, handle: int, is_data_only: bool, span: tuple[int, int] | None
+    ) -> tuple[int, int]:
+        """Sync while the whole process waits. Return the error code or 0, and the duration."""
+        end_ns = self._due_ns() + self._extra_ns
+        return self._begin(handle, is_data_only, span)(end_ns), end_ns - self._loop.now_ns
+
+    def _due_ns(self) -> int:
+        return self._loop.now_ns + int(self._sync_ns * (1 + self._durations.random()))
+
+    def _schedule(self, sync: _Sync) -> None:
+        self._loop.post_ns(sync.due_ns + self._extra_ns, self._on_due, sync)
+
+    def _on_due(self, sync: _Sync) -> None:
+        if sync in self._syncs and self._loop.now_ns >= sync.due_ns + self._extra_ns:
+            self._syncs.remove(sync)
+            sync.done(sync.finish(self._loop.now_ns))
+
+    def _begin(
+        self, handle: int, is_data_only: bool, span: tuple[int, int] | None
+    ) -> Callable[[int], int]:
+        """Start a sync. The result finishes it, given the time of its end."""
+        shadow, began_ns = self._shadow, self._loop.now_ns
+        if shadow is None:
+            return lambda _: 0
+        inode = shadow.inodes.get(handle)
         if inode is None:
-            self._compare_all(disk)
-            disk.sync_all()
-            return 0
-        if inode in self._mapped:
-            self._compare_mapped(disk, [inode])
-        if self.error == errno.EIO and inode.content.is_dirty and inode.content.mark_clean():
-            return self._count_error(errno.EIO)
-        disk.sync(inode, data_only=is_data_only, span=span and range(*span))
-        return 0
+            return self._sync_everything
+        was_dirty = inode.content.is_dirty
+        has_failed = self.error == errno.EIO and inode.content.mark_clean()
+        save = None
+        if not has_failed and span is None:
+            save = shadow.disk.begin_sync(inode, data_only=is_data_only)
 
-    def _count_error(self, code: int) -> int:
-        self._counts["errors"] += 1
-        self._counts["error"] = str(OSError(code, os.strerror(code)))
-        return code
-
-    # --- changes that were not reported: memory maps and C code ---
-
-    def _compare_mapped(self, disk: LossyDisk, inodes: list[Inode]) -> None:
-        paths = disk.paths()
-        for inode in inodes:
-            if inode in paths:
-                self._compare_file(disk, inode, paths[inode])
-
-    def _compare_file(self, disk: LossyDisk, inode: Inode, path: str) -> None:
-        real = Path(f"{self.path}{path}").read_bytes()
-        disk.open(inode)
-        if len(real) < inode.content.size:
-            disk.truncate(inode, len(real))
-        known = disk.read(inode, len(real), 0)
-        if known != real:
-            for offset in range(0, len(real), PAGE):
-                if (page := real[offset : offset + PAGE]) != known[offset : offset + PAGE]:
-                    disk.write(inode, page, offset)
-        disk.close(inode)
-
-    def _compare_all(self, disk: LossyDisk, path: str = "") -> None:
-        """Repeat on the lossy disk whatever differs in the real directory."""
-        directory = disk.inode(path)
-        with os.scandir(f"{self.path}{path}") as entries:
-            modes = {it.name: it.stat(follow_symlinks=False).st_mode for it in entries}
-        for name, inode in sorted(directory.entries.items()):
-            if stat.S_IFMT(modes.get(name, 0)) != stat.S_IFMT(inode.mode):
-                self._remove(disk, f"{path}/{name}")
-        for name, mode in sorted(modes.items()):
-            child = f"{path}/{name}"
-            if name not in directory.entries:
-                target = os.readlink(f"{self.path}{child}") if stat.S_ISLNK(mode) else ""
-                self._create(disk, child, mode, target)
-            if stat.S_ISDIR(mode):
-                self._compare_all(disk, child)
-            elif stat.S_ISREG(mode):
-                self._compare_file(disk, directory.entries[name], child)
-
-    def _remove(self, disk: LossyDisk, path: str) -> None:
-        for name in sorted(disk.inode(path).entries):
-            self._remove(disk, f"{path}/{name}")
-        disk.unlink(path)
-
-    # --- the end of a process ---
-
-    def on_process_exit(self) -> None:
-        """Close the process's files. Their unsynced changes remain."""
-        if self._lossy is not None:
-            self._compare_mapped(self._lossy, list(self._mapped))
-            for inode in self._inodes.values():
-                self._lossy.close(inode)
-        self._paths.clear()
-        self._inodes.clear()
-        self._mapped.clear()
-
-    def lose_power(self) -> None:
-        """Discard unsynced changes. The process must have ended."""
-        disk = self._lossy
-        assert disk is not None, "a test that cuts the power must track unsynced changes"
-        self._compare_all(disk)
-        self._power_losses += 1
-        lost = disk.lose_power(self._random.draw("power", self._power_losses))
-        shutil.rmtree(self.path)
-        self.path.mkdir()
-        copies: dict[Inode, str] = {}
-        self._restore(disk, disk.root, "", copies)
-        files = tuple(path[1:] or "." for path in lost.files)
-        self.lost = LostData(files=files, size=lost.bytes, rest=bool(disk.root.entries))
-
-    def _restore(
-        self, disk: LossyDisk, directory: Inode, path: str, copies: dict[Inode, str]
-    ) -> None:
-        for name, inode in directory.entries.items():
-            source, target = f"{disk.backing}{path}/{name}", f"{self.path}{path}/{name}"
-            if inode.is_directory:
-                os.mkdir(target)
-                self._restore(disk, inode, f"{path}/{name}", copies)
-            elif inode in copies:
-                os.link(copies[inode], target, follow_symlinks=False)
+        def finish(end_ns: int) -> int:
+            path = self._paths.get(handle)
+            has_changed = bool(path and shadow.catch_up(inode, path))
+            if was_dirty or has_changed:
+                self._counts.syncs += 1
+                self._counts.sync_ns += end_ns - began_ns
+            fails = has_changed and self.error == errno.EIO and inode.content.mark_clean()
+            if has_failed or fails:
+                return self._count_error(errno.EIO)
+            if save is None or has_changed:
+                shadow.disk.sync(inode, data_only=is_data_only, span=span and range(*span))
             else:
-                copies[inode] = shutil.copy(source, target, follow_symlinks=False)
+                save()
+            return 0
+
+        return finish
+
+    def _sync_everything(self, end_ns: int) -> int:
+        self.settle()
+        return 0

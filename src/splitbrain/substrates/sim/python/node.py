@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
+import signal
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -27,6 +29,10 @@ from splitbrain.substrates.sim.testbed import NodeWithClock
 
 HOLD_NS: Final = 1000
 """How long a node is held at a trigger point, so that a fault can strike there."""
+
+_STOP_S: Final = 5.0
+"""How long a program may take to exit after SIGTERM, as on real nodes."""
+_STOP_POLL_S: Final = 0.01
 
 Observer = Callable[[str, Call | str, str], bool]
 """Takes a node, a disk call or log line, and the side of the call. Returns whether to hold there."""
@@ -53,6 +59,7 @@ class PythonNode(NodeWithClock):
 
     Attributes:
         files: the node's data directory and its disk.
+        may_exit: returns whether an exit of the program is expected now, and so is not a crash.
     """
 
     data_dir, config_dir, python = DATA_DIR, CONFIG_DIR, sys.executable
@@ -63,6 +70,8 @@ class PythonNode(NodeWithClock):
 
     def attach(self, setting: Setting, host: Host, directory: Path, files: ProgramDisk) -> None:
         self.setting, self.host, self.directory, self.files = setting, host, directory, files
+        self.may_exit: Callable[[], bool] = lambda: False
+        self._stopping_epoch = 0
 
     async def start(self, program: Program) -> None:
         """Start a Python program.
@@ -77,6 +86,7 @@ class PythonNode(NodeWithClock):
         await super().start(msgspec.structs.replace(program, build=build))
 
     def _start_incarnation(self, program: Program) -> BaseException | None:
+        self.files.on_process_start()
         error = super()._start_incarnation(program)
         if error is not None:
             raise error  # only launching can fail here, which is not the program's fault
@@ -91,7 +101,10 @@ class PythonNode(NodeWithClock):
 
     def on_exit(self, reason: str) -> None:
         """Record that the program has ended by itself."""
-        self._die("exited", self.disk.kill)
+        was_stopped = self._stopping_epoch == self.epoch
+        self._die("killed" if was_stopped else "exited", self.disk.kill)
+        if was_stopped or self.may_exit():
+            return
         self.logbook.crashes.append(
             NodeCrash(
                 node=self.name,
@@ -103,6 +116,19 @@ class PythonNode(NodeWithClock):
             )
         )
 
+    async def stop(self) -> None:
+        """Send SIGTERM, and kill the program if it does not exit in time."""
+        if not isinstance(self._shell, _Incarnation):
+            return
+        epoch = self._stopping_epoch = self.epoch
+        self._shell.post("signal", int(signal.SIGTERM))
+        await self.resume()
+        for _ in range(round(_STOP_S / _STOP_POLL_S)):
+            await asyncio.sleep(_STOP_POLL_S)
+            if self.epoch != epoch:
+                return
+        await self.kill()
+
     async def power(self) -> None:
         if self._incarnation:
             self.host.lose_power()
@@ -110,7 +136,7 @@ class PythonNode(NodeWithClock):
             self.files.lose_power()
 
     def set_disk_error(self, code: int | None) -> None:
-        self.files.error = code
+        self.files.fail(code)
         if isinstance(self._shell, _Incarnation):
             self._shell.post("disk_full", code == errno.ENOSPC)
 
@@ -134,9 +160,29 @@ class PythonNode(NodeWithClock):
         real = self._real_path(path)
         real.parent.mkdir(parents=True, exist_ok=True)
         real.write_bytes(content)
+        self.files.on_put(real)
 
     async def get(self, path: str) -> bytes:
         return self._real_path(path).read_bytes()
+
+    def data_files(self) -> list[str]:
+        """Return the regular files in the data directory that are not empty, relative to it."""
+        top = self.files.path
+        paths = (Path(parent, name) for parent, _, names in os.walk(top) for name in names)
+        return sorted(
+            str(path.relative_to(top))
+            for path in paths
+            if not path.is_symlink() and path.stat().st_size
+        )
+
+    def erase_data(self) -> None:
+        """Empty the data directory for good. The program must have ended."""
+        self.files.erase()
+
+
+def _printable(path: str) -> str:
+    """Replace each byte that is not UTF-8 with ``?``, so that a history can contain the path."""
+    return path.encode(errors="replace").decode()
 
 
 class _Incarnation(Machine):
@@ -191,9 +237,11 @@ class _Incarnation(Machine):
         holds = [observe(self._node.name, what, side) for observe in tuple(self._observers)]
         if any(holds):
             self.hold(HOLD_NS)
+            self._node.visits.struck_ns = self._loop.now_ns  # clock faults now take no time
 
     def _on_disk_call(self, side: str, kind: str, target: int | str, source: str) -> None:
-        self._offer(Call(kind, self._node.files.path_of(target), source[1:]), side)
+        if path := self._node.files.path_of(target):  # no crash can expose a removed file
+            self._offer(Call(kind, _printable(path), _printable(source[1:])), side)
 
     def _on_log(self, data: bytes) -> None:
         line = short_path(data.decode(errors="replace"))
@@ -206,18 +254,12 @@ class _Incarnation(Machine):
     ) -> int | None:
         """Start a sync. For number 0, the whole process waits instead of one thread."""
         files = self._node.files
-        duration_ns = files.sync_duration_ns()
-        if not number:
-            self.hold(duration_ns)
-            return files.finish_sync(handle, is_data_only, span, duration_ns)
-
-        def finish(_: None) -> None:
-            if self._process is not None:
-                code = files.finish_sync(handle, is_data_only, span, duration_ns)
-                self.post("synced", number, code)
-
-        self._loop.post_ns(self._loop.now_ns + duration_ns, finish, None)
-        return None
+        if number:
+            files.start_sync(handle, is_data_only, partial(self.post, "synced", number))
+            return None
+        code, duration_ns = files.sync_now(handle, is_data_only, span)
+        self.hold(duration_ns)
+        return code
 
     def _on_exit(self, status: int, reason: str) -> None:
         self._node.on_exit(reason or f"exit code {status}")

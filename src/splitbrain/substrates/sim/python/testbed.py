@@ -167,8 +167,13 @@ class PythonTestbed(SimTestbed):
     def caller(self, client: str, *, near: str = "") -> None:  # type: ignore[override]
         """Return None, because clients use the simulated sockets."""
 
+    async def settle(self) -> None:
+        """Make everything written so far durable, as if the nodes had been set up long ago."""
+        for node in self.nodes.values():
+            node.files.settle()
+
     async def slow_disk(self, node: str, extra_ms: float) -> None:
-        self.nodes[node].files.extra_ns = max(0, round(extra_ms * 1e6))
+        self.nodes[node].files.slow(max(0, round(extra_ms * 1e6)))
 
     async def fail_disk(self, node: str, error: str | None) -> None:
         self.nodes[node].set_disk_error(None if error is None else getattr(errno, error))

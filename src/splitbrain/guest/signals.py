@@ -1,0 +1,63 @@
+"""Delivers the SIGTERM of a clean shutdown, and the signals that a program sends to itself.
+
+As in CPython, the program's handler runs in the main thread, and interrupts its blocking call.
+"""
+
+from __future__ import annotations
+
+import _signal
+import contextlib
+import os
+import sys
+from functools import partial
+from typing import Final
+
+from splitbrain.guest import channel, escapes, scheduler
+from splitbrain.guest.patching import replace_functions
+
+
+class _Wakeup:
+    """The descriptor that receives the number of each signal, or -1. asyncio sets it."""
+
+    fd = -1
+
+
+_wakeup: Final = _Wakeup()
+_real_raise_signal: Final = _signal.raise_signal
+_FATAL: Final = (_signal.SIGHUP, _signal.SIGINT, _signal.SIGKILL, _signal.SIGTERM)
+
+
+def _set_wakeup_fd(fd: int, /, *, warn_on_full_buffer: bool = True) -> int:
+    previous, _wakeup.fd = _wakeup.fd, fd
+    return previous
+
+
+def _handle(number: int) -> None:
+    handler = _signal.getsignal(number)
+    if callable(handler):
+        if _wakeup.fd != -1:
+            with contextlib.suppress(OSError):
+                os.write(_wakeup.fd, bytes([number]))
+        handler(number, sys._getframe(1))
+    elif handler != _signal.SIG_IGN:
+        escapes.exit_process(128 + number, f"terminated by signal {number}")
+
+
+def _interrupt(number: int) -> None:
+    scheduler.interrupt(partial(_handle, number))
+
+
+def _raise_signal(number: int) -> None:
+    handler = _signal.getsignal(number)
+    if callable(handler):
+        is_main = scheduler.current_ident() == scheduler.MAIN_IDENT
+        (_handle if is_main or not scheduler.state.can_switch else _interrupt)(number)
+    elif number in _FATAL and handler != _signal.SIG_IGN:
+        escapes.exit_process(128 + number, f"terminated by its own signal {number}")
+    else:
+        _real_raise_signal(number)
+
+
+def install() -> None:
+    replace_functions(_signal, set_wakeup_fd=_set_wakeup_fd, raise_signal=_raise_signal)
+    channel.handlers["signal"] = _interrupt
