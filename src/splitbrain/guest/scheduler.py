@@ -20,7 +20,8 @@ from splitbrain.guest import channel
 MAIN_IDENT: Final = 1
 
 _CALLS_BEFORE_SLEEP: Final = 1000
-_BUSY_SLEEP_NS: Final = 2_000_000
+_BUSY_SLEEP_NS: Final = 10_000_000
+"""About the time that this many system calls take in a real Python program."""
 _CLOCK_READ_NS: Final = 250
 """The time that reading a clock takes. Two readings still differ after conversion to float."""
 _TIMER_SLACK_NS: Final = 200_000

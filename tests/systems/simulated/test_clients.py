@@ -32,9 +32,7 @@ def run(workload, system, tmp_path, *, is_broken=False):
         ("lock", Store),
     ],
 )
-def test_each_vocabulary_passes_on_a_correct_store_and_fails_on_a_broken_one(
-    workload, system, is_broken, tmp_path
-):
+def test_each_vocabulary_detects_only_the_broken_store(workload, system, is_broken, tmp_path):
     assert run(workload, system, tmp_path, is_broken=is_broken).verdict == (
         "invalid" if is_broken else "valid"
     )
