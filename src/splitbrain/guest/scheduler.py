@@ -39,16 +39,18 @@ class Thread(greenlet):  # type: ignore[misc]
 
     Attributes:
         on_exit: functions to call when the thread ends.
+        loop, generator_hooks: asyncio's state for this thread, while another thread runs.
     """
 
     def __init__(self, function: Callable[[], None], ident: int) -> None:
         super().__init__(parent=_hub)
         self.ident = ident
         self.on_exit: list[Callable[[], None]] = []
+        self.loop: Any = None
+        self.generator_hooks: tuple[Any, Any] = None, None
         self._function = function
 
     def run(self) -> None:
-        sys.set_asyncgen_hooks(None, None)
         try:
             self._function()
         finally:
@@ -136,12 +138,7 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
         queue[key] = waiter
     if deadline_ns is not None:
         heappush(_timers, (deadline_ns, key, waiter))
-    # The running loop and these hooks belong to the real thread, which all greenlets share.
-    loop, hooks = state.swap_loop(None), sys.get_asyncgen_hooks()
     _hub.switch()
-    if loop is not None:
-        state.swap_loop(loop)
-    sys.set_asyncgen_hooks(*hooks)
     for queue in queues:
         queue.pop(key, None)
     if state.interruption is not None and thread.ident == MAIN_IDENT:
@@ -239,10 +236,19 @@ def _set_answer(answer: Any) -> None:
     state.answer = answer
 
 
+def _exchange_asyncio_state(previous: Thread | None, thread: Thread) -> None:
+    """Switch the state that belongs to the real thread, which all greenlets share."""
+    loop = state.swap_loop(thread.loop)
+    if previous is not None:
+        previous.loop, previous.generator_hooks = loop, sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(*thread.generator_hooks)
+
+
 def run_forever() -> NoReturn:
     """Run steps until the simulator kills the process."""
     channel.handlers["answer"] = _set_answer
     timers, runnable, draw = _timers, _runnable, random.random
+    previous = None
     while True:
         state.calls = 0
         _begin_step()
@@ -254,7 +260,11 @@ def run_forever() -> NoReturn:
                     waiter[0] = None
             if not runnable:
                 break
-            runnable.pop(int(draw() * len(runnable))).switch()
+            thread = runnable.pop(int(draw() * len(runnable)))
+            if thread is not previous:
+                _exchange_asyncio_state(previous, thread)
+                previous = thread
+            thread.switch()
         if len(timers) > state.timers_max:
             timers[:] = [timer for timer in timers if timer[2][0] is not None]
             heapify(timers)
