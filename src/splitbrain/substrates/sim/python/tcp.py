@@ -233,8 +233,9 @@ class _End:
             self.send("fin", None)
 
     def close(self, resets: bool) -> None:
-        self._is_closed = True
-        self.host.ends.pop(self.number, None)
+        if not self._is_closed:  # otherwise the next process may already use the number
+            self._is_closed = True
+            del self.host.ends[self.number]
         if self._is_connected and not resets:
             self.shut_down()
             return
