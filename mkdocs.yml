@@ -50,6 +50,7 @@ nav:
           - guides/drills.md
           - guides/ci.md
       - Search for bugs:
+          - guides/python-simulation.md
           - guides/hunting.md
           - guides/dask.md
           - guides/shrinking.md
