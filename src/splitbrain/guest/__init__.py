@@ -12,8 +12,18 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``escapes``: stops code that would bypass the simulation.
 - ``coverage``: loads the user's modules with coverage counters.
 - ``program``: runs a command line, as ``python`` would.
+- ``companion``: connects a program's standard input and output to other code.
 - ``zygote``: installs the replacements, and forks.
 
 Importing these modules changes nothing. They must not import ``threading``, ``socket`` or
 ``random`` at module level, because those modules must load after the replacements are installed.
+"""
+
+from typing import Final
+
+COMPANION: Final = "SPLITBRAIN_COMPANION"
+"""The environment variable that requests a companion. Its lines are a Python file and arguments.
+
+The file defines ``accompany(input_fd, output_fd, *arguments)``, which writes the program's input to
+the first descriptor and reads the program's output from the second.
 """

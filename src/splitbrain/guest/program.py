@@ -9,7 +9,15 @@ import sys
 from types import ModuleType
 from typing import Any, Final
 
-from splitbrain.guest import channel, coverage, descriptors, escapes, files, scheduler
+from splitbrain.guest import (
+    channel,
+    companion,
+    coverage,
+    descriptors,
+    escapes,
+    files,
+    scheduler,
+)
 from splitbrain.guest.descriptors import Description, PipeReader
 from splitbrain.guest.patching import replace
 
@@ -99,6 +107,7 @@ def run(kind: str, target: str, arguments: list[str]) -> None:
     shortest, longest = _STARTUP_S
     delay_s = shortest + (longest - shortest) * scheduler.random.random()
     scheduler.wait((), scheduler.deadline_after(delay_s))
+    has_companion = companion.start()
     status: Any = 0
     reason = ""
     try:
@@ -113,6 +122,8 @@ def run(kind: str, target: str, arguments: list[str]) -> None:
     vars(threading)["_shutdown"]()
     atexit._run_exitfuncs()
     files.flush_all()
+    if has_companion:
+        companion.drain()
     for fd in (1, 2):
         if isinstance(log := descriptors.table.get(fd), _Log):
             log.close()

@@ -3,6 +3,7 @@
 The program reads messages from its standard input and prints messages to its standard output, one
 JSON object per line. The relay is its parent process. It forwards the lines over one TCP connection
 to each other node, and over one connection that the test opens for clients and services.
+In a simulation, the relay is a thread of the program's process instead (see ``accompany``).
 
 FILE contains a JSON object with these keys::
 
@@ -186,9 +187,11 @@ class Relay:
         self._ready = False
         """Whether the program has replied to all greetings."""
         self._greeting_reply: asyncio.Future[Json]
-        self._stdin: asyncio.StreamWriter | None = None
+        self._stdin: asyncio.StreamWriter | asyncio.WriteTransport | None = None
         self._counts = {"servers": 0, "clients": 0}
         self._unknown_nodes: set[str] = set()
+        self._server: asyncio.Server
+        self._tasks: list[asyncio.Task[None]] = []
 
     async def run(self) -> int:
         """Run until the program exits, and return its exit status."""
@@ -202,34 +205,55 @@ class Relay:
         )
         assert program.stdin is not None
         assert program.stdout is not None
-        self._stdin = program.stdin
-        self._greet(0)  # must be the first message that the program receives
-        host, _, port = self._listen.rpartition(":")
-        server = await asyncio.start_server(self._accept, host, int(port), limit=_LINE_MAX)
-        tasks = [asyncio.ensure_future(peer.keep_connected()) for peer in self._peers.values()]
-        tasks.append(asyncio.ensure_future(self._exchange_greetings()))
-        for task in tasks:
-            task.add_done_callback(_exit_on_error)
-        async with server:
-            while line := await program.stdout.readline():
-                if not line.strip():
-                    continue
-                try:
-                    message = parse_message(line)
-                except (ValueError, RecursionError) as error:
-                    too_deep = isinstance(error, RecursionError)
-                    reason = "a value is nested too deeply" if too_deep else error
-                    await self._report_protocol_error(
-                        f"the program printed an invalid message {_excerpt(line)!r}: {reason}",
-                        too_deep=too_deep,
-                    )
-                    program.kill()
-                    return BROKEN
-                self._route(message, line.rstrip() + b"\n")
-            status = await program.wait()
+        if not await self._carry_messages(program.stdin, program.stdout):
+            program.kill()
+            return BROKEN
+        status = await program.wait()
         ending = f"signal {-status}" if status < 0 else f"exit status {status}"
         _log(f"the program exited unexpectedly ({ending})")
         return status if status > 0 else 1
+
+    async def run_on_pipes(self, input_fd: int, output_fd: int) -> None:
+        """Carry the messages of a program that runs in this process."""
+        loop, stdout = asyncio.get_running_loop(), asyncio.StreamReader(_LINE_MAX)
+        stdin, _ = await loop.connect_write_pipe(asyncio.Protocol, os.fdopen(input_fd, "wb", 0))
+        await loop.connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(stdout), os.fdopen(output_fd, "rb", 0)
+        )
+        if not await self._carry_messages(stdin, stdout):
+            os._exit(BROKEN)
+
+    async def _carry_messages(
+        self, stdin: asyncio.StreamWriter | asyncio.WriteTransport, stdout: asyncio.StreamReader
+    ) -> bool:
+        """Run until the program's output ends. Return False at once if it violates the protocol."""
+        self._stdin = stdin
+        self._greet(0)  # must be the first message that the program receives
+        host, _, port = self._listen.rpartition(":")
+        self._server = await asyncio.start_server(
+            self._accept, host, int(port), limit=_LINE_MAX
+        )
+        self._tasks += [
+            asyncio.ensure_future(peer.keep_connected()) for peer in self._peers.values()
+        ]
+        self._tasks.append(asyncio.ensure_future(self._exchange_greetings()))
+        for task in self._tasks:
+            task.add_done_callback(_exit_on_error)
+        while line := await stdout.readline():
+            if not line.strip():
+                continue
+            try:
+                message = parse_message(line)
+            except (ValueError, RecursionError) as error:
+                too_deep = isinstance(error, RecursionError)
+                reason = "a value is nested too deeply" if too_deep else error
+                await self._report_protocol_error(
+                    f"the program printed an invalid message {_excerpt(line)!r}: {reason}",
+                    too_deep=too_deep,
+                )
+                return False
+            self._route(message, line.rstrip() + b"\n")
+        return True
 
     # --- the program --------------------------------------------------------------------------
 
@@ -380,6 +404,16 @@ def _log(text: str) -> None:
 def _excerpt(line: bytes) -> str:
     text = line.decode(errors="replace").strip()
     return text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
+
+
+def accompany(input_fd: int, output_fd: int, settings_path: str) -> None:
+    """Run the relay in a thread of a simulated program. See ``splitbrain.guest.companion``."""
+    with open(settings_path, encoding="utf-8") as file:
+        relay = Relay(json.load(file))
+    loop = asyncio.SelectorEventLoop()  # asyncio.run would register this thread with threading
+    task = loop.create_task(relay.run_on_pipes(input_fd, output_fd))
+    task.add_done_callback(_exit_on_error)
+    loop.run_forever()
 
 
 def main() -> NoReturn:

@@ -48,6 +48,8 @@ class _NodeConnection:
 class Switchboard:
     """Connects clients and services to the nodes.
 
+    In a simulation, it runs in the clients' process, so all public methods must be coroutines.
+
     Args:
         addresses: the address of each node's relay.
     """
@@ -58,7 +60,6 @@ class Switchboard:
         }
         self._services = services
         self._pending_replies: dict[tuple[str, int], asyncio.Future[Body]] = {}
-        self._numbers = itertools.count(1)
         self._error_type = HarnessError
         self._protocol_error = ""
         """A description of the protocol violation, or "" if none has occurred."""
@@ -67,16 +68,7 @@ class Switchboard:
             for node, connection in self._connections.items()
         ]
 
-    def new_client_name(self) -> str:
-        return f"c{next(self._numbers)}"
-
-    def other_nodes(self, node: str) -> Sequence[str]:
-        """Return all other nodes, starting with the one after ``node``."""
-        nodes = list(self._connections)
-        index = nodes.index(node)
-        return nodes[index + 1 :] + nodes[:index]
-
-    def check(self) -> None:
+    async def check(self) -> None:
         """Raise HarnessError if a program has violated the protocol."""
         if self._protocol_error:
             raise self._error_type(self._protocol_error)
@@ -95,7 +87,7 @@ class Switchboard:
             Undetermined: the request timed out, or the connection was lost.
             HarnessError: a program violated the protocol.
         """
-        self.check()
+        await self.check()
         connection = self._connections[node]
         if connection.writer is None:
             raise Definite("no-connection", node)
@@ -206,16 +198,23 @@ def _send(writer: asyncio.StreamWriter, source: str, dest: str, body: Body) -> N
 
 
 class Session(KvByMessages, WithoutTimestamps):
-    """A client of one node, for ``kv``, ``rpc`` and single-request transactions."""
+    """A client of one node, for ``kv``, ``rpc`` and single-request transactions.
+
+    Args:
+        name: the client's name in messages, such as ``c1``.
+        nodes: the session's own node, followed by the others in the order in which to try them.
+    """
 
     system = "the Maelstrom protocol"
 
-    def __init__(self, switchboard: Switchboard, node: str, timeout_s: float) -> None:
+    def __init__(
+        self, switchboard: Switchboard, name: str, nodes: Sequence[str], timeout_s: float
+    ) -> None:
         super().__init__(self._ask_any)
         self._switchboard = switchboard
-        self._node = node
+        self._node, *self._other_nodes = nodes
         self._timeout_s = timeout_s
-        self._name = switchboard.new_client_name()
+        self._name = name
         self._msg_ids = itertools.count(1)
 
     async def call(self, kind: str, *reply_fields: str, **fields: Any) -> Body:
@@ -262,7 +261,7 @@ class Session(KvByMessages, WithoutTimestamps):
         body, loop = _with_numeric_key(body), asyncio.get_running_loop()
         deadline = loop.time() + self._timeout_s
         answer = await self._ask_node(self._node, body, self._timeout_s)
-        for node in self._switchboard.other_nodes(self._node):
+        for node in self._other_nodes:
             remaining_s = deadline - loop.time()
             if (
                 answer["type"] != "error"

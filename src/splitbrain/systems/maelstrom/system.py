@@ -1,12 +1,14 @@
 """The ``maelstrom`` system, whose nodes are user programs that exchange JSON lines.
 
 Each node runs ``relay.py``, which runs the program. Faults therefore work as for any other system.
+In a simulation, the node runs the program itself, and the relay is one of its threads.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+import itertools
 import json
 import math
 import os
@@ -31,9 +33,10 @@ from splitbrain.errors import (
     Undetermined,
     Unsupported,
 )
+from splitbrain.guest import COMPANION
 from splitbrain.substrates.tools.procfs import LAUNCHER
 from splitbrain.systems.maelstrom import relay
-from splitbrain.systems.maelstrom.services import services
+from splitbrain.systems.maelstrom.services import Service, services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, Running, fault_names
 
@@ -66,7 +69,6 @@ class MaelstromOptions(Options, owner="maelstrom"):
 class Maelstrom(ProgramSystem):
     """Your own nodes in any language, using Maelstrom's JSON protocol on stdin and stdout."""
 
-    simulated = False
     name = "maelstrom"
     vocabularies = frozenset({"kv", "txn", "rpc"})
     isolation = ("serializable",)
@@ -96,7 +98,6 @@ class Maelstrom(ProgramSystem):
             NotInstalled: the program's interpreter is missing on this machine.
             Unsupported: the protocol does not support the workload or a fault.
         """
-        self.refuse_control(spec)
         if spec.vocabulary == "txn" and spec.workload not in _WHOLE_TRANSACTIONS:
             raise Unsupported(
                 f"Maelstrom nodes cannot run the workload {spec.workload!r}. Maelstrom sends "
@@ -110,7 +111,10 @@ class Maelstrom(ProgramSystem):
                 "Use the workload lin-kv instead."
             )
         argv = program_of(spec)
-        if shutil.which(argv[0]) is None and spec.substrate in ON_THIS_MACHINE:
+        is_here = spec.substrate in ON_THIS_MACHINE or (
+            spec.substrate == "sim" and "/" in argv[0]
+        )
+        if is_here and shutil.which(argv[0]) is None:
             if "/" not in argv[0]:
                 raise NotInstalled(
                     f"the Maelstrom node program {argv[0]} is not installed. Install it, or "
@@ -120,6 +124,7 @@ class Maelstrom(ProgramSystem):
                 f"cannot execute the Maelstrom node program {argv[0]!r}. Build it, or "
                 "make it executable with chmod +x."
             )
+        self.refuse_control(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the relay, configured to run the user's program."""
@@ -131,8 +136,9 @@ class Maelstrom(ProgramSystem):
             topology = neighbours(spec.nodes, options.neighbours)
             greetings.append({"type": "topology", "topology": topology})
         # Nodes on other machines cannot read the user's directory, so the files are copied.
+        is_remote = spec.substrate not in (*ON_THIS_MACHINE, "sim")
         argv, copied_files = _relocate_command(
-            program_of(spec), "" if spec.substrate in ON_THIS_MACHINE else node.config_dir
+            program_of(spec), node.config_dir if is_remote else ""
         )
         only_delays = _DELAYING_FAULTS.issuperset(fault_names(spec))
         settings = {
@@ -147,6 +153,8 @@ class Maelstrom(ProgramSystem):
             "seed": Random(spec.seed).draw("maelstrom", node.name),
         }
         directory = node.config_dir
+        if spec.substrate == "sim":
+            return _simulated_program(argv, settings, directory)
         return Program(
             name="relay",
             argv=(node.python, "-I", "-S", f"{directory}/relay.py", f"{directory}/node.json"),
@@ -162,9 +170,27 @@ class Maelstrom(ProgramSystem):
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
         await self.launch(spec, testbed)
-        addresses = {name: testbed.client_address(name) for name in testbed.nodes}
-        switchboard = Switchboard(addresses, services(random.child("services")))
-        return _Running(self, spec, testbed, switchboard)
+        running = _Running(self, spec, testbed)
+        await running.connect(services(random.child("services")))
+        return running
+
+
+def _simulated_program(
+    argv: Sequence[str], settings: Mapping[str, Any], directory: str
+) -> Program:
+    """Return the user's program, with the relay as its companion.
+
+    A simulated node does not run in the current directory, so relative paths are made absolute.
+    """
+    environment = {COMPANION: f"{relay.__file__}\n{directory}/node.json"}
+    if "-m" in argv or "-c" in argv:
+        environment["PYTHONPATH"] = os.getcwd()
+    return Program(
+        name="the Maelstrom node",
+        argv=(argv[0], *(os.path.abspath(it) if os.path.isfile(it) else it for it in argv[1:])),
+        environment=environment,
+        files={"node.json": json.dumps({**settings, "program": ()}).encode()},
+    )
 
 
 def _hash_of_files(argv: Sequence[str]) -> str:
@@ -176,12 +202,22 @@ def _hash_of_files(argv: Sequence[str]) -> str:
 class _Running(Running):
     """A running Maelstrom cluster, whose sessions share one switchboard."""
 
-    def __init__(
-        self, system: Maelstrom, spec: TestSpec, testbed: Testbed, switchboard: Switchboard
-    ) -> None:
+    _switchboard: Switchboard
+
+    def __init__(self, system: Maelstrom, spec: TestSpec, testbed: Testbed) -> None:
         super().__init__(system, spec, testbed)
-        self._switchboard = switchboard
         self._timeout_s = system.op_timeout_s(spec)
+        self._client_numbers = itertools.count(1)
+
+    async def connect(self, stores: Mapping[str, Service]) -> None:
+        """Create the switchboard, which starts to connect to the nodes."""
+        addresses = {name: self._client_address(name) for name in self._testbed.nodes}
+        if self._simulated is None:
+            self._switchboard = Switchboard(addresses, stores)
+        else:
+            self._switchboard = await self._simulated.call(
+                "create", Switchboard, addresses, stores
+            )
 
     async def ready(self) -> None:
         """Wait until every program has replied to ``init``, and one of them serves a read."""
@@ -189,7 +225,7 @@ class _Running(Running):
             ready_task = asyncio.ensure_future(self._switchboard.ready(name))
             try:
                 while not ready_task.done():
-                    self._switchboard.check()
+                    await self._switchboard.check()
                     self.raise_crash()
                     await asyncio.wait([ready_task], timeout=_POLL_S)
             finally:
@@ -199,7 +235,11 @@ class _Running(Running):
 
     async def server_versions(self) -> Sequence[str]:
         """Return the command and a hash of its files, because the protocol reports no version."""
-        version = await asyncio.to_thread(_hash_of_files, program_of(self._spec))
+        argv = program_of(self._spec)
+        if self._simulated is None:
+            version = await asyncio.to_thread(_hash_of_files, argv)
+        else:  # the simulator has no threads
+            version = _hash_of_files(argv)
         return [f"{MaelstromOptions.of(self._spec).program} ({version})"]
 
     async def _await_service(self) -> None:
@@ -221,7 +261,9 @@ class _Running(Running):
             await asyncio.sleep(_POLL_S)
 
     async def rpc(self, node: str) -> Session:
-        return Session(self._switchboard, node, self._timeout_s)
+        nodes = list(self._testbed.nodes)
+        index, name = nodes.index(node), f"c{next(self._client_numbers)}"
+        return Session(self._switchboard, name, nodes[index:] + nodes[:index], self._timeout_s)
 
     kv = txn = rpc
 

@@ -111,6 +111,10 @@ class _Agent:
         routine = self._system.routine_operations()["initialize"]
         return call_plugin(routine.method, self._spec, self._testbed)
 
+    def create(self, factory: Callable[..., object], *arguments: Any) -> Shared:
+        """Create an object that needs the network, for a system that has no client class."""
+        return shared(factory(*arguments))
+
     async def open(self, vocabulary: str, address: str) -> Shared:
         spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
         session = await session_of(partial(self._system.open_client, spec, address))
