@@ -1,4 +1,4 @@
-"""Tests of Maelstrom nodes as real processes under faults, and of the services that they use."""
+"""Tests of Maelstrom nodes under faults, real and simulated, and of the services that they use."""
 
 from __future__ import annotations
 
@@ -21,10 +21,12 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
-from splitbrain.errors import HarnessError, NodeFailed
+from splitbrain.errors import HarnessError, NodeFailed, Unsupported
 from splitbrain.runner import catalog
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run as run_test
 from splitbrain.systems.maelstrom import Maelstrom
 from splitbrain.systems.maelstrom.services import Linearizable, services
 from tests.runs import record_run
@@ -53,6 +55,14 @@ for line in sys.stdin:
 """A node that forwards all requests to the service named by its first argument."""
 
 CHATTER = "print('Listening'); input()"
+
+LINKS_OF_N1 = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
+ISOLATE_N1 = tuple(
+    ScheduledFault(
+        time_ns=time_ns, f=f"{action}-partition", parameters={"cut": LINKS_OF_N1}, id="1"
+    )
+    for action, time_ns in (("start", 500_000_000), ("stop", 2_300_000_000))
+)
 
 
 @pytest.fixture(autouse=True)
@@ -89,19 +99,12 @@ def broadcast(directory: Path) -> str:
 def test_broadcast_must_resend_messages_dropped_by_a_partition(
     flag: str, verdict: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    links = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
-    cut = [
-        ScheduledFault(
-            time_ns=time_ns, f=f"{action}-partition", parameters={"cut": links}, id="1"
-        )
-        for action, time_ns in (("start", 500_000_000), ("stop", 2_300_000_000))
-    ]
     program = broadcast(tmp_path_factory.getbasetemp()) + flag
     for seed in (1, 2, 3):  # a busy machine may send nothing during the partition
         store = tmp_path / str(seed)
         store.mkdir()
         result = run(
-            store, "broadcast", program, schedule=tuple(cut), time_limit_s=2.5, seed=seed
+            store, "broadcast", program, schedule=ISOLATE_N1, time_limit_s=2.5, seed=seed
         )
         if result.verdict == verdict:
             break
@@ -137,6 +140,97 @@ def test_service_drops_unsupported_requests(tmp_path: Path) -> None:
 def test_non_json_output_is_reported(tmp_path: Path) -> None:
     with pytest.raises((HarnessError, NodeFailed), match=r"'Listening'.*not a JSON object"):
         run(tmp_path, "echo", python(CHATTER), nodes=("n1",))
+
+
+def simulate(workload: str, program: str, **settings: Any) -> RunResult:
+    options = {"program": program, **settings.pop("options", {})}
+    fields = {
+        "nodes": ("n1", "n2", "n3"),
+        "time_limit_s": 1.0,
+        "rate_hz": 30,
+        "seed": 1,
+        **settings,
+    }
+    spec = TestSpec(
+        workload=workload, system="maelstrom", substrate="sim", options=options, **fields
+    )
+    return run_test(spec, catalog.builtin(), store=None)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("flag", "kinds"), [("", set()), (" --once", {"missing-element"})])
+def test_simulated_partition_drops_messages(
+    flag: str, kinds: set[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(ROOT / "examples" / "maelstrom")
+    result = simulate(
+        "broadcast",
+        f"python3 broadcast.py{flag}",
+        schedule=ISOLATE_N1,
+        time_limit_s=2.5,
+        rate_hz=10,
+        options={"converge-seconds": 1.0},
+    )
+    assert (result.verdict, result.kinds) == (INVALID if kinds else VALID, kinds), str(result)
+
+
+STYLES = ("loop", "threads", "pipe", "executor")
+NODE = Path(__file__).with_name("maelstrom_node.py")
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("style", STYLES)
+def test_simulated_node_can_read_its_input_in_any_way(style: str) -> None:
+    result = simulate("txn-list-append", f"python3 {NODE} {style} txn", nodes=("n1", "n2"))
+    assert result.valid, str(result)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("style", STYLES)
+@pytest.mark.parametrize(
+    "workload",
+    [
+        "unique-ids",
+        "broadcast",
+        "g-set",
+        "g-counter",
+        "pn-counter",
+        "kafka",
+        "lin-kv",
+        "txn-list-append",
+        "txn-rw-register",
+    ],
+)
+def test_simulated_workloads_find_only_the_broken_node(workload: str, style: str) -> None:
+    program = f"python3 {NODE} {style} {workload}"
+    settings: dict[str, Any] = {"schedule": ISOLATE_N1, "time_limit_s": 6.0}
+    correct = simulate(workload, program, **settings)
+    assert correct.valid, str(correct)
+    assert simulate(workload, program, **settings).digest == correct.digest
+    assert simulate(workload, f"{program} --alone", **settings).invalid
+
+
+@pytest.mark.processes
+def test_simulated_node_is_greeted_again_after_a_kill() -> None:
+    kill = tuple(
+        ScheduledFault(time_ns=time_ns, f=f"{action}-kill", targets=("n1",), id="1")
+        for action, time_ns in (("start", 200_000_000), ("stop", 400_000_000))
+    )
+    result = simulate(
+        "lin-kv", python(PROXY, "lin-kv"), nodes=("n1", "n2"), schedule=kill, time_limit_s=1.5
+    )
+    assert result.valid, str(result)
+    assert any(
+        op.type == "ok" and op.node == "n1" and op.time_ns > 1e9 for op in result.history
+    )
+
+
+@pytest.mark.processes
+def test_simulation_rejects_non_json_output_and_other_languages() -> None:
+    with pytest.raises((HarnessError, NodeFailed), match=r"'Listening'.*not a JSON object"):
+        simulate("echo", python(CHATTER), nodes=("n1",))
+    with pytest.raises(Unsupported, match=r"cat is not a Python program\. Use --on local"):
+        simulate("echo", "cat")
 
 
 REQUESTS = st.lists(

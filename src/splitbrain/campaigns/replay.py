@@ -31,6 +31,7 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
+from splitbrain.substrates.sim.python.debugging import Breakpoint
 from splitbrain.systems.program import ProgramSystem
 
 NONDETERMINISM_CAUSES = (
@@ -53,18 +54,24 @@ class ReplayResult(ReplayOutput, frozen=True, kw_only=True):
         )
 
 
-def replay(directory: Path, catalog: Catalog, store: Path) -> ReplayResult:
+def replay(
+    directory: Path, catalog: Catalog, store: Path, pdb: str | None = None
+) -> ReplayResult:
     """Repeat a stored run.
 
     Args:
         catalog: must include the plugins that the run used.
         store: the results directory for the new run, if it runs on real nodes.
+        pdb: the node and the time at which to stop in the debugger, such as ``n1@3.07``.
 
     Raises:
-        RequestError: the directory does not contain a run, or its history is empty.
+        RequestError: the directory does not contain a run, its history is empty, or the debugger
+            cannot stop at ``pdb``.
         NewerStore: the run was written by a newer version of splitbrain.
     """
     original = stored_run(directory)
+    if pdb is not None:
+        return _replay_in_debugger(original, catalog, pdb)
     if original.spec.substrate == "sim":
         return _replay_simulated(original, catalog)
     return _replay_on_nodes(original, catalog, store)
@@ -126,6 +133,63 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
     return ReplayResult(
         outcome="different", events=index, difference=difference, partial=partial
     )
+
+
+def _replay_in_debugger(original: StoredRun, catalog: Catalog, text: str) -> ReplayResult:
+    point = _breakpoint(original, catalog, text)
+    with point.activated():
+        repeated = run(original.spec, catalog, store=None).history
+    if point.stopped_ns is None:
+        advice = "Choose an earlier time."
+        for line in original.log_tails.get(point.node, ())[-1:]:
+            advice = f"Its log ends at {line.strip().partition(' ')[0]} s. {advice}"
+        raise RequestError(
+            f"--pdb {text} was never reached, because node {point.node} ran none of your code "
+            f"at or after that time. {advice}"
+        )
+    stored, partial = _comparable_part(original.history)
+    index = _first_difference(stored, repeated, whole=not partial)
+    if index is None:
+        return ReplayResult(outcome="same", events=len(stored), partial=partial)
+    undisturbed = _replay_simulated(original, catalog)
+    if undisturbed.outcome != "same" or undisturbed.reworded:
+        return undisturbed
+    difference = Difference(
+        index=index,
+        stored=_line(stored, index),
+        repeated=_line(repeated, index),
+        why="debugging changed the state of the node. A replay without --pdb matches the stored run",
+    )
+    return ReplayResult(
+        outcome="different", events=index, difference=difference, partial=partial
+    )
+
+
+def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:
+    """Parse the value of ``--pdb``, and reject it if it does not fit the run."""
+    point, spec = Breakpoint(text), original.spec
+    if spec.substrate != "sim":
+        raise RequestError(
+            f"--pdb requires a simulated run, but {original.path} ran on {spec.substrate}. "
+            "Reproduce the failure with --on sim first."
+        )
+    if not getattr(catalogs.make_system(spec, catalog), "simulated", False):
+        raise RequestError(
+            f"--pdb requires nodes that run your own Python program, but {original.path} tested "
+            f"{spec.system}, which runs inside splitbrain. Use python -m pdb -m splitbrain instead."
+        )
+    if point.node not in spec.nodes:
+        raise RequestError(
+            f"unknown node {point.node!r} in --pdb {text}. The nodes of this run are "
+            f"{', '.join(spec.nodes)}."
+        )
+    end_ns = original.history[-1].time_ns
+    if point.time_ns > end_ns:
+        raise RequestError(
+            f"--pdb {text} is never reached, because the run ended at {end_ns / 1e9:.3f} s. "
+            "Choose an earlier time."
+        )
+    return point
 
 
 def _comparable_part(history: History) -> tuple[History, str]:

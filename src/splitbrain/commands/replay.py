@@ -18,13 +18,21 @@ from splitbrain.results.text import plural
     cls=Command,
     short_help="Repeat a stored run and compare the results.",
     exit_codes={0: "The replay matches the stored run.", 1: "The replay differs."},
-    examples=("splitbrain replay store/latest",),
+    examples=("splitbrain replay store/latest", "splitbrain replay store/latest --pdb n2@3.07"),
 )
 @RUN
+@click.option(
+    "--pdb",
+    metavar="NODE@SECONDS",
+    help="Stop in the Python debugger at the first line of your code that this node runs at or "
+    "after this time. Requires a simulated run of a Python program.",
+)
 @STORE
 @LOAD
 @JSON
-def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> None:
+def command(
+    run: Path, pdb: str | None, store: Path, load: tuple[str, ...], as_json: bool
+) -> None:
     """Repeat the stored run in the directory RUN, and compare the results.
 
     Replaying a simulated run must produce exactly the stored history. If the two histories differ,
@@ -33,7 +41,11 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
     """
     from splitbrain.campaigns.replay import replay, stored_catalog
 
-    replayed = replay(run, stored_catalog(run, load), store)
+    if as_json and pdb is not None:
+        raise click.UsageError(
+            "--pdb cannot be combined with --json, because both use standard output"
+        )
+    replayed = replay(run, stored_catalog(run, load), store, pdb)
     difference = replayed.difference
     if as_json:
         click.echo(msgspec.json.encode(replayed.output))

@@ -13,6 +13,7 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``coverage``: loads the user's modules with coverage counters.
 - ``program``: runs a command line, as ``python`` would.
 - ``companion``: connects a program's standard input and output to other code.
+- ``debugger``: stops in ``pdb``.
 - ``zygote``: installs the replacements, and forks.
 
 Importing these modules changes nothing. They must not import ``threading``, ``socket`` or

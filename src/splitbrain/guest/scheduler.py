@@ -68,6 +68,7 @@ class _State:
         wall_offset_ns: the difference between the wall clock and the monotonic clock.
         is_observed: whether a fault is waiting for a disk call or a log line.
         can_switch: False in the child of ``os.fork``, which has only one thread.
+        is_frozen: whether the debugger has stopped the process. Threads then cannot switch.
         swap_loop: sets asyncio's running loop, and returns the previous one.
         interruption: a function that the main thread must call as soon as possible.
         main_waiter: the main thread's latest waiter.
@@ -77,6 +78,7 @@ class _State:
         self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
         self.is_observed = False
         self.can_switch = True
+        self.is_frozen = False
         self.preemption_rate = 0.0
         self.timers_max = _STALE_TIMERS_MAX
         self.last_ident = 0
@@ -153,6 +155,8 @@ def interrupt(function: Callable[[], None]) -> None:
 
 
 def _reject(action: str) -> NoReturn:
+    if state.is_frozen:
+        raise RuntimeError("cannot block or start a thread while the debugger has stopped time")
     if not state.now_ns:
         raise RuntimeError(f"a preloaded module {action} while it was being imported")
     where = "in a finalizer" if state.can_switch else "in a child process"
@@ -190,7 +194,7 @@ def read_clock_ns() -> int:
     state.calls += 1
     if state.calls > _CALLS_BEFORE_SLEEP:
         _sleep_if_possible(_BUSY_SLEEP_NS)
-    if state.now_ns:  # the zygote has no time yet
+    if state.now_ns and not state.is_frozen:  # the zygote has no time yet
         state.now_ns += _CLOCK_READ_NS
     return state.now_ns
 

@@ -24,6 +24,7 @@ from splitbrain.guest import (
     channel,
     clocks,
     coverage,
+    debugger,
     descriptors,
     endpoints,
     entropy,
@@ -118,7 +119,7 @@ def _run_child(source: _socket.socket) -> NoReturn:
         posix.dup2(fd, number)
         posix.close(fd)
     posix.write(channel.CHANNEL_FD, struct.pack("i", posix.getpid()))
-    channel.handlers["start"] = _on_start
+    channel.handlers.update(start=_on_start, debug=debugger.stop_at_next_line)
     gc.enable()
     try:
         scheduler.run_forever()

@@ -20,6 +20,7 @@ from splitbrain.errors import Unsupported
 from splitbrain.guest.channel import ROOT
 from splitbrain.substrates.lossy_disk.calls import Call
 from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
+from splitbrain.substrates.sim.python.debugging import Breakpoint, DebuggerQuit, breakpoint_on
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
@@ -72,6 +73,7 @@ class PythonNode(NodeWithClock):
         self.setting, self.host, self.directory, self.files = setting, host, directory, files
         self.may_exit: Callable[[], bool] = lambda: False
         self._stopping_epoch = 0
+        self.breakpoint = breakpoint_on(self.name)
 
     async def start(self, program: Program) -> None:
         """Start a Python program.
@@ -194,6 +196,7 @@ class _Incarnation(Machine):
         setting = node.setting
         super().__init__(f"node {node.name}", setting.context, env.clock, node.host)
         self._node = node
+        self._is_debugged = False
         self._observers = setting.observers
         self._settings = {
             "entry": entry,
@@ -210,6 +213,7 @@ class _Incarnation(Machine):
             "sync": self._on_sync,
             "log": self._on_log,
             "exit": self._on_exit,
+            "debugger": self._on_debugger,
         }
 
     def start(self) -> None:
@@ -231,7 +235,26 @@ class _Incarnation(Machine):
         if self._node.paused and self._process is not None:
             self._node.held_events.append((self._run, None))
         else:
+            if self._node.breakpoint is not None:
+                self._check_breakpoint(self._node.breakpoint)
             super()._run(None)
+
+    def _check_breakpoint(self, point: Breakpoint) -> None:
+        """Add the request to a step that happens anyway, so that the run does not change."""
+        if self._process is None or self._is_debugged:
+            return
+        if point.is_due(self._node.logbook.time_ns()):
+            self._is_debugged = True
+            self._events.append(("debug",))
+
+    def _on_debugger(self, action: str, output: str) -> str:
+        assert self._node.breakpoint is not None, "only a breakpoint starts the debugger"
+        assert self._process is not None, "the process has just sent this effect"
+        self._process.watchdog_s = None
+        line = self._node.breakpoint.exchange(self._node.logbook.time_ns(), action, output)
+        if action == "quit":
+            self._stop_run(DebuggerQuit("the replay was stopped in the debugger"))
+        return line
 
     def _offer(self, what: Call | str, side: str) -> None:
         holds = [observe(self._node.name, what, side) for observe in tuple(self._observers)]
