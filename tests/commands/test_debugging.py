@@ -56,9 +56,8 @@ def time_of(line: str, run: Path) -> str:
 
 def test_crash_shows_its_traceback_and_names_the_merged_log(crashed: tuple[Path, str]) -> None:
     run, output = crashed
-    assert re.search(
-        r"traceback +node.py:15 in <module>: reply\(.*\n +ZeroDivisionError", output
-    )
+    assert f"traceback  logged at {time_of('ZeroDivisionError', run)} s" in output
+    assert re.search(r" node.py:15 in <module>: reply\(.*\n +ZeroDivisionError", output)
     assert f"logs    {run}/merged.log" in output
     assert "node.py:15 in &lt;module&gt;" in (run / "report.html").read_text()
 
@@ -114,7 +113,7 @@ def test_time_after_a_crash_is_rejected_with_the_time_of_the_last_log_line(
     crash_s = float(time_of("ZeroDivisionError", crashed[0]))
     result = splitbrain("replay", crashed[0], "--pdb", f"n1@{crash_s + 0.01:.6f}")
     assert result.exit_code == 2
-    assert f"Its log ends at {crash_s:.6f} s" in result.stderr
+    assert f"such as {crash_s:.6f}" in result.stderr
 
 
 def test_debugger_requires_a_python_program(finished: tuple[Path, Path]) -> None:

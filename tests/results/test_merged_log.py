@@ -62,12 +62,12 @@ def logged(error: BaseException) -> list[str]:
 
 def test_only_the_traceback_of_the_fatal_exception_is_shown() -> None:
     survived, fatal = logged(ConnectionResetError("peer")), logged(KeyError("x"))
-    *frames, exception = crash_traceback(survived + fatal + survived, "KeyError: 'x'")
+    time, *frames, exception = crash_traceback(survived + fatal + survived, "KeyError: 'x'")
     assert [frame.partition(" in ")[2] for frame in frames] == [
         "logged: fail()",
         "fail: raise error",
     ]
-    assert exception == "KeyError: 'x'"
+    assert (time, exception) == ("logged at 1.000000 s", "KeyError: 'x'")
     assert crash_traceback(fatal[3:], "KeyError: 'x'")[-2:] == [frames[-1], exception]
     assert crash_traceback(survived, "exit status 1") == []
     assert crash_traceback([*fatal, "    2.000000 -- start 2 of kv"], "KeyError: 'x'") == []

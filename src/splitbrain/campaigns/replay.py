@@ -25,6 +25,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.hunts import Difference, ReplayOutput
+from splitbrain.results.logs import simulated_lines
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
@@ -140,12 +141,9 @@ def _replay_in_debugger(original: StoredRun, catalog: Catalog, text: str) -> Rep
     with point.activated():
         repeated = run(original.spec, catalog, store=None).history
     if point.stopped_ns is None:
-        advice = "Choose an earlier time."
-        for line in original.log_tails.get(point.node, ())[-1:]:
-            advice = f"Its log ends at {line.strip().partition(' ')[0]} s. {advice}"
         raise RequestError(
             f"--pdb {text} was never reached, because node {point.node} ran none of your code "
-            f"at or after that time. {advice}"
+            f"at or after that time. {_earlier_time_advice(original, point)}"
         )
     stored, partial = _comparable_part(original.history)
     index = _first_difference(stored, repeated, whole=not partial)
@@ -163,6 +161,14 @@ def _replay_in_debugger(original: StoredRun, catalog: Catalog, text: str) -> Rep
     return ReplayResult(
         outcome="different", events=index, difference=difference, partial=partial
     )
+
+
+def _earlier_time_advice(original: StoredRun, point: Breakpoint) -> str:
+    log = original.path / "logs" / f"{point.node}.log"
+    times_ns = (line.time_ns for line in simulated_lines(log)) if log.is_file() else ()
+    last_ns = max((time_ns for time_ns in times_ns if time_ns < point.time_ns), default=0)
+    example = f", such as {last_ns / 1e9:.6f}, when it last logged a line" if last_ns else ""
+    return f"Choose an earlier time{example}."
 
 
 def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:

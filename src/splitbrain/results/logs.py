@@ -91,12 +91,17 @@ def log_lines_around(
     return by_node
 
 
+def simulated_time_ns(line: str) -> int | None:
+    """Return the virtual time at the start of a log line, or None if it has none."""
+    return _time_parser(None)(line[:80])
+
+
 def simulated_lines(path: Path) -> Iterator[LogLine]:
     """Yield all lines of a simulated node's log."""
-    parse_time, time_ns = _time_parser(None), 0
+    time_ns = 0
     with path.open(encoding="utf-8", errors="replace", newline="\n") as file:
         for line in file:
-            line_ns = parse_time(line[:80])
+            line_ns = simulated_time_ns(line)
             if line_ns is None or line_ns < time_ns:  # continues a message of several lines
                 yield LogLine(time_ns, line.rstrip())
             else:
