@@ -1,8 +1,8 @@
 """Runs the threads of a simulated process, one at a time, in an order that the seed chooses.
 
 Each thread is a greenlet, and runs until it blocks or reaches a *preemption point*. Computation
-takes no virtual time. A thread that polls without blocking is put to sleep briefly, so that the
-time still advances.
+takes no virtual time, but a process that makes calls faster than a real one could is put to sleep
+briefly. Time therefore still advances in polling loops and message storms.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from splitbrain.guest import channel
 MAIN_IDENT: Final = 1
 
 _CALLS_BEFORE_SLEEP: Final = 1000
-_BUSY_SLEEP_NS: Final = 10_000_000
-"""About the time that this many system calls take in a real Python program."""
+_CALL_NS: Final = 25_000
+"""About the CPU time that a real Python service uses for each call of a clock, lock or socket."""
+_BUSY_SLEEP_NS: Final = 5_000_000
 _CLOCK_READ_NS: Final = 250
 """The time that reading a clock takes. Two readings still differ after conversion to float."""
 _TIMER_SLACK_NS: Final = 200_000
@@ -65,6 +66,7 @@ class _State:
 
     Attributes:
         now_ns: the monotonic clock.
+        calls: the number of recent calls. It decreases by one in each ``_CALL_NS``.
         wall_offset_ns: the difference between the wall clock and the monotonic clock.
         is_observed: whether a fault is waiting for a disk call or a log line.
         can_switch: False in the child of ``os.fork``, which has only one thread.
@@ -229,7 +231,9 @@ def escape(action: str) -> NoReturn:
 
 def _begin_step() -> None:
     monotonic_ns, wall_ns, state.is_observed, events = channel.receive()
-    state.now_ns = max(state.now_ns, monotonic_ns)
+    if monotonic_ns > state.now_ns:
+        state.calls = max(0, state.calls - (monotonic_ns - state.now_ns) // _CALL_NS)
+        state.now_ns = monotonic_ns
     state.wall_offset_ns = wall_ns - monotonic_ns
     handlers = channel.handlers
     for name, *arguments in events:
@@ -254,7 +258,6 @@ def run_forever() -> NoReturn:
     timers, runnable, draw = _timers, _runnable, random.random
     previous = None
     while True:
-        state.calls = 0
         _begin_step()
         while True:
             while timers and (timers[0][0] <= state.now_ns or timers[0][2][0] is None):

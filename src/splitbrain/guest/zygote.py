@@ -78,6 +78,7 @@ def _install() -> None:
     program.open_standard_streams()
     for name in _COMMON_MODULES:
         import_module(name)
+    escapes.describe_machine()
     if "ssl" in sys.modules:
         escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
 
