@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
 import msgspec
@@ -13,7 +13,7 @@ from splitbrain.contracts.routine import Routine
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.threads import call_plugin
-from splitbrain.errors import Definite
+from splitbrain.errors import Definite, Unsupported
 from splitbrain.harness.workers import one_line
 from splitbrain.nemesis.base import FaultInjector
 
@@ -68,13 +68,25 @@ class RoutineFault(FaultInjector):
             )
         return None
 
-    async def _call(self, method: Callable[..., Any], *arguments: Any) -> Reply:
-        """Call a method of the system with the run and the arguments."""
+    async def _call(self, name: str, *arguments: Any, probe: bool = False) -> Reply:
+        """Call a routine operation, or its probe, with the run and the arguments.
+
+        Raises:
+            Unsupported: the method used something that a simulation does not provide.
+        """
+        routine = self.routines[name]
+        # A simulated system runs its methods in the process of its clients.
+        simulated = getattr(self.run.running, "client_process", None)
         limit = asyncio.timeout(_CALL_T * self.run.election_s)
         try:
             async with limit:
+                if simulated is not None:
+                    return Reply(await simulated.routine(self.run, name, probe, arguments))
+                method = routine.probe if probe and routine.probe else routine.method
                 return Reply(await call_plugin(method, self.run, *arguments))
-        except Exception as error:  # noqa: BLE001  # drivers raise anything under faults
+        except Exception as error:  # drivers raise anything under faults
+            if simulated is not None and isinstance(error, Unsupported):
+                raise
             text = "the call timed out" if limit.expired() else one_line(error)
             return Reply(error=text, rejected=isinstance(error, Definite))
 
@@ -82,7 +94,7 @@ class RoutineFault(FaultInjector):
         """Call an operation that changes the cluster, and record it in the journal."""
         journal = self.run.journal
         act = journal.intent(name, target=node, arguments=list(arguments), undo="")
-        reply = await self._call(self.routines[name].method, node, *arguments)
+        reply = await self._call(name, node, *arguments)
         journal.done(act, error=reply.error)
         return reply
 

@@ -445,6 +445,11 @@ class Running:
         self._simulated = _client_process(system, spec, testbed)
 
     @property
+    def client_process(self) -> ClientProcess | None:
+        """In a simulation, the process in which the system's methods can reach the nodes."""
+        return self._simulated
+
+    @property
     def _probes(self) -> ProgramSystem | ClientProcess:
         """The object whose ``serves``, ``primaries`` and similar methods can reach the nodes."""
         return self._simulated or self._system

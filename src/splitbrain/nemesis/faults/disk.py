@@ -22,7 +22,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.node_crash import DISK_ERROR_TEXTS, lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import FaultInjector, gather_in_order
+from splitbrain.nemesis.base import FaultContext, FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
 
 _ROLES = ("leader", "leader", "one", "minority", "majority", "all")
@@ -128,6 +128,11 @@ class SlowDisk(_DiskFault):
     required_parameters = ("extra_ms",)
     is_instant = True
 
+    def __init__(self, context: FaultContext) -> None:
+        super().__init__(context)
+        self._usual_ms: dict[str, float] = {}
+        """The lowest mean duration of an fsync that each node has had before a fault."""
+
     def draw(self, stream: Stream) -> Injection:
         """Draw an fsync delay of 0.1 to 0.5 election timeouts."""
         target = stream.choice(_ROLES)
@@ -175,6 +180,9 @@ class SlowDisk(_DiskFault):
         extra_ms = entry.start_data.extra_ms
         took_ms = (after["sync_ns"] - before["sync_ns"]) / 1e6 / count
         usual_ms = before["sync_ns"] / 1e6 / max(1, before["syncs"])
+        if "growths" in before and before["syncs"]:
+            # The statistics of a lossy disk outlive restarts, and so include all earlier faults.
+            usual_ms = self._usual_ms[name] = min(usual_ms, self._usual_ms.get(name, usual_ms))
         effective: bool | None = None
         if took_ms - usual_ms >= extra_ms / 2:
             effective = True

@@ -286,7 +286,7 @@ class _LinkFault(FaultInjector):
         """
         net = self.run.testbed.net
         first = await net.counts()
-        if "links" in injection.parameters:
+        if "links" in injection.parameters and "event" not in injection.parameters:
             return first, first
         interval_counts = _counts_between(opening.counts, first, links=first.keys())
         latency_s = interval_counts.lateness_ns / 1e9 / max(1, interval_counts.received)
@@ -342,9 +342,10 @@ class _LinkFault(FaultInjector):
         effective: bool | None = None
         # in-flight messages look lost
         may_be_in_flight = first is last and self.effect is Fault.LOSS
-        if lower_bound > 0 and lower_bound >= _PROOF_FRACTION * max(
-            expected, _EXPECTED_MIN if may_be_in_flight else 0
-        ):
+        needed = _PROOF_FRACTION * max(expected, _EXPECTED_MIN if may_be_in_flight else 0)
+        if getattr(self.run.testbed, "counts_packets", False) and not may_be_in_flight:
+            needed = 0  # TCP sends little while it waits to retransmit, and the counts are exact
+        if lower_bound > 0 and lower_bound >= needed:
             effective = True
         elif expected >= _EXPECTED_MIN and count < _PROOF_FRACTION * expected:
             effective = False

@@ -294,7 +294,7 @@ class ChangeMembers(RoutineFault):
         if self.run.testbed.node(name).state().status != "running":
             change.obstacle = f"{name} is down"
             return None
-        reply = await self._call(self.routines["members"].method, name)
+        reply = await self._call("members", name)
         members = reply.value
         if isinstance(members, Collection) and not isinstance(members, str | bytes):
             return [member for member in members if member in self.run.client_nodes]

@@ -147,7 +147,7 @@ class Maintenance(_BriefFault):
             return proof
         quantity = _quantity(routine)
         incarnation = self.run.testbed.node(node).state().incarnation
-        before = await self._read(routine, node)
+        before = await self._read(node)
         if before.error:
             return self._failure(node, f"cannot read {quantity}: {before.error}", since_event)
         reply = await self._perform(self.methods[0], node)
@@ -155,7 +155,7 @@ class Maintenance(_BriefFault):
             _RETRY_T if reply.rejected or self._other_fault() else _EFFECT_T
         )
         while True:
-            after = await self._read(routine, node)
+            after = await self._read(node)
             change = 0 if after.error else after.value - before.value
             has_moved = change < 0 if routine.decreases else change > 0
             if has_moved or not await self._wait_before(deadline):
@@ -168,9 +168,8 @@ class Maintenance(_BriefFault):
             return Proof(target=node, effective=True, observed=observed)
         return self._failure(node, observed, since_event)
 
-    async def _read(self, routine: Routine, node: str) -> Reply:
-        assert routine.probe is not None
-        reply = await self._call(routine.probe, node)
+    async def _read(self, node: str) -> Reply:
+        reply = await self._call(self.methods[0], node, probe=True)
         if reply.error or isinstance(reply.value, int | float):
             return reply
         return Reply(error=f"the probe must return a number, but returned {reply.value!r}")

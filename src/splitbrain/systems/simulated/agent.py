@@ -8,7 +8,7 @@ import importlib
 import importlib.util
 import inspect
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from functools import partial
 from typing import Any
 
@@ -20,7 +20,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.threads import call_plugin
 from splitbrain.guest import channel
 from splitbrain.systems.program import ProgramSystem, session_of, unwrapped
-from splitbrain.systems.simulated.client_process import TestbedView
+from splitbrain.systems.simulated.client_process import RunView, TestbedView
 from splitbrain.systems.simulated.remote import Peer, Remote, Shared, shared
 
 
@@ -105,7 +105,7 @@ class _Agent:
         return ProgramSystem.serves(self._system, address)
 
     def primaries(self) -> Awaitable[Any]:
-        return self._system.primaries(self._spec, self._testbed)  # type: ignore[arg-type]
+        return self._system.primaries(self._spec, self._testbed)
 
     def initialize(self) -> Awaitable[Any]:
         routine = self._system.routine_operations()["initialize"]
@@ -114,6 +114,17 @@ class _Agent:
     def create(self, factory: Callable[..., object], *arguments: Any) -> Shared:
         """Create an object that needs the network, for a system that has no client class."""
         return shared(factory(*arguments))
+
+    async def routine(
+        self, name: str, is_probe: bool, arguments: tuple[Any, ...], fields: dict[str, Any]
+    ) -> Any:
+        routine = self._system.routine_operations()[name]
+        method = routine.probe if is_probe and routine.probe else routine.method
+        run = RunView(spec=self._spec, testbed=self._testbed, **fields)
+        result = await call_plugin(method, run, *arguments)
+        if isinstance(result, Collection) and not isinstance(result, str | bytes):
+            return list(result) if name == "members" else None  # dict views cannot be pickled
+        return result if isinstance(result, int | float | str | bytes) else None
 
     async def open(self, vocabulary: str, address: str) -> Shared:
         spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)

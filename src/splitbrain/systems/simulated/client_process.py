@@ -9,11 +9,13 @@ import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.revisions import report_revision
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Program
 from splitbrain.errors import Unsupported
 from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from splitbrain.substrates.sim.python.testbed import PythonTestbed
 
 _AGENT: Final = "splitbrain.systems.simulated.agent"
+_RUN_FIELDS: Final = ("client_nodes", "data_files", "election_s", "interval_s")
 
 
 class NodeView(NamedTuple):
@@ -38,6 +41,9 @@ class NodeView(NamedTuple):
     python: str = sys.executable
     control_path: str = ""
 
+    def __getattr__(self, name: str) -> NoReturn:
+        _reject("node", name)
+
 
 class TestbedView:
     """What a plugin's methods can use of the testbed while they run in the clients' process."""
@@ -49,17 +55,26 @@ class TestbedView:
         return self.nodes[name]
 
     def links(self, node: str) -> Links:
-        return Links.direct(self.nodes, node)  # type: ignore[arg-type]
+        return Links.direct(self.nodes, node)
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         return self.nodes[node].ports[port] if port else self.nodes[node].address
 
     def __getattr__(self, name: str) -> NoReturn:
-        if name.startswith("_"):
-            raise AttributeError(name)
-        raise Unsupported(
-            f"a plugin cannot use testbed.{name} in a simulation. Use --on local."
-        )
+        _reject("testbed", name)
+
+
+class RunView(SimpleNamespace):
+    """What a plugin's routine operations can use of the run in the clients' process."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        _reject("run", name)
+
+
+def _reject(owner: str, name: str) -> NoReturn:
+    if name.startswith("_"):
+        raise AttributeError(name)
+    raise Unsupported(f"a plugin cannot use {owner}.{name} in a simulation. Use --on local.")
 
 
 def require_python(
@@ -131,6 +146,13 @@ class ClientProcess:
 
     async def primaries(self, spec: TestSpec, testbed: object) -> Sequence[str]:
         return tuple(await self.call("primaries"))
+
+    async def routine(
+        self, run: RunContext, name: str, is_probe: bool, arguments: tuple[Any, ...]
+    ) -> Any:
+        """Call a routine operation, or its probe. Only numbers and member lists are returned."""
+        fields = {field: getattr(run, field) for field in _RUN_FIELDS}
+        return await self.call("routine", name, is_probe, arguments, fields)
 
     async def session(self, vocabulary: str, address: str) -> Any:
         return _Session(await self.call("open", vocabulary, address))

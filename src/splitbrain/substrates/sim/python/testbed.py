@@ -57,10 +57,12 @@ class PythonTestbed(SimTestbed):
     """A simulated testbed whose nodes and clients are Python processes.
 
     Attributes:
+        counts_packets: whether the counters of links count TCP segments and UDP datagrams.
         observers: the functions that see each disk call and log line, and may hold a node there.
     """
 
     node_class = PythonNode
+    counts_packets = True
     nodes: dict[str, PythonNode]  # type: ignore[assignment]
 
     def __init__(self, loop: SimLoop, run: RunInfo, knobs: Knobs) -> None:
