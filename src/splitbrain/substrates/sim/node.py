@@ -45,6 +45,7 @@ WALL_START_NS = 1_750_000_000_000_000_000
 """The wall-clock time at which every simulation starts (June 2025)."""
 _CONTROL_NS = 100_000  # the duration of a control request
 _TAIL_LINES = 2000
+_ECHO_BYTES = 75
 
 
 class Logbook:
@@ -282,6 +283,10 @@ class SimNode:
         self._env: _Env | None = None
         self._calls: dict[str, Call] = {}
         self._control_requests: dict[_ControlRequest, None] = {}
+
+    def __repr__(self) -> str:
+        """Return a text of fixed length, which is an echo's size on a link with a rate limit."""
+        return f"<node {self.name}>".ljust(_ECHO_BYTES)
 
     @property
     def stopped(self) -> bool:
