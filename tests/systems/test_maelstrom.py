@@ -226,6 +226,15 @@ def test_simulated_node_is_greeted_again_after_a_kill() -> None:
 
 
 @pytest.mark.processes
+def test_traceback_of_a_simulated_system_call_ends_in_the_program() -> None:
+    with pytest.raises(
+        NodeFailed, match=r"FileNotFoundError.*\(<string>:1 in <module>\)"
+    ) as info:
+        simulate("echo", python("open('missing')"), nodes=("n1",))
+    assert "files.py" not in str(info.value)
+
+
+@pytest.mark.processes
 def test_simulation_rejects_non_json_output_and_other_languages() -> None:
     with pytest.raises((HarnessError, NodeFailed), match=r"'Listening'.*not a JSON object"):
         simulate("echo", python(CHATTER), nodes=("n1",))

@@ -6,7 +6,7 @@ import atexit
 import builtins
 import os
 import sys
-from types import ModuleType
+from types import ModuleType, TracebackType
 from typing import Any, Final
 
 from splitbrain.guest import (
@@ -83,13 +83,28 @@ def _execute(kind: str, target: str, arguments: list[str]) -> None:
         exec(code, vars(main))  # noqa: S102
 
 
+def _visible_frames(error: BaseException) -> TracebackType | None:
+    """Return an exception's traceback without the frames that real Python would not show.
+
+    A simulated system call is hidden only if it raised OSError. Other errors may be its own bugs.
+    """
+    hidden = f"{os.path.dirname(__file__)}/" if isinstance(error, OSError) else __file__
+    entries, entry = [], error.__traceback__
+    while entry is not None:
+        if not entry.tb_frame.f_code.co_filename.startswith(hidden):
+            entries.append(entry)
+        entry = entry.tb_next
+    visible = None
+    for entry in reversed(entries):
+        entry.tb_next, visible = visible, entry
+    return visible
+
+
 def _report(error: BaseException) -> str:
     """Print an uncaught exception's traceback, and return a summary of one line."""
     import traceback
 
-    frames = error.__traceback__
-    while frames is not None and frames.tb_frame.f_code.co_filename == __file__:
-        frames = frames.tb_next
+    frames = _visible_frames(error)
     sys.excepthook(type(error), error.with_traceback(frames), frames)
     stack = traceback.extract_tb(frames)
     location = ""
