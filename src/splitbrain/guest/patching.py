@@ -21,22 +21,32 @@ def replace_module(real: ModuleType, *, without: tuple[str, ...] = (), **changes
     return copy
 
 
-class Builtin:
-    """Wraps a function so that, like a C function, it does not become a method in a class body."""
+class Builtin(staticmethod):  # type: ignore[type-arg]
+    """Wraps a function so that it behaves like a C function of the given module.
 
-    def __init__(self, name: str, function: Any) -> None:
+    It does not become a method in a class body, and it is copied and pickled by name.
+    """
+
+    def __init__(self, name: str, function: Any, module: str = "builtins") -> None:
+        super().__init__(function)
         self.__name__ = self.__qualname__ = name
-        self._function = function
+        self.__module__ = module
 
-    def __call__(self, *arguments: Any, **named: Any) -> Any:
-        return self._function(*arguments, **named)
+    def __get__(self, instance: object, owner: object = None) -> Builtin:
+        return self
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
+    def __repr__(self) -> str:
+        return f"<built-in function {self.__name__}>"
 
 
 def replace_functions(module: ModuleType, **functions: Any) -> None:
     """Replace C functions of a module. ``os`` keeps listing them in its ``supports_`` sets."""
     capabilities = (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks)
     for name, function in functions.items():
-        replacement = Builtin(name, function)
+        replacement = Builtin(name, function, module.__name__)
         for supported in capabilities:
             if getattr(module, name, None) in supported:
                 supported.add(replacement)
