@@ -10,7 +10,7 @@ import contextlib
 import os
 import sys
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from splitbrain.guest import channel, escapes, scheduler
 from splitbrain.guest.patching import replace_functions
@@ -24,10 +24,22 @@ class _Wakeup:
 
 _wakeup: Final = _Wakeup()
 _real_raise_signal: Final = _signal.raise_signal
+_real_set_handler: Final[Any] = _signal.signal
 _FATAL: Final = (_signal.SIGHUP, _signal.SIGINT, _signal.SIGKILL, _signal.SIGTERM)
 
 
+def _require_main_thread(function: str) -> None:
+    if scheduler.current_ident() != scheduler.MAIN_IDENT and scheduler.state.can_switch:
+        raise ValueError(f"{function} only works in main thread of the main interpreter")
+
+
+def _set_handler(number: int, handler: object, /) -> object:
+    _require_main_thread("signal")
+    return _real_set_handler(number, handler)
+
+
 def _set_wakeup_fd(fd: int, /, *, warn_on_full_buffer: bool = True) -> int:
+    _require_main_thread("set_wakeup_fd")
     previous, _wakeup.fd = _wakeup.fd, fd
     return previous
 
@@ -51,7 +63,7 @@ def _raise_signal(number: int) -> None:
     handler = _signal.getsignal(number)
     if callable(handler):
         is_main = scheduler.current_ident() == scheduler.MAIN_IDENT
-        (_handle if is_main or not scheduler.state.can_switch else _interrupt)(number)
+        (_handle if is_main or not scheduler.state.can_switch else _interrupt)(int(number))
     elif number in _FATAL and handler != _signal.SIG_IGN:
         escapes.exit_process(128 + number, f"terminated by its own signal {number}")
     else:
@@ -60,4 +72,5 @@ def _raise_signal(number: int) -> None:
 
 def install() -> None:
     replace_functions(_signal, set_wakeup_fd=_set_wakeup_fd, raise_signal=_raise_signal)
+    replace_functions(_signal, signal=_set_handler, pause=scheduler.wait)
     channel.handlers["signal"] = _interrupt
