@@ -11,7 +11,9 @@ import fcntl
 import os
 import posix
 import stat
-from collections.abc import Callable
+import struct
+import termios
+from collections.abc import Callable, Mapping
 from select import POLLERR, POLLHUP, POLLIN, POLLOUT
 from typing import Any, Final
 
@@ -21,23 +23,44 @@ from splitbrain.guest.scheduler import WaitQueue
 
 _PIPE_CAPACITY: Final = 65536
 _PIPE_BUF: Final = 4096
+_COPY_BYTES_MAX: Final = 1 << 20
 
 
 class Description:
     """The object behind one or more descriptors.
 
+    A blocking call uses it as a context manager. As on Linux, it then stays open until the call
+    returns, even if another thread closes its last descriptor.
+
     Attributes:
         waiters: the threads that are waiting for a change of ``events``.
         version: the number of such changes, for edge-triggered polling.
+        timeouts: the seconds after which a blocking call fails with EAGAIN, by awaited event.
     """
 
     file_type = 0
+    timeouts: Mapping[int, float | None] = {}
 
     def __init__(self) -> None:
         self.waiters: WaitQueue = {}
         self.version = 0
         self.is_blocking = True
         self.references = 0
+
+    def __enter__(self) -> None:
+        self.references += 1
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        self.references -= 1
+        if not self.references and scheduler.state.can_switch:
+            self.close()
+
+    def available(self) -> int:
+        """Return the number of bytes that the next read can return."""
+        return 0
 
     def events(self) -> int:
         """Return the poll events that are currently true."""
@@ -68,16 +91,19 @@ class Description:
             BlockingIOError: the timeout is 0, or the descriptor is non-blocking.
             TimeoutError: the timeout has expired.
         """
-        mask |= POLLERR | POLLHUP
-        if self.events() & mask:
+        awaited = mask | POLLERR | POLLHUP
+        if self.events() & awaited:
             return
         if timeout == 0 or (timeout is None and not self.is_blocking):
             raise os_error(errno.EAGAIN)
-        deadline_ns = scheduler.deadline_after(timeout)
-        while not self.events() & mask:
-            if scheduler.has_passed(deadline_ns):
-                raise TimeoutError("timed out")
-            scheduler.wait((self.waiters,), deadline_ns)
+        deadline_ns = scheduler.deadline_after(timeout or self.timeouts.get(mask))
+        with self:
+            while not self.events() & awaited:
+                if scheduler.has_passed(deadline_ns):
+                    raise TimeoutError("timed out") if timeout else os_error(errno.EAGAIN)
+                scheduler.wait((self.waiters,), deadline_ns)
+        if not self.references:  # Python polls if there is a timeout, and then makes the call
+            raise os_error(errno.EBADF)
 
 
 table: Final[dict[int, Description]] = {}
@@ -104,9 +130,7 @@ def close_descriptor(fd: int) -> None:
 def _forget(fd: int) -> None:
     description = table.pop(fd, None)
     if description is not None:
-        description.references -= 1
-        if not description.references and scheduler.state.can_switch:
-            description.close()
+        description.release()
 
 
 def fd_of(file: Any) -> int:
@@ -129,6 +153,9 @@ class PipeReader(Description):
 
     def events(self) -> int:
         return (POLLIN if self.data else 0) | (POLLHUP if self.writer is None else 0)
+
+    def available(self) -> int:
+        return len(self.data)
 
     def read(self, size: int) -> bytes:
         if size:
@@ -180,6 +207,38 @@ class PipeWriter(Description):
             self.reader.notify()
 
 
+class _Counter(Description):
+    """The result of ``os.eventfd``."""
+
+    def __init__(self, value: int, flags: int) -> None:
+        super().__init__()
+        self.is_blocking = not flags & os.EFD_NONBLOCK
+        self._value = value
+        self._is_semaphore = flags & os.EFD_SEMAPHORE
+
+    def events(self) -> int:
+        return POLLOUT | (POLLIN if self._value else 0)
+
+    def read(self, size: int) -> bytes:
+        if size < 8:
+            raise os_error(errno.EINVAL)
+        self.wait_for(POLLIN, None)
+        taken = 1 if self._is_semaphore else self._value
+        self._value -= taken
+        return taken.to_bytes(8, "little")
+
+    def write(self, data: bytes) -> int:
+        if len(data) != 8:
+            raise os_error(errno.EINVAL)
+        self._value += int.from_bytes(data, "little")
+        self.notify()
+        return 8
+
+
+def _write_counter(fd: Any, value: int) -> None:
+    os.write(fd_of(fd), value.to_bytes(8, "little"))
+
+
 def _pipe(flags: int = 0) -> tuple[int, int]:
     reader = PipeReader()
     writer = PipeWriter(reader)
@@ -189,14 +248,52 @@ def _pipe(flags: int = 0) -> tuple[int, int]:
 
 def _read(fd: int, size: int) -> bytes:
     description = table[fd]
-    scheduler.preempt()
-    return description.read(size)
+    with description:
+        scheduler.preempt()
+        return description.read(size)
+
+
+def _read_into(fd: int, buffers: Any) -> int:
+    views = [memoryview(buffer).cast("B") for buffer in buffers]
+    return scatter(_read(fd, sum(map(len, views))), views)
+
+
+def scatter(data: bytes, views: list[memoryview]) -> int:
+    """Copy data into consecutive buffers that have room for it, and return its size."""
+    start = 0
+    for view in views:
+        part = data[start : start + len(view)]
+        view[: len(part)] = part
+        start += len(part)
+    return start
 
 
 def _write(fd: int, data: Any) -> int:
     description = table[fd]
-    scheduler.preempt()
-    return description.write(bytes(memoryview(data)))
+    with description:
+        scheduler.preempt()
+        return description.write(bytes(memoryview(data)))
+
+
+def _send_file(out_fd: int, in_fd: int, offset: int | None, count: int) -> int:
+    return _copy_range(in_fd, out_fd, count, offset)
+
+
+def _copy_range(
+    src: int, dst: int, count: int, offset_src: int | None = None, offset_dst: int | None = None
+) -> int:
+    start = os.lseek(src, 0, os.SEEK_CUR) if offset_src is None else offset_src
+    data = os.pread(src, min(count, _COPY_BYTES_MAX), start)
+    if not data:
+        return 0
+    written = os.write(dst, data) if offset_dst is None else os.pwrite(dst, data, offset_dst)
+    if offset_src is None:
+        os.lseek(src, start + written, os.SEEK_SET)
+    return written
+
+
+def _reject_offset(*_: object) -> None:
+    raise os_error(errno.ESPIPE)
 
 
 def _set_blocking(fd: int, is_blocking: bool) -> None:
@@ -208,6 +305,7 @@ def _status(fd: int) -> os.stat_result:
 
 
 _fcntl: Final = fcntl.fcntl
+_ioctl: Final = fcntl.ioctl
 
 
 def _control(file: Any, command: int, argument: Any = 0) -> Any:
@@ -219,6 +317,21 @@ def _control(file: Any, command: int, argument: Any = 0) -> Any:
     if command != fcntl.F_SETFL:
         scheduler.escape(f"called fcntl with command {command} on a socket or pipe")
     description.is_blocking = not argument & os.O_NONBLOCK
+    return 0
+
+
+def _control_device(file: Any, request: int, argument: Any = 0, mutates: bool = True) -> Any:
+    description = table.get(fd := fd_of(file))
+    if description is None:
+        return _ioctl(fd, request, argument, mutates)
+    if request in (termios.TCGETS, termios.TIOCGWINSZ):
+        raise os_error(errno.ENOTTY)
+    if request != termios.FIONREAD:
+        scheduler.escape(f"called ioctl with request {request:#x} on a socket or pipe")
+    result = struct.pack("i", description.available())
+    if isinstance(argument, str | bytes) or not mutates:
+        return result
+    memoryview(argument).cast("B")[:4] = result
     return 0
 
 
@@ -243,7 +356,9 @@ def install() -> None:
 
     simulated: dict[str, Callable[..., Any]] = {
         "read": _read,
+        "readv": _read_into,
         "write": _write,
+        **dict.fromkeys(("lseek", "pread", "pwrite"), _reject_offset),
         "writev": lambda fd, buffers: _write(fd, b"".join(buffers)),
         "close": close_descriptor,
         "dup": lambda fd: open_descriptor(table[fd]),
@@ -256,8 +371,12 @@ def install() -> None:
         pipe=_pipe,
         pipe2=_pipe,
         dup2=dup2,
+        eventfd=lambda initval, flags=0: open_descriptor(_Counter(initval, flags)),
+        eventfd_read=lambda fd: int.from_bytes(os.read(fd_of(fd), 8), "little"),
+        eventfd_write=_write_counter,
+        sendfile=_send_file,
+        copy_file_range=_copy_range,
+        splice=lambda *_, **__: scheduler.escape("called os.splice"),
         **{name: _dispatching(it, getattr(os, name)) for name, it in simulated.items()},
     )
-    replace_functions(fcntl, fcntl=_control)
-    for name in ("sendfile", "eventfd", "splice", "copy_file_range"):
-        delattr(os, name)  # their callers fall back to read and write
+    replace_functions(fcntl, fcntl=_control, ioctl=_control_device)

@@ -18,15 +18,18 @@ import posix
 import stat
 import sys
 from collections.abc import Callable, Iterator
+from select import POLLIN
 from typing import Any, Final
 
 from splitbrain.guest import channel, descriptors, scheduler
+from splitbrain.guest.buffers import shareable_io
 from splitbrain.guest.channel import effects
-from splitbrain.guest.patching import Builtin, os_error, replace, replace_functions
+from splitbrain.guest.patching import os_error, replace, replace_functions
 from splitbrain.guest.scheduler import WaitQueue, state
 
 _WRITING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _LOCK_RETRY_S: Final = 0.001
+_RANDOM_DEVICES: Final = ("/dev/urandom", "/dev/random")
 
 
 class _File:
@@ -36,6 +39,16 @@ class _File:
         self.handle = handle
         self.flags = flags
         self.references = 1
+
+
+class _RandomDevice(descriptors.Description):
+    file_type = stat.S_IFCHR
+
+    def events(self) -> int:
+        return POLLIN
+
+    def read(self, size: int) -> bytes:
+        return os.getrandom(size)
 
 
 class _Disk:
@@ -77,6 +90,22 @@ def _point(side: str, kind: str, target: int | str, source: str = "") -> None:
         scheduler.call("disk-call", side, kind, target, source)
 
 
+def _touch(target: int | str) -> None:
+    """Set the modification time of a descriptor or a real path to the simulated time."""
+    now_ns = state.now_ns + state.wall_offset_ns
+    posix.utime(target, ns=(now_ns, now_ns), follow_symlinks=isinstance(target, int))
+
+
+def _touch_parent(name: str) -> None:
+    _touch(_disk.path + os.path.dirname(name))
+
+
+def _set_times(path: Any, times: Any = None, **named: Any) -> None:
+    if times is None and "ns" not in named:
+        named["ns"] = (state.now_ns + state.wall_offset_ns,) * 2
+    posix.utime(path, times, **named)
+
+
 def _check_space() -> None:
     if _disk.is_full:
         effects.append(("disk", "no_space"))
@@ -86,8 +115,8 @@ def _check_space() -> None:
 def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
     name = _tracked(path, dir_fd, follow=True)
     if name is None:
-        if os.fspath(path) in ("/dev/urandom", "/dev/random"):
-            scheduler.escape(f"opened {os.fspath(path)} instead of calling os.urandom")
+        if os.fspath(path) in _RANDOM_DEVICES:
+            return descriptors.open_descriptor(_RandomDevice())
         return posix.open(path, flags, mode, dir_fd=dir_fd)
     scheduler.preempt()
     if flags & os.O_TMPFILE == os.O_TMPFILE:
@@ -105,7 +134,10 @@ def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
     fd = posix.open(path, flags, mode, dir_fd=dir_fd)
     file = _files[fd] = _File(scheduler.next_number(), flags)
     effects.append(("disk", "open", file.handle, name, kind, posix.fstat(fd).st_mode))
+    if kind == "create":
+        _touch_parent(name)
     if kind:
+        _touch(fd)
         _point("after", kind, name)
     return fd
 
@@ -130,6 +162,7 @@ def _write(fd: int, data: Any, offset: int | None = None) -> int:
     if position + len(data) > size:
         _check_space()
     written = posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
+    _touch(fd)
     effects.append(("disk", "write", file.handle, position, data[:written]))
     _point("after", "write", file.handle)
     if file.flags & os.O_DSYNC:
@@ -146,6 +179,7 @@ def _truncate_open_file(fd: int, size: int) -> None:
     if size > posix.fstat(fd).st_size:
         _check_space()
     posix.ftruncate(fd, size)
+    _touch(fd)
     effects.append(("disk", "truncate", handle, size))
     _point("after", "truncate", handle)
 
@@ -170,9 +204,11 @@ def _sync(file: Any, *, is_data_only: bool = False) -> None:
     fd = descriptors.fd_of(file)
     if fd in descriptors.table:
         raise os_error(errno.EINVAL)
-    posix.fstat(fd)
+    is_linked = posix.fstat(fd).st_nlink
     if fd in _files:
         _sync_handle(_files[fd].handle, is_data_only)
+    elif is_linked and posix.readlink(f"/proc/self/fd/{fd}").startswith(f"{_disk.path}/"):
+        _sync_handle(0, False)  # C code has opened it, so its changes are unknown
 
 
 def _sync_handle(handle: int, is_data_only: bool) -> None:
@@ -205,6 +241,10 @@ def _change_entry(kind: str, name: str, perform: Callable[[], None], *effect: An
     if kind == "create":
         _check_space()
     perform()
+    if effect[0] == "create":
+        _touch(_disk.path + name)
+    for changed in filter(None, (name, source)):
+        _touch_parent(changed)
     effects.append(("disk", *effect))
     _point("after", kind, name, source)
 
@@ -263,15 +303,15 @@ def _linking(real: Callable[..., None], kind: str, effect: str) -> Callable[...,
 
 
 class _FileIO(io.FileIO):
-    """A raw file in the data directory."""
+    """A raw file in the data directory, or one that a custom opener has opened anywhere."""
 
     def write(self, data: Any) -> int:
-        if not self.writable():
+        if not self.writable() or self.fileno() not in _files:
             return super().write(data)
         return _write(self.fileno(), data)
 
     def truncate(self, size: int | None = None) -> int:
-        if not self.writable():
+        if not self.writable() or self.fileno() not in _files:
             return super().truncate(size)
         size = self.tell() if size is None else size
         _truncate_open_file(self.fileno(), size)
@@ -331,23 +371,26 @@ def open_file(
     """Open a file as the built-in ``open`` does."""
     raw_mode = mode.replace("t", "").replace("b", "")
     raw: Any
+    _check_mode(mode, encoding, errors, newline)
+    if not isinstance(file, int) and os.fspath(file) in _RANDOM_DEVICES:
+        file = _open(file, os.O_RDONLY)
     if isinstance(file, int) and file in descriptors.table:
         raw = _SimulatedIO(file, raw_mode, closefd)
     elif opener is None and not (
         file in _files if isinstance(file, int) else _tracked(file, follow=True)
     ):
-        opener = None if isinstance(file, int) else _open_for_io
-        return _real_open(file, mode, buffering, encoding, errors, newline, closefd, opener)
+        return _real_open(file, mode, buffering, encoding, errors, newline, closefd)
     else:
         name = file if isinstance(file, int) else os.fspath(file)
         raw = _FileIO(name, raw_mode, closefd, opener or _open_for_io)
-        if raw.fileno() not in _files:  # the opener chose a file elsewhere
-            raw.__class__ = _UntrackedIO
     return _buffered(raw, mode, buffering, encoding, errors, newline)
 
 
-class _UntrackedIO(io.FileIO):
-    pass
+def _check_mode(mode: str, *text_options: str | None) -> None:
+    if len(set(mode) & set("rwxabt+")) != len(mode):
+        raise ValueError(f"invalid mode: {mode!r}")
+    if "b" in mode and ("t" in mode or any(it is not None for it in text_options)):
+        raise ValueError("binary mode doesn't take text mode options")
 
 
 def _open_for_io(path: str, flags: int) -> int:
@@ -361,7 +404,8 @@ def _buffered(raw: Any, mode: str, buffering: int, *text_options: Any) -> Any:
             raise ValueError("can't have unbuffered text I/O")
         return raw
     size = buffering if buffering > 1 else 4096  # the block size of ext4
-    layer: Any = io.BufferedReader if "r" in mode else io.BufferedWriter
+    module = shareable_io if isinstance(raw, _SimulatedIO) else io
+    layer: Any = module.BufferedReader if "r" in mode else module.BufferedWriter
     buffer = (io.BufferedRandom if "+" in mode else layer)(raw, size)
     if "b" in mode:
         return buffer
@@ -456,6 +500,7 @@ def install() -> None:
         dup=lambda fd: share(fd, duplicate(fd)),
         dup2=lambda fd, *rest, **named: share(fd, duplicate_to(fd, *rest, **named)),
         truncate=_truncate,
+        utime=_set_times,
         fsync=_sync,
         fdatasync=lambda file: _sync(file, is_data_only=True),
         sync=lambda: _sync_handle(0, False),
@@ -473,8 +518,8 @@ def install() -> None:
     )
     replace_functions(fcntl, flock=_flock)
     replace(mmap, mmap=_Map)
-    for module in (io, builtins):
-        replace(module, open=Builtin("open", open_file))
+    replace_functions(io, open=open_file)
+    replace(builtins, open=io.open)
 
 
 def _set_full(is_full: bool) -> None:
@@ -484,6 +529,11 @@ def _set_full(is_full: bool) -> None:
 def start(is_full: bool) -> None:
     """Begin to track the node's data directory."""
     _disk.path, _disk.is_full = os.path.realpath(f"{channel.ROOT}/data"), is_full
+    for directory, _, names in os.walk(_disk.path):
+        for path in (directory, *(f"{directory}/{name}" for name in names)):
+            status = posix.lstat(path)
+            if abs(status.st_mtime - status.st_ctime) < 60:  # the real clock has set it
+                _touch(path)
     channel.handlers.update(synced=_on_synced, disk_full=_set_full)
 
 

@@ -27,16 +27,24 @@ Ready = list[tuple[int, int]]
 
 
 def _wait_until_ready(
-    ready: Callable[[], Ready], queues: Callable[[], list[WaitQueue]], timeout: float | None
+    ready: Callable[[], Ready], watched: Callable[[], list[Description]], timeout: float | None
 ) -> Ready:
+    """Wait until ``ready`` returns something. Closing the watched objects is delayed until then."""
     scheduler.preempt()
     found = ready()
     if found or timeout == 0:
         return found
     deadline_ns = scheduler.deadline_after(timeout)
-    while not found and not scheduler.has_passed(deadline_ns):
-        scheduler.wait(queues(), deadline_ns)
-        found = ready()
+    descriptions = watched()
+    for description in descriptions:
+        description.references += 1
+    try:
+        while not found and not scheduler.has_passed(deadline_ns):
+            scheduler.wait([queue for it in descriptions for queue in it.queues()], deadline_ns)
+            found = ready()
+    finally:
+        for description in descriptions:
+            description.release()
     return found
 
 
@@ -57,7 +65,7 @@ def _poll(masks: dict[int, int], timeout: float | None, *, always: int) -> Ready
             for fd, mask in masks.items()
             if (events := _events_of(fd) & (mask | always))
         ],
-        lambda: [queue for fd in masks if fd in table for queue in table[fd].queues()],
+        lambda: [table[fd] for fd in masks if fd in table],
         timeout,
     )
 
@@ -192,6 +200,8 @@ class Epoll:
         fd = fd_of(file)
         if fd not in table:
             raise os_error(errno.EBADF if _events_of(fd) == POLLNVAL else errno.EPERM)
+        if table[fd] is self._instance:
+            raise os_error(errno.EINVAL)
         interest = self._instance.interests.get(fd)
         if (interest is not None and interest.description is table[fd]) != is_registered:
             raise os_error(errno.ENOENT if is_registered else errno.EEXIST)
@@ -216,7 +226,9 @@ class Epoll:
             raise ValueError(f"maxevents must be greater than 0, got {maxevents}")
         instance, limit = self._instance, 1023 if maxevents == -1 else maxevents
         seconds = None if timeout is None or timeout < 0 else timeout
-        return _wait_until_ready(lambda: instance.take_ready(limit), instance.queues, seconds)
+        return _wait_until_ready(
+            lambda: instance.take_ready(limit), lambda: [instance], seconds
+        )
 
 
 def install() -> None:

@@ -7,38 +7,43 @@ from __future__ import annotations
 
 import _socket
 import errno
+import operator
 import os
-import struct
 from _socket import (
     AF_INET,
     AF_INET6,
     AF_UNIX,
     MSG_DONTWAIT,
     MSG_PEEK,
+    MSG_TRUNC,
     MSG_WAITALL,
     SOCK_DGRAM,
     SOCK_STREAM,
-    SOL_SOCKET,
 )
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from select import POLLOUT
 from typing import Any, Final
 
-from splitbrain.guest import endpoints, scheduler
-from splitbrain.guest.descriptors import close_descriptor, open_descriptor, table
+from splitbrain.guest import endpoints, scheduler, socket_options
+from splitbrain.guest.descriptors import close_descriptor, open_descriptor, scatter, table
 from splitbrain.guest.endpoints import ANY, LOOPBACK, Address, Datagrams, Endpoint, Stream, host
 from splitbrain.guest.patching import os_error, replace_functions, replace_module
 
 _TYPE_MASK: Final = 0xF
 _SUPPORTED_FLAGS: Final = (
-    MSG_DONTWAIT | MSG_PEEK | MSG_WAITALL | _socket.MSG_NOSIGNAL | _socket.MSG_MORE
+    MSG_DONTWAIT | MSG_PEEK | MSG_TRUNC | MSG_WAITALL | _socket.MSG_NOSIGNAL | _socket.MSG_MORE
 )
 _real_getaddrinfo: Final = _socket.getaddrinfo
 
 
 def _resolve(name: str | bytes | bytearray) -> str:
+    if not isinstance(name, str | bytes | bytearray):
+        raise TypeError(f"str, bytes or bytearray expected, not {type(name).__name__}")
     text = name if isinstance(name, str) else name.decode()
     if not text:
         return ANY
+    if text == "<broadcast>":
+        return "255.255.255.255"
     if (known := host.addresses.get(text.lower())) is not None:
         return known
     if text.lower() == "localhost":
@@ -52,7 +57,7 @@ def _resolve(name: str | bytes | bytearray) -> str:
 def _address(address: Any, call: str) -> Address:
     if not isinstance(address, tuple) or len(address) != 2:
         raise TypeError(f"{call}(): AF_INET address must be a pair (host, port)")
-    if not 0 <= address[1] <= 65535:
+    if not 0 <= operator.index(address[1]) <= 65535:
         raise OverflowError(f"{call}(): port must be 0-65535.")
     return _resolve(address[0]), int(address[1])
 
@@ -74,7 +79,7 @@ class Socket:
         proto: int = -1,
         fileno: int | None = None,
     ) -> None:
-        self._fd = -1
+        self._fd, is_new = -1, fileno is None
         if fileno is None:
             kind = SOCK_STREAM if type == -1 else type & _TYPE_MASK
             fileno = open_descriptor(_new_endpoint(AF_INET if family == -1 else family, kind))
@@ -83,8 +88,10 @@ class Socket:
             os.fstat(fileno)
             raise os_error(errno.ENOTSOCK)
         self._fd, self._endpoint = fileno, endpoint
-        self._family = AF_UNIX if endpoint.local == "" else AF_INET
-        self._type, self._proto = int(endpoint.kind), max(0, proto)
+        self._family = AF_UNIX if endpoint.is_pair else AF_INET
+        if proto == -1:
+            proto = 0 if is_new else socket_options.protocol_of(endpoint)
+        self._type, self._proto = int(endpoint.kind), proto
         self._timeout: float | None = None
         if type != -1 and type & _socket.SOCK_NONBLOCK:
             self.settimeout(0)
@@ -105,6 +112,13 @@ class Socket:
         if self._fd not in table:
             raise os_error(errno.EBADF)
         return self._endpoint
+
+    def _blocking(self, call: Callable[..., Any], *arguments: Any) -> Any:
+        """Make a call. Without a timeout, it continues even if another thread closes the socket."""
+        if self._timeout is not None:
+            return call(*arguments)
+        with self._endpoint:
+            return call(*arguments)
 
     def _timeout_for(self, flags: int) -> float | None:
         if flags & ~_SUPPORTED_FLAGS:
@@ -141,33 +155,19 @@ class Socket:
         return self._timeout != 0
 
     def setsockopt(self, level: int, option: int, value: Any, size: int = 0) -> None:
-        endpoint = self._current()
-        if level == SOL_SOCKET and option in (_socket.SO_RCVTIMEO, _socket.SO_SNDTIMEO):
-            scheduler.escape("set SO_RCVTIMEO or SO_SNDTIMEO instead of calling settimeout")
-        endpoint.options[level, option] = value if isinstance(value, int) else bytes(value)
-        if (level, option) == (SOL_SOCKET, _socket.SO_LINGER):
-            is_on, seconds = struct.unpack("ii", value)
-            endpoint.resets_on_close = bool(is_on and not seconds)
+        socket_options.put(
+            self._current(), level, option, bytes(size) if value is None else value
+        )
 
     def getsockopt(self, level: int, option: int, size: int = 0) -> int | bytes:
-        endpoint = self._current()
-        value: int | bytes = endpoint.options.get((level, option), 0)
-        if level == SOL_SOCKET:
-            if option == _socket.SO_ERROR:
-                value, endpoint.error = endpoint.error, 0
-            elif option == _socket.SO_TYPE:
-                value = self._type
-            elif option in (_socket.SO_RCVBUF, _socket.SO_SNDBUF):
-                value = endpoints.WINDOW // 2
-        packed = struct.pack("i", value) if isinstance(value, int) else value
-        return packed[:size] if size else int(struct.unpack("i", packed[:4])[0])
+        return socket_options.get(self._current(), level, option, size)
 
     def getsockname(self) -> Any:
         return self._current().local
 
     def getpeername(self) -> Any:
         endpoint = self._current()
-        if endpoint.peer is None or getattr(endpoint, "state", "open") != "open":
+        if not endpoint.is_connected:
             raise os_error(errno.ENOTCONN)
         return endpoint.peer
 
@@ -184,16 +184,17 @@ class Socket:
         self._stream().listen()
 
     def _accept(self) -> tuple[int, Any]:
-        stream = self._stream().accept(self._timeout)
+        listener = self._stream()
+        stream = self._blocking(listener.accept, self._timeout)
         return open_descriptor(stream), stream.peer
 
     def connect(self, address: Any) -> None:
-        self._open().connect(_destination(address, "connect"), self._timeout)
+        self._blocking(self._open().connect, _destination(address, "connect"), self._timeout)
 
     def connect_ex(self, address: Any) -> int:
         peer = _destination(address, "connect_ex")
         try:
-            self._open().connect(peer, self._timeout)
+            self._blocking(self._open().connect, peer, self._timeout)
         except OSError as error:
             return error.errno or errno.EAGAIN
         return 0
@@ -207,6 +208,9 @@ class Socket:
         data = data if type(data) is bytes else bytes(memoryview(data))
         endpoint, timeout = self._open(), self._timeout_for(flags)
         if self._type == SOCK_STREAM:
+            if timeout is None:
+                with endpoint:
+                    return int(endpoint.send(data, None))
             return int(endpoint.send(data, timeout))
         return int(endpoint.send_to(data, address and _destination(address, "sendto")))
 
@@ -214,9 +218,15 @@ class Socket:
         return self._send(data, flags, None)
 
     def sendall(self, data: Any, flags: int = 0) -> None:
+        start_ns = scheduler.state.now_ns
         sent = self._send(data, flags, None)
         rest = memoryview(data).cast("B")[sent:]
         while rest:
+            if self._timeout:  # it limits the whole call
+                remaining_s = self._timeout - (scheduler.state.now_ns - start_ns) / 1e9
+                if remaining_s <= 0:
+                    raise TimeoutError("timed out")
+                self._current().wait_for(POLLOUT, remaining_s)
             rest = rest[self._send(rest[: endpoints.WINDOW], flags, None) :]
 
     def sendto(self, data: Any, *flags_and_address: Any) -> int:
@@ -231,39 +241,61 @@ class Socket:
         return self._send(b"".join(buffers), flags, address)
 
     def _receive(self, size: int, flags: int) -> tuple[bytes, Any]:
+        """Return the data and its sender. A datagram is returned whole, even if it is too large."""
         if size < 0:
             raise ValueError("negative buffersize in recv")
         endpoint, timeout = self._open(), self._timeout_for(flags)
         peek = bool(flags & MSG_PEEK)
-        if self._type == SOCK_DGRAM:
-            data, sender = endpoint.receive_from(timeout, peek=peek)
-            return data[:size], sender
-        data = endpoint.receive(size, timeout, peek=peek) if size else b""
-        if flags & MSG_WAITALL and timeout is None and not peek:
-            while 0 < len(data) < size and (endpoint.data or not endpoint.is_read_shut):
-                data += endpoint.receive(size - len(data), None)
-        return data, None
+        if timeout is not None:
+            if self._type == SOCK_DGRAM:
+                return endpoint.receive_from(timeout, peek=peek)  # type: ignore[no-any-return]
+            return endpoint.receive(size, timeout, peek=peek) if size else b"", None
+        with endpoint:
+            if self._type == SOCK_DGRAM:
+                return endpoint.receive_from(None, peek=peek)  # type: ignore[no-any-return]
+            if flags & MSG_WAITALL and endpoint.is_blocking:
+                return endpoint.receive_all(size, peek=peek), None
+            return endpoint.receive(size, None, peek=peek) if size else b"", None
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        return self._receive(size, flags)[0]
+        return self._receive(size, flags)[0][:size] if size else b""
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
-        return self._receive(size, flags)
+        data, sender = self._receive(size, flags)
+        return data[:size], sender
 
     def recvmsg(self, size: int, ancillary_size: int = 0, flags: int = 0) -> tuple[Any, ...]:
         data, sender = self._receive(size, flags)
-        return data, [], 0, sender
+        return data[:size], [], MSG_TRUNC if len(data) > size else 0, sender
+
+    def recvmsg_into(
+        self, buffers: Iterable[Any], ancillary_size: int = 0, flags: int = 0
+    ) -> tuple[Any, ...]:
+        views = [_writable(buffer) for buffer in buffers]
+        data, *rest = self.recvmsg(sum(map(len, views)), ancillary_size, flags)
+        return scatter(data, views), *rest
 
     def recvfrom_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> tuple[int, Any]:
-        view = memoryview(buffer).cast("B")
+        view = _writable(buffer)
         if nbytes > len(view):
             raise ValueError("buffer too small for requested bytes")
-        data, sender = self._receive(nbytes or len(view), flags)
-        view[: len(data)] = data
-        return len(data), sender
+        limit = nbytes or len(view)
+        data, sender = self._receive(limit, flags)
+        size = min(limit, len(data))
+        view[:size] = data[:size]
+        return len(data) if flags & MSG_TRUNC else size, sender
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         return self.recvfrom_into(buffer, nbytes, flags)[0]
+
+
+def _writable(buffer: Any) -> memoryview:
+    view = memoryview(buffer).cast("B")
+    if view.readonly:
+        raise TypeError(
+            f"a read-write bytes-like object is required, not {type(buffer).__name__}"
+        )
+    return view
 
 
 def _new_endpoint(family: int, kind: int) -> Endpoint:
@@ -279,9 +311,9 @@ def _socketpair(family: int = AF_UNIX, kind: int = SOCK_STREAM, proto: int = 0) 
         raise os_error(errno.EOPNOTSUPP)
     if kind & _TYPE_MASK != SOCK_STREAM:
         scheduler.escape("opened a pair of datagram sockets")
-    return tuple(
-        Socket(family, kind, proto, open_descriptor(end)) for end in endpoints.stream_pair()
-    )
+    first = endpoints.PairEnd()
+    ends = first, endpoints.PairEnd(first)
+    return tuple(Socket(family, kind, proto, open_descriptor(end)) for end in ends)
 
 
 def _getaddrinfo(
@@ -294,7 +326,8 @@ def _getaddrinfo(
 ) -> list[Any]:
     """Resolve the name here, and leave the rest to the C library, which then needs no network."""
     scheduler.preempt()
-    is_numeric = host is None or flags & _socket.AI_NUMERICHOST or ":" in str(host)
+    is_name = isinstance(host, str | bytes) and ":" not in os.fsdecode(host)
+    is_numeric = not is_name or flags & _socket.AI_NUMERICHOST
     numeric = host if is_numeric else _resolve(host or "?")
     flags = flags & ~_socket.AI_ADDRCONFIG | _socket.AI_NUMERICHOST
     family = family or (AF_INET6 if ":" in str(host) else AF_INET)
@@ -307,6 +340,10 @@ def _host_entry(name: str) -> tuple[str, list[str], list[str]]:
     if ip not in names:
         raise _socket.herror(1, "Unknown host")
     return names[ip], [], [ip]
+
+
+def _host_by_name(name: str) -> tuple[str, list[str], list[str]]:
+    return name, [], [_resolve(name)]
 
 
 def _getnameinfo(address: Address, flags: int) -> tuple[str, str]:
@@ -322,7 +359,7 @@ def install() -> None:
         "getnameinfo": _getnameinfo,
         "gethostname": lambda: host.name,
         "gethostbyname": _resolve,
-        "gethostbyname_ex": _host_entry,
+        "gethostbyname_ex": _host_by_name,
         "gethostbyaddr": _host_entry,
         "dup": lambda fd: os.dup(fd),
         "close": lambda fd: os.close(fd),

@@ -7,13 +7,14 @@ CPython 3.11 to 3.13 require.
 from __future__ import annotations
 
 import _thread
+import os
 import sys
 from _weakref import ref
 from collections.abc import Callable
 from typing import Any, Final
 
 from splitbrain.guest import scheduler
-from splitbrain.guest.patching import Builtin, replace, replace_module
+from splitbrain.guest.patching import replace, replace_functions, replace_module
 from splitbrain.guest.scheduler import WaitQueue, current_ident
 
 
@@ -56,6 +57,10 @@ class Lock:
     def locked(self) -> bool:
         return self._is_held
 
+    def __repr__(self) -> str:
+        state = "locked" if self._is_held else "unlocked"
+        return f"<{state} _thread.lock object at {id(self):#x}>"
+
     __enter__ = acquire_lock = acquire
     release_lock, locked_lock = release, locked
 
@@ -72,6 +77,58 @@ def _check_timeout(blocking: bool, timeout: float) -> None:
         raise OverflowError("timeout value is too large")
 
 
+class RLock:
+    """A ``threading.RLock``."""
+
+    __slots__ = ("__weakref__", "_count", "_lock", "_owner")
+    _lock_class = Lock
+
+    def __init__(self) -> None:
+        self._lock = self._lock_class()
+        self._owner = self._count = 0
+
+    _at_fork_reinit = __init__
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        ident = current_ident()
+        if self._owner != ident:
+            if not self._lock.acquire(blocking, timeout):
+                return False
+            self._owner = ident
+        self._count += 1
+        return True
+
+    def release(self) -> None:
+        if self._owner != current_ident():
+            raise RuntimeError("cannot release un-acquired lock")
+        self._count -= 1
+        if not self._count:
+            self._owner = 0
+            self._lock.release()
+
+    __enter__ = acquire
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    # threading.Condition uses the remaining methods.
+
+    def _is_owned(self) -> bool:
+        return self._owner == current_ident()
+
+    def _recursion_count(self) -> int:
+        return self._count if self._is_owned() else 0
+
+    def _release_save(self) -> tuple[int, int]:
+        saved, self._count = (self._count, self._owner), 1
+        self.release()
+        return saved
+
+    def _acquire_restore(self, saved: tuple[int, int]) -> None:
+        self._lock.acquire()
+        self._count, self._owner = saved
+
+
 class _ImportLock(Lock):
     """A lock of the import system. It is not a preemption point, because imports are frequent."""
 
@@ -81,6 +138,11 @@ class _ImportLock(Lock):
         return self._take(blocking, timeout)
 
     __enter__ = acquire
+
+
+class _ReentrantImportLock(RLock):
+    __slots__ = ()
+    _lock_class = _ImportLock
 
 
 class Local:
@@ -138,6 +200,11 @@ def _new_attributes(local: Local) -> None:
 def _start_thread(
     function: Callable[..., object], arguments: Any = (), named: Any = None
 ) -> scheduler.Thread:
+    if not callable(function):
+        raise TypeError("first arg must be callable")
+    if not isinstance(arguments, tuple):
+        raise TypeError("2nd arg must be a tuple")
+
     def run() -> None:
         try:
             function(*arguments, **(named or {}))
@@ -209,13 +276,25 @@ def _join_non_daemons() -> None:
         next(iter(_non_daemons)).join()
 
 
+def _current_frames() -> dict[int, Any]:
+    frames = {ident: it.gr_frame for ident, it in scheduler.threads.items() if it.gr_frame}
+    return frames | {current_ident(): sys._getframe(1)}
+
+
+def start() -> None:
+    """Give the main thread the native identifier of this process."""
+    import threading
+
+    replace(threading.main_thread(), _native_id=os.getpid())
+
+
 def install() -> None:
-    """Replace ``_thread``, and import ``threading`` on top of it."""
+    """Replace ``_thread``. ``threading`` must not have been imported."""
     functions: dict[str, Any] = {
         "allocate_lock": Lock,
         "start_new_thread": lambda *arguments: _start_thread(*arguments).ident,
         "get_ident": current_ident,
-        "get_native_id": current_ident,
+        "get_native_id": lambda: os.getpid() + current_ident() - scheduler.MAIN_IDENT,
         "_count": lambda: max(0, len(scheduler.threads) - 1),
         "interrupt_main": lambda *_: scheduler.escape("interrupted its main thread"),
         "_set_sentinel": _set_sentinel,
@@ -226,31 +305,28 @@ def install() -> None:
     }
     module = replace_module(
         _thread,
-        without=("RLock", "_excepthook", "_ExceptHookArgs"),  # threading has them in Python
+        without=("_excepthook", "_ExceptHookArgs"),  # threading has them in Python
         LockType=Lock,
         lock=Lock,
+        RLock=RLock,
         _local=Local,
         _ThreadHandle=_ThreadHandle,
-        **{name: Builtin(name, it) for name, it in functions.items() if hasattr(_thread, name)},
     )
-    replace(module, allocate_lock=Lock, get_ident=staticmethod(current_ident))
+    replace_functions(module, **{k: v for k, v in functions.items() if hasattr(_thread, k)})
+    replace(module, allocate_lock=Lock)
+    replace_functions(sys, _current_frames=_current_frames)
     sys.modules["_queue"] = None  # type: ignore[assignment] # it blocks in C
 
-    import threading
+    import functools
+    import reprlib
 
-    reentrant_lock = vars(threading)["_PyRLock"]
-    replace(module, RLock=reentrant_lock)
-
-    class ReentrantImportLock(reentrant_lock):  # type: ignore[misc,valid-type]
-        def __init__(self) -> None:
-            super().__init__()
-            self._block = _ImportLock()
-
+    replace(functools, RLock=RLock)  # these two modules were imported earlier
+    replace(reprlib, get_ident=current_ident)
     for_imports = type(module)("_thread")
     replace(
         for_imports,
         allocate_lock=_ImportLock,
-        RLock=ReentrantImportLock,
+        RLock=_ReentrantImportLock,
         get_ident=current_ident,
     )
     replace(sys.modules["_frozen_importlib"], _thread=for_imports)

@@ -21,6 +21,7 @@ from typing import Any, Final, NoReturn
 
 from splitbrain.guest import (
     assertions,
+    buffers,
     channel,
     clocks,
     coverage,
@@ -73,6 +74,7 @@ def _install() -> None:
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
         module.install()
     signals.install()
+    buffers.install()
     clocks.install_datetime()
     assertions.install()
     program.open_standard_streams()
@@ -98,6 +100,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     scheduler.seed(seed)
     entropy.seed(seed + 1)
     escapes.start(pid=100 + int(scheduler.random.random() * 30000))
+    threads.start()
     if settings["forbids_syncs"]:
         escapes.forbid_syncs()
     endpoints.start(settings["name"], settings["addresses"])

@@ -4,7 +4,8 @@ The links lose, duplicate and reorder packets. TCP restores the order, and retra
 back-off of Linux, so a connection stalls during a partition and resumes some time after it.
 Acknowledgements are not packets here: a segment counts as acknowledged once it has arrived.
 
-- When a process ends, its connections are closed, and its ports refuse new ones.
+- When a process ends, its connections are closed, and its ports refuse new ones. Closing a
+  connection that has unread data resets it.
 - A machine without power is silent. Once it is back, it resets the connections that it had.
 
 The sockets themselves are in ``guest.endpoints``.
@@ -13,24 +14,30 @@ The sockets themselves are in ``guest.endpoints``.
 from __future__ import annotations
 
 import errno
+import sys
+from collections import deque
 from collections.abc import Callable
 from socket import SOCK_DGRAM, SOCK_STREAM
 from typing import Any, Final
 
 from splitbrain.env.random import Random
-from splitbrain.guest.endpoints import ANY, LOOPBACK, Address
+from splitbrain.guest.endpoints import ANY, LOOPBACK, WINDOW, Address
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import Envelope, Link, SimNet
 
 _SEGMENT_BYTES: Final = 1448
 _SEGMENTS_PER_READ_MAX: Final = 45
 """Large writes arrive in random multiples of a segment, up to the 64 KiB that Linux merges."""
+_WINDOW_UPDATE: Final = WINDOW // 8
+_SECOND_NS: Final = 1_000_000_000
 _LOOPBACK_NS: Final = 20_000
 _RETRY_NS: Final = 200_000_000
 _CONNECT_RETRY_NS: Final = 1_000_000_000
 _RETRY_MAX_NS: Final = 120_000_000_000
 _RETRIES: Final = 15
 _CONNECT_RETRIES: Final = 6
+_KEEPALIVE_IDLE_MAX_S: Final = 7200
+"""The default of Linux. Many libraries enable keepalive with it, and no test idles for so long."""
 
 
 class Network:
@@ -59,10 +66,18 @@ class Network:
 class _Segment:
     """``kind`` is ``syn``, ``syn-ack``, ``ack``, ``data``, ``window`` or ``fin``."""
 
-    __slots__ = ("content", "kind", "number", "sender")
+    __slots__ = ("content", "kind", "number", "sent_ns")
 
-    def __init__(self, sender: _End, number: int, kind: str, content: Any) -> None:
-        self.sender, self.number, self.kind, self.content = sender, number, kind, content
+    def __init__(self, sent_ns: int, number: int, kind: str, content: Any) -> None:
+        self.sent_ns, self.number, self.kind, self.content = sent_ns, number, kind, content
+
+
+class _Keepalive:
+    """A connection's keepalive options, and the number of probes that were ``sent`` in vain."""
+
+    def __init__(self, idle_ns: int, interval_ns: int, probes: int) -> None:
+        self.idle_ns, self.interval_ns, self.probes = idle_ns, interval_ns, probes
+        self.sent = 0
 
 
 class _Packet:
@@ -102,15 +117,18 @@ class Host:
         self.listening: set[tuple[int, int]] = set()
         self.post: Callable[..., None] = _ignore
         self.last_number = 0
+        self._looped: deque[_Packet] = deque()
         self.handlers: dict[str, Callable[..., None]] = {
             "listen": lambda kind, port: self.listening.add((kind, port)),
             "unlisten": lambda kind, port: self.listening.discard((kind, port)),
             "connect": self._connect,
             "send": self._for_open_end(_End.write),
-            "window": self._for_open_end(lambda end, size: end.send("window", size)),
+            "read": self._for_open_end(_End.on_read),
+            "timers": self._for_open_end(_End.set_timers),
             "shutdown": self._for_open_end(_End.shut_down),
             "close": self._for_open_end(_End.close),
             "datagram": self._send_datagram,
+            "refuse": self._refuse_datagram,
         }
 
     def _for_open_end(self, act: Callable[..., None]) -> Callable[..., None]:
@@ -140,12 +158,19 @@ class Host:
         """Send a packet. Call its ``on_loss`` if it may not arrive."""
         if target is self:
             loop = self.network.loop
-            loop.post_ns(loop.now_ns + _LOOPBACK_NS, _arrive_locally, (self, packet))
+            self._looped.append(packet)
+            loop.post_ns(loop.now_ns + _LOOPBACK_NS, self._receive_locally, None)
             return
         link = self.links[target.name]
         self.network.net.transmit(link, target.receive, packet, 0)
         if packet.on_loss is not None and (link.cuts or link.shape is not None):
             packet.on_loss()
+
+    def _receive_locally(self, _: None) -> None:
+        """Deliver the oldest loopback packet. The loop may reorder callbacks of the same instant."""
+        packet = self._looped.popleft()
+        if self.has_power:
+            packet.on_arrival(packet.argument)
 
     def receive(self, envelope: Envelope) -> None:
         link, _, number, sent_ns, packet = envelope
@@ -175,22 +200,22 @@ class Host:
 
         def arrive(_: None) -> None:
             if (SOCK_DGRAM, peer[1]) in target.listening:
-                target.post("datagram", peer[1], source, data)
+                target.post("datagram", peer, source, data)
             else:
-                refusal = _Packet(lambda _: self.post("unreachable", local[1], peer), None)
-                target.transmit(self, refusal)
+                target._send_refusal(self, peer, source)
 
         self.transmit(target, _Packet(arrive, None, len(data)))
+
+    def _refuse_datagram(self, local: Address, sender: Address) -> None:
+        self._send_refusal(self._route(local, sender)[0], local, sender)
+
+    def _send_refusal(self, target: Host, local: Address, sender: Address) -> None:
+        refusal = _Packet(lambda _: target.post("unreachable", sender[1], local), None)
+        self.transmit(target, refusal)
 
 
 def _ignore(*_: object) -> None:
     pass
-
-
-def _arrive_locally(delivery: tuple[Host, _Packet]) -> None:
-    host, packet = delivery
-    if host.has_power:
-        packet.on_arrival(packet.argument)
 
 
 class _End:
@@ -211,6 +236,9 @@ class _End:
         self._early: dict[int, _Segment] = {}
         self._is_retrying = False
         self._addresses: Any = None
+        self._unread = self._unreported = 0
+        self._heard_ns = self._user_timeout_ns = 0
+        self._keepalive: _Keepalive | None = None
 
     @property
     def _exists(self) -> bool:
@@ -236,15 +264,23 @@ class _End:
         if not self._is_closed:  # otherwise the next process may already use the number
             self._is_closed = True
             del self.host.ends[self.number]
-        if self._is_connected and not resets:
+        if self._is_connected and not resets and not self._unread:
             self.shut_down()
             return
         self._is_reset = True
         if self._is_connected and self.other is not None:
             _send_reset(self.other)
 
+    def on_read(self, size: int) -> None:
+        self._unread -= size
+        self._unreported += size
+        if self._unreported >= _WINDOW_UPDATE:
+            self.send("window", self._unreported)
+            self._unreported = 0
+
     def send(self, kind: str, content: Any) -> None:
-        segment = self._unacknowledged[self._sent] = _Segment(self, self._sent, kind, content)
+        now_ns = self.host.network.loop.now_ns
+        segment = self._unacknowledged[self._sent] = _Segment(now_ns, self._sent, kind, content)
         self._sent += 1
         self._transmit(segment)
 
@@ -259,7 +295,14 @@ class _End:
             loop = self.host.network.loop
             delay_ns = min(first_ns << self._retries, _RETRY_MAX_NS)
             oldest = next(iter(self._unacknowledged), self._sent)
-            loop.post_ns(loop.now_ns + delay_ns, self._retry, oldest)
+            loop.post_ns(min(loop.now_ns + delay_ns, self._deadline_ns()), self._retry, oldest)
+
+    def _deadline_ns(self) -> int:
+        """Return when ``TCP_USER_TIMEOUT`` ends the connection."""
+        oldest = next(iter(self._unacknowledged.values()), None)
+        if oldest is None or not self._user_timeout_ns:
+            return sys.maxsize
+        return oldest.sent_ns + self._user_timeout_ns
 
     def _retry(self, oldest: int) -> None:
         self._is_retrying = False
@@ -269,11 +312,56 @@ class _End:
             self._retry_later()
             return
         self._retries += 1
-        if self._retries > (_RETRIES if self._is_connected else _CONNECT_RETRIES):
+        is_late = self.host.network.loop.now_ns >= self._deadline_ns()
+        if is_late or self._retries > (_RETRIES if self._is_connected else _CONNECT_RETRIES):
             self._end(errno.ETIMEDOUT)
             return
         for segment in tuple(self._unacknowledged.values()):
             self._transmit(segment)
+
+    # --- keepalive ---
+
+    def set_timers(
+        self, keeps_alive: int, idle_s: int, interval_s: int, probes: int, user_timeout_ms: int
+    ) -> None:
+        self._user_timeout_ns = user_timeout_ms * 1_000_000
+        self._keepalive = None
+        if keeps_alive and idle_s < _KEEPALIVE_IDLE_MAX_S:
+            loop = self.host.network.loop
+            self._keepalive = _Keepalive(idle_s * _SECOND_NS, interval_s * _SECOND_NS, probes)
+            loop.post_ns(loop.now_ns + idle_s * _SECOND_NS, self._probe, self._keepalive)
+
+    def _probe(self, keepalive: _Keepalive) -> None:
+        if keepalive is not self._keepalive or self._is_closed or not self._exists:
+            return
+        loop = self.host.network.loop
+        silence_ns = loop.now_ns - self._heard_ns
+        delay_ns = keepalive.idle_ns - silence_ns
+        if self._unacknowledged or not self._is_connected:  # retransmission detects a failure
+            delay_ns, keepalive.sent = keepalive.idle_ns, 0
+        elif delay_ns > 0:
+            keepalive.sent = 0
+        elif keepalive.sent and (
+            silence_ns >= self._user_timeout_ns
+            if self._user_timeout_ns
+            else keepalive.sent >= keepalive.probes
+        ):
+            self._end(errno.ETIMEDOUT)
+            return
+        else:
+            delay_ns = keepalive.interval_ns
+            keepalive.sent += 1
+            self.host.transmit(self.target, _Packet(self._on_probe_arrival, keepalive))
+        loop.post_ns(loop.now_ns + delay_ns, self._probe, keepalive)
+
+    def _on_probe_arrival(self, keepalive: _Keepalive) -> None:
+        def on_response(_: None) -> None:
+            self._heard_ns, keepalive.sent = self.host.network.loop.now_ns, 0
+
+        if self.other is not None and self.other._exists:
+            self.target.transmit(self.host, _Packet(on_response, None))
+        else:
+            _send_reset(self)
 
     # --- receiving ---
 
@@ -290,6 +378,7 @@ class _End:
             _send_reset(self)
         elif self._unacknowledged.pop(segment.number, None) is not None:
             self._retries = 0
+            self._heard_ns = self.other._heard_ns = target.network.loop.now_ns
             self.other._receive(segment)
 
     def _receive(self, segment: _Segment) -> None:
@@ -304,6 +393,7 @@ class _End:
             if kind == "data":
                 self.close(True)
         elif kind == "data":
+            self._unread += len(content)
             post("received", self.number, content)
         elif kind == "syn":
             self._addresses = content
