@@ -23,6 +23,7 @@ from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed, Unsupported
 from splitbrain.runner import catalog
+from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
@@ -240,6 +241,12 @@ def test_simulation_rejects_non_json_output_and_other_languages() -> None:
         simulate("echo", python(CHATTER), nodes=("n1",))
     with pytest.raises(Unsupported, match=r"cat is not a Python program\. Use --on local"):
         simulate("echo", "cat")
+
+
+def test_hunts_do_not_restart_nodes() -> None:
+    spec = TestSpec(workload="echo", system="maelstrom", options={"program": "python3 node.py"})
+    faults = possible_faults(spec, catalog.builtin(), Maelstrom()).keys()
+    assert faults & {"partition", "kill", "restart"} == {"partition"}
 
 
 REQUESTS = st.lists(

@@ -78,7 +78,8 @@ def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
 def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
     """Return the bundled faults that the test supports and that are within the system's fault model.
 
-    Faults that damage data are excluded, because a test must request them by name.
+    Faults that damage data are excluded, because a test must request them by name. A rolling
+    restart is excluded if the system keeps its data only in memory.
     """
     generic = bundled_faults("").nemeses
     nemeses = {
@@ -95,5 +96,6 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
         if (name in inside or not fault.kinds)
         and fault.kind not in DATA_FAULTS
         and not fault.missing(spec, system)
+        and (name != "restart" or not getattr(system, "in_memory", False))
     }
     return {**faults, **promised_faults(spec, catalog, system)}

@@ -78,6 +78,8 @@ class Maelstrom(ProgramSystem):
         (*BETWEEN_NODES, Fault.CLIENT_LINKS, Fault.PAUSE), Limit()
     )
     """Kills are outside the fault model, because most such programs keep their data in memory."""
+    in_memory = True
+    """Hunts do not restart the nodes, because even a clean restart would lose their data."""
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """Return the default election timeout plus the latency of ten messages."""
