@@ -107,3 +107,19 @@ def test_late_data_for_a_killed_process_does_not_affect_its_successor():
         return await finish(node)
 
     assert simulate(test, nodes=("n1", "n2")) == ["sent", "sent", "b'ping'"]
+
+
+def test_connect_succeeds_if_the_listener_restarts_during_the_handshake():
+    async def test(testbed):
+        server = testbed.node("n1")
+        await testbed.net.cut("replies", (("n1", "n2"),))
+        await start(server, ECHO)
+        await start(testbed.node("n2"), PINGS)
+        await asyncio.sleep(1)
+        await server.kill()
+        await server.restart()
+        await testbed.net.heal()
+        await asyncio.sleep(10)
+        return await output(testbed.node("n2"))
+
+    assert simulate(test, nodes=("n1", "n2")) == ["b'ping' 0.0"]

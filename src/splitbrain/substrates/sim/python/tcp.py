@@ -193,7 +193,7 @@ class Host:
     def _connect(self, number: int, local: Address, peer: Address) -> None:
         target, source = self._route(local, peer)
         end = self.ends[number] = _End(self, target, number)
-        end.send("syn", (peer, source))
+        end.connect(peer, source)
 
     def _send_datagram(self, local: Address, peer: Address, data: bytes) -> None:
         target, source = self._route(local, peer)
@@ -245,6 +245,16 @@ class _End:
         return not self._is_reset and self._boot == self.host.boots
 
     # --- sending ---
+
+    def connect(self, peer: Address, source: Address) -> None:
+        """Send a SYN. It is repeated until the reply arrives, because the listener may die."""
+        self.send("syn", (peer, source))
+        loop = self.host.network.loop
+        loop.post_ns(loop.now_ns + _CONNECT_RETRY_NS, self._check_connected, None)
+
+    def _check_connected(self, _: None) -> None:
+        if not self._is_connected and not self._is_retrying:
+            self._retry(0)
 
     def write(self, data: bytes) -> None:
         start, sizes = 0, self.host.network.sizes
@@ -318,6 +328,8 @@ class _End:
             return
         for segment in tuple(self._unacknowledged.values()):
             self._transmit(segment)
+        if not self._is_connected:
+            self._retry_later()
 
     # --- keepalive ---
 
@@ -367,19 +379,26 @@ class _End:
 
     def _arrive(self, segment: _Segment) -> None:
         """Handle one of this end's segments, which has reached the other machine."""
-        target = self.target
-        if self.other is None and (SOCK_STREAM, segment.content[0][1]) in target.listening:
-            target.last_number -= 1
-            self.other = target.ends[target.last_number] = _End(
-                target, self.host, target.last_number
-            )
-            self.other.other = self
-        if self.other is None or not self.other._exists:
+        if segment.kind == "syn":
+            self._on_syn_arrival(segment)
+        elif self.other is None or not self.other._exists:
             _send_reset(self)
         elif self._unacknowledged.pop(segment.number, None) is not None:
             self._retries = 0
-            self._heard_ns = self.other._heard_ns = target.network.loop.now_ns
+            self._heard_ns = self.other._heard_ns = self.host.network.loop.now_ns
             self.other._receive(segment)
+
+    def _on_syn_arrival(self, segment: _Segment) -> None:
+        target = self.target
+        if self._is_connected or (self.other is not None and self.other._exists):
+            return  # a duplicate
+        if (SOCK_STREAM, segment.content[0][1]) not in target.listening:
+            _send_reset(self)
+            return
+        number = target.last_number = target.last_number - 1
+        self.other = target.ends[number] = _End(target, self.host, number)
+        self.other.other = self
+        self.other._receive(segment)
 
     def _receive(self, segment: _Segment) -> None:
         self._early[segment.number] = segment
@@ -399,7 +418,8 @@ class _End:
             self._addresses = content
             self.send("syn-ack", None)
         elif kind == "syn-ack":
-            self._is_connected = True
+            self._is_connected, self._retries = True, 0
+            del self._unacknowledged[0]
             self.send("ack", None)
             post("connected", self.number)
         elif kind == "ack":
