@@ -344,9 +344,8 @@ class _LinkFault(FaultInjector):
         may_be_in_flight = first is last and self.effect is Fault.LOSS
         needed = _PROOF_FRACTION * max(expected, _EXPECTED_MIN if may_be_in_flight else 0)
         if getattr(self.run.testbed, "counts_packets", False) and not may_be_in_flight:
-            needed = (
-                0  # TCP sends little while it waits to retransmit, and the counts are exact
-            )
+            # TCP sends little while it waits to retransmit, and the counts are exact.
+            needed = 0
         if lower_bound > 0 and lower_bound >= needed:
             effective = True
         elif expected >= _EXPECTED_MIN and count < _PROOF_FRACTION * expected:

@@ -81,7 +81,7 @@ class _Session:
                 result = await result if inspect.isawaitable(result) else result
             except Exception as error:  # noqa: BLE001 - raised in the harness
                 result, failure = None, error
-        if inspect.isasyncgen(result):
+        if isinstance(result, AsyncGenerator):
             result = shared(_Stream(result))
         footprint = next((it for it in arguments if isinstance(it, Footprint)), None)
         return result, failure, revisions, footprint and msgspec.structs.asdict(footprint)
