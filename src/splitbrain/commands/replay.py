@@ -25,7 +25,7 @@ from splitbrain.results.text import plural
     "--pdb",
     metavar="NODE@SECONDS",
     help="Stop in the Python debugger at the first line of your code that this node runs at or "
-    "after this time. Requires a simulated run of a Python program.",
+    "after this time. Requires a simulated run of a Python program. Default: do not stop.",
 )
 @STORE
 @LOAD
