@@ -19,6 +19,7 @@ nav:
   - Getting started:
       - getting-started/first-test.md
       - getting-started/own-service.md
+      - getting-started/simulate-your-service.md
   - Guides:
       - Run tests:
           - guides/running.md
