@@ -1,0 +1,40 @@
+"""Hunts in a simulated Python program."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
+
+
+def hunt(directory, first_line=""):
+    """Hunt in the example with its stale reads enabled, after adding a line to its server."""
+    shutil.copy(EXAMPLE / "own_service.py", directory)
+    (directory / "server.py").write_text(f"{first_line}\n{(EXAMPLE / 'server.py').read_text()}")
+    command = (
+        "splitbrain hunt register --on sim --load own_service.py --system own-service "
+        "--option stale=true --first --no-shrink --seed 1 --jobs 1 --minutes 2"
+    )
+    argv = [sys.executable, "-m", *command.split()]
+    done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_a_hunt_finds_stale_reads_and_lists_unreached_code(tmp_path):
+    code, output = hunt(tmp_path, "def unused():\n    return 'never_called'")
+    assert code == 1, output
+    assert "not deterministic" not in output
+    assert "never_called" in (tmp_path / "store/hunt/index.html").read_text()
+
+
+def test_a_hunt_reports_a_nondeterministic_program(tmp_path):
+    _, output = hunt(tmp_path, "import os; print(os.stat(__file__).st_mtime_ns)")
+    assert "own-service is not deterministic" in output
+    assert "first differing log line" in output
+
+
+def test_a_hunt_stops_when_the_program_leaves_the_simulation(tmp_path):
+    code, output = hunt(tmp_path, "import subprocess; subprocess.run(['true'])")
+    assert code == 4, output
+    assert "started a subprocess at config/server.py:1" in output
