@@ -8,6 +8,7 @@ runs the same server class with a simple client, but without faults, a history o
 """
 
 import asyncio
+import contextlib
 import hashlib
 import json
 import os
@@ -70,10 +71,17 @@ def on_simloop(seed: int) -> float:
 
     async def serve(name: str, directory: str) -> None:
         peers = [server["Peer"](f"{other}:7000") for other in NODES if other != name]
+        for peer in peers:
+            peer.address[1] = 7000  # simloop does not accept the port as a string
         os.mkdir(data := f"{directory}/{name}")
-        listener = await asyncio.start_server(
-            server["Node"](name, data, peers).serve, port=7000
-        )
+        node = server["Node"](name, data, peers)
+
+        async def handle(reader, writer) -> None:
+            # Python 3.12.1 reports a cancelled handler as an error, which fails simloop's run.
+            with contextlib.suppress(asyncio.CancelledError):
+                await node.serve(reader, writer)
+
+        listener = await asyncio.start_server(handle, port=7000)
         await listener.serve_forever()
 
     async def client(name: str) -> None:
