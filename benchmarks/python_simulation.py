@@ -72,7 +72,7 @@ def on_simloop(seed: int) -> float:
     async def serve(name: str, directory: str) -> None:
         peers = [server["Peer"](f"{other}:7000") for other in NODES if other != name]
         for peer in peers:
-            peer.address[1] = 7000  # simloop does not accept the port as a string
+            peer.address[1] = 7000  # simloop connects only if the port is an integer
         os.mkdir(data := f"{directory}/{name}")
         node = server["Node"](name, data, peers)
 
