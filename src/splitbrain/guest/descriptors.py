@@ -34,7 +34,7 @@ class Description:
 
     Attributes:
         waiters: the threads that are waiting for a change of ``events``.
-        version: the number of such changes, for edge-triggered polling.
+        watchers: the functions to call after such a change, one for each epoll registration.
         timeouts: the seconds after which a blocking call fails with EAGAIN, by awaited event.
     """
 
@@ -43,7 +43,7 @@ class Description:
 
     def __init__(self) -> None:
         self.waiters: WaitQueue = {}
-        self.version = 0
+        self.watchers: tuple[Callable[[], None], ...] = ()
         self.is_blocking = True
         self.references = 0
 
@@ -66,10 +66,6 @@ class Description:
         """Return the poll events that are currently true."""
         raise NotImplementedError
 
-    def queues(self) -> list[WaitQueue]:
-        """Return the queues that are woken when ``events`` may have changed."""
-        return [self.waiters]
-
     def read(self, size: int) -> bytes:
         raise os_error(errno.EBADF)
 
@@ -80,9 +76,11 @@ class Description:
         """Release the object. This is called when its last descriptor is closed."""
 
     def notify(self) -> None:
-        self.version += 1
+        """Report that ``events`` may have gained an event."""
         if self.waiters:
             scheduler.wake_all(self.waiters)
+        for watcher in self.watchers:
+            watcher()
 
     def wait_for(self, mask: int, timeout: float | None) -> None:
         """Wait for an event or an error.

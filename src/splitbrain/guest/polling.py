@@ -18,7 +18,6 @@ from splitbrain.guest.descriptors import (
     table,
 )
 from splitbrain.guest.patching import Builtin, os_error, replace_module
-from splitbrain.guest.scheduler import WaitQueue
 
 _ALWAYS_REPORTED: Final = POLLERR | POLLHUP | POLLNVAL
 _DEFAULT_MASK: Final = POLLIN | POLLPRI | POLLOUT
@@ -36,11 +35,12 @@ def _wait_until_ready(
         return found
     deadline_ns = scheduler.deadline_after(timeout)
     descriptions = watched()
+    queues = [description.waiters for description in descriptions]
     for description in descriptions:
         description.references += 1
     try:
         while not found and not scheduler.has_passed(deadline_ns):
-            scheduler.wait([queue for it in descriptions for queue in it.queues()], deadline_ns)
+            scheduler.wait(queues, deadline_ns)
             found = ready()
     finally:
         for description in descriptions:
@@ -123,45 +123,68 @@ class Poll:
 class _Interest:
     """A descriptor's registration with an epoll instance."""
 
-    __slots__ = ("description", "mask", "reported_version")
+    __slots__ = ("description", "fd", "instance", "mask")
 
-    def __init__(self, description: Description, mask: int) -> None:
-        self.description = description
+    def __init__(self, instance: _EpollInstance, fd: int, mask: int) -> None:
+        self.instance, self.fd, self.description = instance, fd, table[fd]
         self.mask = mask | POLLERR | POLLHUP
-        self.reported_version = -1
+
+    def __call__(self) -> None:
+        self.instance.candidates[self.fd] = self
+        self.instance.notify()
 
 
 class _EpollInstance(Description):
+    """The kernel's side of an epoll object.
+
+    Attributes:
+        candidates: the registrations that may be ready. Polling does not visit the others.
+    """
+
     def __init__(self) -> None:
         super().__init__()
         self.interests: dict[int, _Interest] = {}
+        self.candidates: dict[int, _Interest] = {}
+
+    def add(self, fd: int, mask: int) -> None:
+        self.remove(fd)
+        interest = self.interests[fd] = _Interest(self, fd, mask)
+        interest.description.watchers += (interest,)
+        interest()
+
+    def remove(self, fd: int) -> None:
+        if (interest := self.interests.pop(fd, None)) is not None:
+            watched = interest.description
+            watched.watchers = tuple(it for it in watched.watchers if it is not interest)
+            self.candidates.pop(fd, None)
+
+    def close(self) -> None:
+        for fd in tuple(self.interests):
+            self.remove(fd)
 
     def events(self) -> int:
         return POLLIN if self._ready() else 0
 
-    def queues(self) -> list[WaitQueue]:
-        queues = [self.waiters]
-        for interest in self.interests.values():
-            queues += interest.description.queues()
-        return queues
-
     def _ready(self) -> Ready:
-        return [
-            (fd, events)
-            for fd, it in self.interests.items()
-            if (events := it.description.events() & it.mask)
-            and it.description.references
-            and not (it.mask & EPOLLET and it.reported_version == it.description.version)
-        ]
+        found = []
+        for fd, it in tuple(self.candidates.items()):
+            if (events := it.description.events() & it.mask) and it.description.references:
+                found.append((fd, events))
+            else:
+                self.candidates.pop(fd, None)
+        return found
 
     def take_ready(self, limit: int) -> Ready:
+        if not self.candidates:
+            return []
         found = self._ready()
         if len(found) > 1:  # the kernel's order depends on timing
             found.sort(key=lambda _: scheduler.random.random())
             del found[limit:]
         for fd, _ in found:
             interest = self.interests[fd]
-            interest.reported_version = interest.description.version
+            if interest.mask & EPOLLET:
+                del self.candidates[fd]
             if interest.mask & EPOLLONESHOT:
                 interest.mask = 0
         return found
@@ -207,18 +230,14 @@ class Epoll:
             raise os_error(errno.ENOENT if is_registered else errno.EEXIST)
         return fd
 
-    def _set(self, fd: int, mask: int) -> None:
-        self._instance.interests[fd] = _Interest(table[fd], mask)
-        self._instance.notify()
-
     def register(self, fd: Any, eventmask: int = _DEFAULT_MASK) -> None:
-        self._set(self._find(fd, is_registered=False), eventmask)
+        self._instance.add(self._find(fd, is_registered=False), eventmask)
 
     def modify(self, fd: Any, eventmask: int) -> None:
-        self._set(self._find(fd, is_registered=True), eventmask)
+        self._instance.add(self._find(fd, is_registered=True), eventmask)
 
     def unregister(self, fd: Any) -> None:
-        del self._instance.interests[self._find(fd, is_registered=True)]
+        self._instance.remove(self._find(fd, is_registered=True))
 
     def poll(self, timeout: float | None = None, maxevents: int = -1) -> Ready:
         self.fileno()

@@ -22,6 +22,7 @@ ALL_EVENTS = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLRDHUP
 
 _scenarios = []
 _opened = []
+_epolls = {}
 
 
 def scenario(function):
@@ -185,10 +186,11 @@ def polled(sock):
 
 
 def readiness(sock):
-    """Return the results of poll, epoll and select."""
-    with select.epoll() as poller:
-        poller.register(sock, ALL_EVENTS)
-        epolled = flag_names(sum(mask for _, mask in poller.poll(0)))
+    """Return the results of poll, epoll and select. The epoll object stays registered."""
+    if sock not in _epolls:
+        _epolls[sock] = keep(select.epoll())
+        _epolls[sock].register(sock, ALL_EVENTS)
+    epolled = flag_names(sum(mask for _, mask in _epolls[sock].poll(0)))
     selected = select.select([sock], [sock], [sock], 0)
     letters = "".join(letter for letter, ready in zip("rwx", selected, strict=True) if ready)
     return f"{polled(sock)} {epolled} {letters}"
