@@ -44,6 +44,13 @@ def test_randomness_and_thread_order_repeat_but_differ_between_nodes_and_seeds()
         assert len(set(lines)) == 3, lines
 
 
+def test_the_cpu_affinity_is_restored_even_after_an_error():
+    allowed = os.sched_getaffinity(0)
+    with pytest.raises(Unsupported):
+        run_program("import subprocess; subprocess.run(['true'])")
+    assert os.sched_getaffinity(0) == allowed
+
+
 def test_sets_of_objects_have_the_same_order_in_every_process():
     source = """
     class Item:

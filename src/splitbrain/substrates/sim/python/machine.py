@@ -12,6 +12,7 @@ from splitbrain.env.coverage import Violation, Visits
 from splitbrain.errors import HarnessError, HostError, SplitbrainError, Unsupported
 from splitbrain.guest.channel import ROOT
 from splitbrain.substrates.sim.loop import SimLoop
+from splitbrain.substrates.sim.python.affinity import Affinity
 from splitbrain.substrates.sim.python.process import Died, Frame, Image, Process
 from splitbrain.substrates.sim.python.tcp import Host
 
@@ -27,6 +28,7 @@ class Context(NamedTuple):
     visits: Visits
     coverage_fd: int
     watchdog_s: float | None
+    affinity: Affinity
     abort: Callable[[SplitbrainError], None]
 
 
@@ -85,7 +87,9 @@ class Machine:
         """Fork the process. ``settings`` are described in ``guest.zygote``."""
         context = self._context
         try:
-            self._process = Process(image, directory, context.coverage_fd, context.watchdog_s)
+            self._process = Process(
+                image, directory, context.coverage_fd, context.watchdog_s, context.affinity
+            )
         except Died as death:
             if death.is_escape:
                 raise self._escape_error(_C_CALL, death.stack) from None

@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.errors import HostError, Unsupported
 from splitbrain.guest.channel import MARSHAL_VERSION
+from splitbrain.substrates.sim.python.affinity import Affinity, confine
 
 _ZYGOTES_MAX: Final = 6
 _STARTUP_TIMEOUT_S: Final = 120.0
@@ -120,6 +121,7 @@ class _Zygote:
         return self._process.poll() is None
 
     def fork(self, fds: Sequence[int]) -> None:
+        confine(self._process.pid, os.sched_getaffinity(0))
         socket.send_fds(self._descriptors, [b"."], fds)
         self._requests.send(b".")
 
@@ -198,9 +200,16 @@ class Process:
     """
 
     def __init__(
-        self, image: Image, directory: Path, coverage_fd: int, watchdog_s: float | None
+        self,
+        image: Image,
+        directory: Path,
+        coverage_fd: int,
+        watchdog_s: float | None,
+        affinity: Affinity,
     ) -> None:
         self.watchdog_s = watchdog_s
+        self._affinity = affinity
+        self._cpu = -1
         self._pidfd = -1
         self._channel, other_end = socket.socketpair()
         self._traceback_fd = os.memfd_create("traceback")
@@ -230,6 +239,10 @@ class Process:
         Raises:
             Died: the process ended, or did not block in time.
         """
+        cpu = self._affinity.cpu_for_step()
+        if cpu != self._cpu:
+            self._cpu = cpu
+            confine(self._pid, {cpu})
         data = marshal.dumps(message, MARSHAL_VERSION)
         try:
             self._channel.sendall(len(data).to_bytes(4, "little") + data)

@@ -19,6 +19,7 @@ from splitbrain.substrates.sim.knobs import Knobs, permanent_client_shape
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import CLIENT
 from splitbrain.substrates.sim.node import WALL_START_NS
+from splitbrain.substrates.sim.python.affinity import Affinity
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine
@@ -79,7 +80,9 @@ class PythonTestbed(SimTestbed):
         self._directory = Path(tempfile.mkdtemp(prefix="splitbrain-sim-", dir=parent))
         options = PythonOptions.of(run.spec)
         coverage = Coverage()
-        context = Context(loop, run.visits, coverage.fd, options.sim_watchdog_s, self._abort)
+        context = Context(
+            loop, run.visits, coverage.fd, options.sim_watchdog_s, Affinity(), self._abort
+        )
         preloads = tuple((module,) for module in options.sim_preload)
         self._setting = Setting(
             context,
@@ -187,6 +190,7 @@ class PythonTestbed(SimTestbed):
                 machine.kill()
             await super().close()
         finally:
+            self._setting.context.affinity.release()
             self._setting.coverage.close(self._visits)
             shutil.rmtree(self._directory, ignore_errors=True)
 
