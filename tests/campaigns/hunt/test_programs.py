@@ -5,6 +5,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
+from splitbrain.campaigns.hunt.configurations import Steering, Target
+from splitbrain.campaigns.hunt.feedback import CoverageFeedback
+from splitbrain.campaigns.hunt.findings import HuntTotals
+from splitbrain.runner.catalog import builtin, load
+from splitbrain.runner.run import run
+from splitbrain.runner.specify import make_spec
+
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 
 
@@ -26,6 +34,25 @@ def test_a_hunt_finds_stale_reads_and_lists_unreached_code(tmp_path):
     assert code == 1, output
     assert "not deterministic" not in output
     assert "never_called" in (tmp_path / "store/hunt/index.html").read_text()
+
+
+def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
+    name, plugin = "replicated-register", "replicated_register/replicated_register.py"
+    settings = {"on": "sim", "system": name, "load": (str(EXAMPLE.parent / plugin),)}
+    catalog = load(settings["load"], builtin())
+    small = {"workload": "register", "nodes": 3, "rate": 5, "time_limit": 2, "seed": 1}
+    spec = make_spec(settings | small | {"nemesis": "kill", "nemesis_interval": 0.5}, catalog)
+    known = HuntTotals(code={name: CodeCoverage.of(run(spec, catalog, store=None), spec)})
+
+    steering = Steering(1, CoverageFeedback(name))
+    choices = {(it := steering.choose(n, known)).hints.trigger: it for n in range(60)}
+    assert choices.keys() == {"", "after-create#1", "after-rename#1"}
+
+    target = Target(["register"], settings | {"rate": 5, "time_limit": 5}, catalog)
+    result = run(target.configuration(choices["after-rename#1"]), catalog, store=None)
+    events = {fault.parameters.get("event", "") for fault in result.faults}
+    assert sum("had just renamed log.new to log" in event for event in events) > 1
+    assert not result.invalid
 
 
 def test_a_hunt_reports_a_nondeterministic_program(tmp_path):

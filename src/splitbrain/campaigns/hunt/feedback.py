@@ -14,6 +14,7 @@ from splitbrain.campaigns.hunt.observations import Kind, Observation
 from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
+from splitbrain.nemesis.events import EVENTS, Event
 
 STEERING: tuple[Kind, ...] = ("log",)
 """The kinds of behaviors that steer a hunt. The others mostly reflect the injected faults."""
@@ -32,6 +33,8 @@ _COST_MAX = 1.25
 """A run is not varied if it took more than this multiple of the median CPU time."""
 _TRIGGERED = 0.4
 """The fraction of derived runs whose faults wait for a log line."""
+_CRASH_LOOPS = 0.6
+"""The fraction of a simulated program's derived runs in which it crashes at one kind of disk call."""
 
 
 def behaviors_of(spec: TestSpec, observation: Observation, known: HuntTotals) -> HuntTotals:
@@ -141,8 +144,11 @@ class CoverageFeedback(Feedback):
         super().__init__(system, ())
 
     def suggest(self, stream: Stream, known: HuntTotals) -> tuple[TestSpec | None, Hints]:
-        """Choose a configuration, with a higher probability if it reached rarely executed code."""
+        """Choose a disk call to crash at, or a configuration that reached rarely executed code."""
         code = known.code.get(self._system, CodeCoverage())
+        calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
+        if calls and stream.random() < _CRASH_LOOPS:
+            return None, self.hints(f"{stream.choice(calls)}#1")
         weights = {seed: 1 / runs for seed, (runs, _) in sorted(code.rarest_points().items())}
         if not weights or known.runs < _COVERAGE_WARM_UP_RUNS:
             return None, self.hints()

@@ -3,6 +3,10 @@
 A simulated program costs CPU time for each operation, heartbeat and restart. Its runs are therefore
 short, with few nodes, keys and operations. Most have one or two kinds of faults, which occur often
 enough to interrupt each other's recovery.
+
+A *crash loop* is a run whose only fault is a kill or a power loss, at the disk call that the hints
+name. Replication repairs the damage of one such crash, so a bug shows only if several nodes crash
+at that call.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from splitbrain.campaigns.hunt.draws import (
     declared_options,
     may_wait,
 )
-from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT, draw_faults
+from splitbrain.campaigns.hunt.real_faults import RESTARTING, SILENT, draw_crash, draw_faults
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -32,7 +36,8 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.resolve import resolve
-from splitbrain.substrates.sim.knobs import SimOptions, draw_hunt_options
+from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions, draw_hunt_options
+from splitbrain.workloads.keys import KeyWindow
 from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.txn_micros import MicroOptions
 
@@ -43,10 +48,13 @@ _WORKLOAD_OPTIONS: Mapping[str, Sequence[Scalar]] = {
     **KvOptions.named(keys=(1, 1, 2, 3, 6), read_share=(0.3, 0.5, 0.5, 0.8)),
     **MicroOptions.named(key_life=(5, 20, 100), txn_length=(2, 4)),
 }
+_OPS_PER_KEY = (8, 24)
+"""A write hides the loss of earlier ones. A retired key keeps its last value until the final read."""
 _RATES_HZ = (10.0, 20.0, 20.0, 40.0)
 _BURST_RATES_HZ = (200.0, 1000.0)
 """The rates of runs without faults, at which concurrent requests race with each other."""
 _OPERATIONS_MAX = 300
+"""With half as many, a hunt makes a third more runs, but finds races less often."""
 _INTERVALS_T = (0.3, 0.6, 1.0, 2.0)
 _FAILOVER_INTERVALS_T = (1.0, 2.0, 3.0, 4.0)
 """Nemesis intervals, in election timeouts. ``SILENT`` faults must outlast a timeout."""
@@ -60,6 +68,11 @@ _SHAPES = (None, None, "isolate-leader", "one-way-in,one-way-out", "bridge")
 _ROTATIONS = ("turns", "storm", "storm", "chains")
 _EVENTS = (None, None, None, DISK_CALL, DISK_CALL, RESTART, LEADER_CHANGE)
 _WAITING_SHARES = (0.5, 0.9)
+_CRASH_LOOP_SHARE = 0.6
+_CRASH_LOOP_INTERVALS_T = (1.0, 2.0)
+"""With shorter intervals, the nodes would acknowledge few writes."""
+_TIME_ORDER = KnobOptions.named(sim_order="time")
+"""A shuffled order depends on the harness's timers, so the script of such a run may not repeat it."""
 _KNOB_FAULTS: Mapping[str, Fault] = {
     **SimOptions.named(
         sim_duplicates=Fault.DUPLICATION,
@@ -85,14 +98,14 @@ class ProgramDraws(Draws):
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         drawn: dict[str, Any] = {"seed": seed, "nodes": nodes}
         drawn["concurrency"] = max(choices.choice("concurrency", _CONCURRENCY), nodes)
-        options = {
-            name: choices.choice(name, values)
-            for name, values in _WORKLOAD_OPTIONS.items()
-            if name in declared_options(workload).declarations()
-        }
-        options = self._builtin(options)
+        options = self._builtin(
+            _workload_options(workload, choices, retires_keys=bool(hints.trigger))
+        )
         spec = self._drawn_spec(workload, drawn, options, system, choices, _TARGETS)
-        if self._draws_faults:
+        crash_loop = hints.trigger and self._crash_loop(spec, system, choices, hints.trigger)
+        if crash_loop:
+            spec = crash_loop
+        elif self._draws_faults:
             faults = draw_faults(
                 spec,
                 system,
@@ -102,7 +115,7 @@ class ProgramDraws(Draws):
                 at_least_one=bool(TriggerOptions.of(self._given).points),
             )
             spec = self._with_faults(spec, faults)
-        options = {**FAULT_OPTIONS, **_knobs(spec, system, choices)}
+        options = {**FAULT_OPTIONS, **_knobs(spec, system, choices), **_TIME_ORDER}
         if spec.nemesis:
             options |= self._schedule_options(spec, system, choices)
         options = {**self._builtin(options), **spec.options}
@@ -110,6 +123,25 @@ class ProgramDraws(Draws):
             spec, options=options if spec.nemesis else self._without_schedule(options)
         )
         return self._with_pace(spec, system, choices)
+
+    def _crash_loop(
+        self, spec: TestSpec, system: System, choices: Choices, trigger: str
+    ) -> TestSpec | None:
+        """Return a crash loop, or None if the fault model or the user's settings rule it out."""
+        options = {
+            **TriggerOptions.named(at=trigger, moments=_CRASH_LOOP_SHARE),
+            **RotationOptions.named(rotation="storm"),
+        }
+        is_free = self._given.keys().isdisjoint(options) and self._builtin(options) == options
+        if not (self._draws_faults and is_free and may_wait(spec, system)):
+            return None
+        faults = draw_crash(spec, system, self._catalog, choices)
+        interval_t = choices.choice("interval", _CRASH_LOOP_INTERVALS_T)
+        interval_s = spec.nemesis_interval_s or round(
+            interval_t * system.election_timeout_s(spec), 3
+        )
+        spec = replace(spec, options={**spec.options, **options}, nemesis_interval_s=interval_s)
+        return self._with_faults(spec, faults) if faults else None
 
     @cached_property
     def _possible_events(self) -> frozenset[str]:
@@ -174,6 +206,25 @@ class ProgramDraws(Draws):
             nemesis_interval_s=interval_s,
             time_limit_s=length_s,
         )
+
+
+def _workload_options(
+    workload: str, choices: Choices, *, retires_keys: bool
+) -> dict[str, Scalar]:
+    declared = declared_options(workload)
+    options = {
+        name: choices.choice(name, values)
+        for name, values in _WORKLOAD_OPTIONS.items()
+        if name in declared.declarations()
+    }
+    ops = (
+        _OPS_PER_KEY
+        if retires_keys
+        else choices.choice("ops per key", (None, None, _OPS_PER_KEY))
+    )
+    if ops and issubclass(declared, KeyWindow):
+        options |= KeyWindow.named(ops_per_key_min=ops[0], ops_per_key_max=ops[1])
+    return options
 
 
 def _knobs(spec: TestSpec, system: System, choices: Choices) -> dict[str, Scalar]:

@@ -79,6 +79,14 @@ def draw_faults(
     return tuple(drawn)
 
 
+def draw_crash(
+    spec: TestSpec, system: System, catalog: Catalog, choices: Choices
+) -> tuple[str, ...]:
+    """Return one of the ``RESTARTING`` faults, or none if the system withstands neither."""
+    crashes = [name for name in _groups(spec, system, catalog)["main"] if name in RESTARTING]
+    return tuple(_distinct(choices.stream("crash"), crashes, 1))
+
+
 def _distinct(stream: Stream, candidates: Sequence[str], count: int) -> list[str]:
     return list(dict.fromkeys(stream.shuffled(candidates)))[:count]
 

@@ -22,6 +22,7 @@ from splitbrain.substrates.sim.python.shadow import Shadow, empty_directory
 
 _SCAN_NS: Final = 5_000_000_000
 """How often to look for unreported changes, so that background writeback also covers them."""
+_FILE_CALLS: Final = frozenset({"create", "truncate", "rename", "unlink"})
 
 
 class _Sync(msgspec.Struct, eq=False):
@@ -47,6 +48,8 @@ class ProgramDisk:
     Attributes:
         error: the error code of the active fault, or None.
         lost: what the last power loss discarded, until the next process starts.
+        file_calls: which of ``create``, ``truncate``, ``rename`` and ``unlink`` the program has
+            called since its first restart. Earlier calls may occur only in an empty directory.
     """
 
     def __init__(
@@ -56,11 +59,12 @@ class ProgramDisk:
         self.path.mkdir()
         self.error: int | None = None
         self.lost: LostData | None = None
+        self.file_calls: set[str] = set()
         self._loop = loop
         self._random = random
         self._durations = random.stream("sync")
         self._sync_ns = sync_ns
-        self._extra_ns = self._power_losses = 0
+        self._extra_ns = self._power_losses = self._starts = 0
         self._counts = SyncCounts()
         self._paths: dict[int, str] = {}
         """The path of each open file by handle, or "" once it has been removed."""
@@ -119,6 +123,7 @@ class ProgramDisk:
 
     def on_process_start(self) -> None:
         self.lost, self._is_in_use = None, True
+        self._starts += 1
         if self._shadow is not None and not self._is_scanning:
             self._is_scanning = True
             self._loop.post_ns(self._loop.now_ns + _SCAN_NS, self._scan, self._shadow)
@@ -148,6 +153,9 @@ class ProgramDisk:
             self._counts.growths += 1
             self._count_error(errno.ENOSPC)
             return
+        kind = arguments[2] if change == "open" else change
+        if kind in _FILE_CALLS and self._starts > 1:
+            self.file_calls.add(kind)
         self._track_names(change, arguments)
         if self._shadow is not None:
             self._shadow.apply(change, *arguments)

@@ -183,6 +183,14 @@ class PythonTestbed(SimTestbed):
     async def fail_disk(self, node: str, error: str | None) -> None:
         self.nodes[node].set_disk_error(None if error is None else getattr(errno, error))
 
+    def _record_file_calls(self) -> None:
+        """Record the programs' file calls as coverage points, which are named as trigger points."""
+        for kind in sorted(
+            {it for node in self.nodes.values() for it in node.files.file_calls}
+        ):
+            self._visits.declared[f"after-{kind}"] = f"disk call: {kind}"
+            self._visits.counts[f"after-{kind}"] = 1
+
     async def close(self) -> None:
         self._is_aborted = True
         try:
@@ -192,6 +200,7 @@ class PythonTestbed(SimTestbed):
         finally:
             self._setting.context.affinity.release()
             self._setting.coverage.close(self._visits)
+            self._record_file_calls()
             shutil.rmtree(self._directory, ignore_errors=True)
 
 
