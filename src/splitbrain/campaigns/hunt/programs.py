@@ -98,9 +98,8 @@ class ProgramDraws(Draws):
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         drawn: dict[str, Any] = {"seed": seed, "nodes": nodes}
         drawn["concurrency"] = max(choices.choice("concurrency", _CONCURRENCY), nodes)
-        options = self._builtin(
-            _workload_options(workload, choices, retires_keys=bool(hints.trigger))
-        )
+        retires_keys = bool(hints.trigger) and not KeyWindow.given(plain).ops_per_key_min
+        options = self._builtin(_workload_options(workload, choices, retires_keys=retires_keys))
         spec = self._drawn_spec(workload, drawn, options, system, choices, _TARGETS)
         crash_loop = hints.trigger and self._crash_loop(spec, system, choices, hints.trigger)
         if crash_loop:
