@@ -17,13 +17,12 @@ _FREE_STEPS: Final = 4
 """After each ``_PINNED_STEPS``, the kernel may move the simulator for this many steps. Otherwise two
 simulators could stay on one CPU while another CPU is idle."""
 
-_current_cpu: Final = ctypes.PyDLL(None).sched_getcpu
-
 
 class Affinity:
     """The CPU affinity of the thread that runs one simulation."""
 
     def __init__(self) -> None:
+        self._current_cpu = ctypes.PyDLL(None).sched_getcpu  # only Linux has it
         self._cpu = -1
         self._thread = threading.get_native_id()
         self._allowed = os.sched_getaffinity(0)
@@ -37,7 +36,7 @@ class Affinity:
             if self._is_pinned:
                 self.release()
             else:
-                self._cpu = _current_cpu()
+                self._cpu = self._current_cpu()
                 self._steps_left, self._is_pinned = _PINNED_STEPS, True
                 confine(self._thread, {self._cpu})
         return self._cpu
