@@ -1,9 +1,9 @@
 """The connection between a simulated process and the simulator, which take turns.
 
-The simulator sends a *step*: ``(monotonic_ns, wall_ns, is_observed, events)``. The process runs
-until all of its threads are blocked, and replies with ``(effects, deadline_ns, is_held)``. Events
-and effects are tuples that start with their name. A *held* process has stopped in the middle of a
-call, and continues that call in the next step.
+The simulator sends a *step*: ``(monotonic_ns, wall_ns, observer_generation, events)``. The process
+runs until all of its threads are blocked, and replies with ``(effects, deadline_ns, is_held)``.
+Events and effects are tuples that start with their name. A *held* process has stopped in the middle
+of a call, and continues that call in the next step.
 
 Each message is a 4-byte length followed by ``marshal`` data.
 """

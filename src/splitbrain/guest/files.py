@@ -2,7 +2,7 @@
 
 Files are real, so reads, ``mmap`` and locks work as usual. The simulator repeats each reported
 change on a lossy disk, which determines what survives a power loss. While a fault waits for a disk
-call, the process is held before and after each call.
+call, there is a trigger point before and after each call.
 """
 
 from __future__ import annotations
@@ -86,8 +86,9 @@ def _tracked(path: Any, dir_fd: int | None = None, *, follow: bool = False) -> s
 
 def _point(side: str, kind: str, target: int | str, source: str = "") -> None:
     """Offer a trigger point. ``target`` is a path or the handle of an open file."""
-    if state.is_observed:
-        scheduler.call("disk-call", side, kind, target, source)
+    if state.observer_generation:
+        key = (side, kind, target) if isinstance(target, int) else None
+        scheduler.offer(key, "disk-call", side, kind, target, source)
 
 
 def _touch(target: int | str) -> None:

@@ -9,15 +9,7 @@ import sys
 from types import ModuleType, TracebackType
 from typing import Any, Final
 
-from splitbrain.guest import (
-    channel,
-    companion,
-    coverage,
-    descriptors,
-    escapes,
-    files,
-    scheduler,
-)
+from splitbrain.guest import companion, coverage, descriptors, escapes, files, scheduler
 from splitbrain.guest.descriptors import Description, PipeReader
 from splitbrain.guest.patching import replace
 
@@ -40,10 +32,7 @@ class _Log(Description):
     def write(self, data: bytes) -> int:
         *lines, self._rest = (self._rest + data).split(b"\n")
         for line in lines:
-            if scheduler.state.is_observed:
-                scheduler.call("log", line)
-            else:
-                channel.effects.append(("log", line))
+            scheduler.offer("log", "log", line)
         return len(data)
 
     def close(self) -> None:

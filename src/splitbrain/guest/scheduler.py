@@ -68,7 +68,7 @@ class _State:
         now_ns: the monotonic clock.
         calls: the number of recent calls. It decreases by one in each ``_CALL_NS``.
         wall_offset_ns: the difference between the wall clock and the monotonic clock.
-        is_observed: whether a fault is waiting for a disk call or a log line.
+        observer_generation: 0 unless disk calls and log lines are observed. See ``offer``.
         can_switch: False in the child of ``os.fork``, which has only one thread.
         is_frozen: whether the debugger has stopped the process. Threads then cannot switch.
         swap_loop: sets asyncio's running loop, and returns the previous one.
@@ -78,7 +78,7 @@ class _State:
 
     def __init__(self) -> None:
         self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
-        self.is_observed = False
+        self.observer_generation = 0
         self.can_switch = True
         self.is_frozen = False
         self.preemption_rate = 0.0
@@ -99,6 +99,9 @@ threads: Final[dict[int, Thread]] = {}
 _hub: Final = getcurrent()
 _runnable: Final[list[Thread]] = []
 _timers: Final[list[tuple[int, int, Waiter]]] = []
+_exemptions: Final[dict[object, int]] = {}
+"""The observer generation in which each trigger point was last exempted."""
+_EXEMPTIONS_MAX: Final = 1000
 
 
 def seed(value: int) -> None:
@@ -218,6 +221,20 @@ def call(*effect: Any) -> Any:
     return state.answer
 
 
+def offer(key: object, *effect: Any) -> None:
+    """Report a trigger point, and wait there unless the observers have exempted its ``key``.
+
+    A point whose key is None cannot be exempted.
+    """
+    generation = state.observer_generation
+    if not generation or _exemptions.get(key) == generation:
+        channel.effects.append((*effect, False))
+    elif call(*effect, True) and key is not None:
+        if len(_exemptions) >= _EXEMPTIONS_MAX:
+            _exemptions.clear()
+        _exemptions[key] = generation
+
+
 def escape(action: str) -> NoReturn:
     """Stop the run, because the program did something that cannot be simulated."""
     frame: Any = sys._getframe(1)
@@ -230,7 +247,7 @@ def escape(action: str) -> NoReturn:
 
 
 def _begin_step() -> None:
-    monotonic_ns, wall_ns, state.is_observed, events = channel.receive()
+    monotonic_ns, wall_ns, state.observer_generation, events = channel.receive()
     if monotonic_ns > state.now_ns:
         state.calls = max(0, state.calls - (monotonic_ns - state.now_ns) // _CALL_NS)
         state.now_ns = monotonic_ns

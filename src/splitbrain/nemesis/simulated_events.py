@@ -1,7 +1,7 @@
 """Watches simulated Python programs for the events that faults wait for.
 
-The testbed passes each disk call and log line to its observers. If an observer returns True, the
-node stays at that point until the current instant has passed. A fault that takes no virtual time
+The testbed passes each disk call and log line to its observers. If an observer holds the node, it
+stays at that point until the current instant has passed. A fault that takes no virtual time
 therefore strikes exactly there.
 
 Several calls can occur at one instant, so a time does not identify a call. The recorded trigger
@@ -29,8 +29,16 @@ from splitbrain.nemesis.events import LOG
 from splitbrain.substrates.lossy_disk.calls import Call, Side, Traps
 
 
+class _Observers(Protocol):
+    """See ``substrates.sim.python.observers``."""
+
+    def update(
+        self, observer: Callable[..., tuple[bool, bool]], *, is_active: bool
+    ) -> None: ...
+
+
 class _Observable(Protocol):
-    observers: list[Callable[[str, Call | str, str], bool]]
+    observers: _Observers
 
 
 class SimulatedEvents:
@@ -62,24 +70,31 @@ class SimulatedEvents:
         self._subscribe()
 
     def _subscribe(self) -> None:
-        """Observe the nodes only while that is necessary, because it slows them down."""
+        """Observe the nodes only while that is necessary, and revoke all exemptions."""
         observers = cast("_Observable", self.run.testbed).observers
-        if self._observe in observers:
-            observers.remove(self._observe)
-        if self._is_counting or self._watches:
-            observers.append(self._observe)
+        observers.update(self._observe, is_active=self._is_counting or bool(self._watches))
 
-    def _observe(self, node: str, what: Call | str, side: str) -> bool:
+    def _observe(
+        self, node: str, what: Call | str, side: Side, can_hold: bool
+    ) -> tuple[bool, bool]:
+        """Return whether to hold the node, and whether to exempt the call or all log lines."""
         if isinstance(what, str):
-            taken = [watch.take_line(node, what) for watch in list(self._watches.values())]
-            return any(taken)
+            watches = [it for it in self._watches.values() if it.waits_for_lines]
+            taken = [watch.take_line(node, what) for watch in watches]
+            return any(taken), not watches
+
+        def check_hold() -> bool:
+            if not can_hold:  # the process must wait at the next repetition of this call
+                self._subscribe()
+            return can_hold
+
         traps = self.traps[node]
         if side == "before":
             traps.count(what)
-        name = traps.select(what, cast("Side", side), lambda: True)
+        name = traps.select(what, side, check_hold)
         if name is not None:
             self._watches[name].take_call(node)
-        return name is not None
+        return name is not None, can_hold and traps.can_skip(what, side)
 
 
 class SimulatedEventWatch(EventWatch):
@@ -108,6 +123,10 @@ class SimulatedEventWatch(EventWatch):
         for node in self._nodes:
             source.traps[node].set_traps(name, traps)
         source.add(name, self)
+
+    @property
+    def waits_for_lines(self) -> bool:
+        return bool(self._patterns)
 
     def _waits(self) -> list[Wait]:
         async def observed() -> Occurrence:

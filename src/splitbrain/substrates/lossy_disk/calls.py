@@ -26,6 +26,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Literal
 
 import msgspec
@@ -65,7 +66,12 @@ class Call(msgspec.Struct, frozen=True):
         >>> Call("write", "wal/000a-1f.log").pattern
         'wal/*-*.log'
         """
-        return _VARIABLE_PART.sub("*", glob.escape(self.path))
+        return _pattern_of(self.path)
+
+
+@lru_cache(maxsize=256)
+def _pattern_of(path: str) -> str:
+    return _VARIABLE_PART.sub("*", glob.escape(path))
 
 
 class Trap(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,8 +93,11 @@ class Trap(msgspec.Struct, frozen=True, kw_only=True):
     seed: int = 0
     hold_s: float = 0.0
 
+    def matches_kind(self, call: Call, side: Side) -> bool:
+        return self.kind in ("", call.kind) and self.side in ("", side)
+
     def matches(self, call: Call, side: Side) -> bool:
-        if self.kind not in ("", call.kind) or self.side not in ("", side):
+        if not self.matches_kind(call, side):
             return False
         return not self.pattern or any(
             fnmatchcase(name, self.pattern)
@@ -198,6 +207,19 @@ class Traps:
                         selected = name
         return selected
 
+    def can_skip(self, call: Call, side: Side) -> bool:
+        """Whether every trap can do without the next repetition of a call, even after a rename.
+
+        A trap without a count can take any later repetition of a steady call instead.
+        """
+        with self._lock:
+            return not any(
+                trap.matches_kind(call, side)
+                and (trap.count or not self._is_steady((call.kind, call.pattern)))
+                for watch in self._watches.values()
+                for trap in watch.traps
+            )
+
     def _is_due(self, watch: _Watch, number: int, call: Call, side: Side) -> bool:
         trap = watch.traps[number]
         if not trap.matches(call, side):
@@ -227,8 +249,8 @@ class Traps:
             if known == site or (trap.kind in ("", known[0]) and not trap.pattern)
         )
         excess = max(self._rank(trap, site, side) - fewest, self._is_steady(site))
-        jitter = Random(trap.seed).stream(*site, side).random() / 8
-        return now_s - watch.serving_since_s >= trap.patience_s * (1 - 0.5**excess + jitter)
+        share = 1 - 0.5**excess + _jitter(trap.seed, site, side)
+        return now_s - watch.serving_since_s >= trap.patience_s * share
 
     def _rank(self, trap: Trap, site: _Site, side: str) -> int:
         """Return how often a call has been used, plus penalties for being less promising."""
@@ -238,6 +260,11 @@ class Traps:
 
     def _is_steady(self, site: _Site) -> bool:
         return self._counts[site] * _STEADY_RATIO >= self._top_count
+
+
+@lru_cache(maxsize=256)
+def _jitter(seed: int, site: _Site, side: Side) -> float:
+    return Random(seed).stream(*site, side).random() / 8
 
 
 class Calls(Traps):

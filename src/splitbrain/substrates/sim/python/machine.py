@@ -116,16 +116,16 @@ class Machine:
         """Let time pass before the process continues the call at which it is held."""
         self._held_until_ns = self._loop.now_ns + duration_ns
 
-    def is_observed(self) -> bool:
-        """Whether the process must stop at each disk call and log line."""
-        return False
+    def observer_generation(self) -> int:
+        """Return ``Observers.generation``, or 0 if no fault can wait for this process."""
+        return 0
 
     def _run(self, _: None) -> None:
         """Run steps until the process blocks, is held, or ends."""
         clock, handlers = self._clock, self.handlers
         while self._process is not None:
             events, self._events = self._events, []
-            step = clock.monotonic_ns(), clock.wall_ns(), self.is_observed(), events
+            step = clock.monotonic_ns(), clock.wall_ns(), self.observer_generation(), events
             try:
                 effects, deadline_ns, is_held = self._process.step(step)
             except Died as death:

@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -24,6 +24,7 @@ from splitbrain.substrates.sim.python.debugging import Breakpoint, DebuggerQuit,
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
+from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.process import Image
 from splitbrain.substrates.sim.python.tcp import Host
 from splitbrain.substrates.sim.testbed import NodeWithClock
@@ -34,9 +35,6 @@ HOLD_NS: Final = 1000
 _STOP_S: Final = 5.0
 """How long a program may take to exit after SIGTERM, as on real nodes."""
 _STOP_POLL_S: Final = 0.01
-
-Observer = Callable[[str, Call | str, str], bool]
-"""Takes a node, a disk call or log line, and the side of the call. Returns whether to hold there."""
 
 
 class Setting(NamedTuple):
@@ -52,7 +50,7 @@ class Setting(NamedTuple):
     coverage: Coverage
     covered: tuple[str, ...]
     may_lose_power: bool
-    observers: list[Observer]
+    observers: Observers
 
 
 class PythonNode(NodeWithClock):
@@ -182,9 +180,10 @@ class PythonNode(NodeWithClock):
         self.files.erase()
 
 
-def _printable(path: str) -> str:
-    """Replace each byte that is not UTF-8 with ``?``, so that a history can contain the path."""
-    return path.encode(errors="replace").decode()
+@lru_cache(maxsize=256)
+def _call(kind: str, path: str, source: str) -> Call:
+    """Describe a disk call. Bytes that are not UTF-8 become ``?``, so that a history can hold them."""
+    return Call(kind, *(it.encode(errors="replace").decode() for it in (path, source[1:])))
 
 
 class _Incarnation(Machine):
@@ -228,8 +227,8 @@ class _Incarnation(Machine):
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         raise ValueError("the program has no control socket")
 
-    def is_observed(self) -> bool:
-        return bool(self._observers)
+    def observer_generation(self) -> int:
+        return self._observers.generation
 
     def _run(self, _: None) -> None:
         if self._node.paused and self._process is not None:
@@ -256,21 +255,26 @@ class _Incarnation(Machine):
             self._stop_run(DebuggerQuit("the replay was stopped in the debugger"))
         return line
 
-    def _offer(self, what: Call | str, side: str) -> None:
-        holds = [observe(self._node.name, what, side) for observe in tuple(self._observers)]
-        if any(holds):
+    def _offer(self, what: Call | str, side: str, can_hold: bool) -> bool:
+        """Pass a disk call or log line to the observers. Return whether they exempt it."""
+        is_held, is_exempt = self._observers.offer(self._node.name, what, side, can_hold)
+        if is_held:
             self.hold(HOLD_NS)
             self._node.visits.struck_ns = self._loop.now_ns  # clock faults now take no time
+        return is_exempt
 
-    def _on_disk_call(self, side: str, kind: str, target: int | str, source: str) -> None:
-        if path := self._node.files.path_of(target):  # no crash can expose a removed file
-            self._offer(Call(kind, _printable(path), _printable(source[1:])), side)
+    def _on_disk_call(
+        self, side: str, kind: str, target: int | str, source: str, can_hold: bool
+    ) -> bool:
+        path = self._node.files.path_of(target)
+        if not path:  # no crash can expose a removed file
+            return True
+        return self._offer(_call(kind, path, source), side, can_hold)
 
-    def _on_log(self, data: bytes) -> None:
+    def _on_log(self, data: bytes, can_hold: bool = False) -> bool:
         line = short_path(data.decode(errors="replace"))
         self._node.logbook.log(self._node.name, line)
-        if self._observers:
-            self._offer(line, "")
+        return self._offer(line, "", can_hold)
 
     def _on_sync(
         self, number: int, handle: int, is_data_only: bool, span: tuple[int, int] | None

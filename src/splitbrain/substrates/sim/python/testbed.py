@@ -23,7 +23,8 @@ from splitbrain.substrates.sim.python.affinity import Affinity
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine
-from splitbrain.substrates.sim.python.node import Observer, PythonNode, Setting
+from splitbrain.substrates.sim.python.node import PythonNode, Setting
+from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.process import Image, require_support
 from splitbrain.substrates.sim.python.tcp import Network
@@ -59,7 +60,7 @@ class PythonTestbed(SimTestbed):
 
     Attributes:
         counts_packets: whether the counters of links count TCP segments and UDP datagrams.
-        observers: the functions that see each disk call and log line, and may hold a node there.
+        observers: these receive each disk call and log line, and may hold a node there.
     """
 
     node_class = PythonNode
@@ -71,7 +72,7 @@ class PythonTestbed(SimTestbed):
         if len(run.spec.nodes) > _NODES_MAX:
             raise Unsupported(f"the simulator runs at most {_NODES_MAX} Python programs")
         super().__init__(loop, run, knobs)
-        self.observers: list[Observer] = []
+        self.observers = Observers()
         self._random = run.random.child("substrate")
         self._is_aborted = False
         self._client_machines: list[Machine] = []
