@@ -1,4 +1,4 @@
-"""Replaces ``_thread``, on which ``threading``, ``queue`` and ``concurrent.futures`` build.
+"""Replaces ``_thread`` and ``_queue``, on which ``threading`` and ``concurrent.futures`` build.
 
 ``_thread`` is private, and differs between Python versions. This module has the union of what
 CPython 3.11 to 3.13 require.
@@ -10,7 +10,9 @@ import _thread
 import os
 import sys
 from _weakref import ref
+from collections import deque
 from collections.abc import Callable
+from types import GenericAlias, ModuleType
 from typing import Any, Final
 
 from splitbrain.guest import scheduler
@@ -143,6 +145,57 @@ class _ImportLock(Lock):
 class _ReentrantImportLock(RLock):
     __slots__ = ()
     _lock_class = _ImportLock
+
+
+class Empty(Exception):
+    """``queue.Empty``."""
+
+    __module__ = "_queue"
+
+
+class SimpleQueue:
+    """A ``queue.SimpleQueue``. As in CPython, ``put`` never blocks, even in a finalizer."""
+
+    __slots__ = ("__weakref__", "_items", "_waiters")
+    __class_getitem__: Any = classmethod(GenericAlias)
+    _items: deque[Any]
+    _waiters: WaitQueue
+
+    def __new__(cls, /, *arguments: Any, **named: Any) -> SimpleQueue:
+        if (arguments or named) and cls.__init__ is object.__init__:
+            raise TypeError("SimpleQueue() takes no positional arguments")
+        self = object.__new__(cls)  # a subclass does not have to call __init__
+        self._items, self._waiters = deque(), {}
+        return self
+
+    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
+        self._items.append(item)
+        scheduler.wake_all(self._waiters)
+        scheduler.preempt()
+
+    def get(self, block: bool = True, timeout: float | None = None) -> Any:
+        if block and timeout is not None and timeout < 0:
+            raise ValueError("'timeout' must be a non-negative number")
+        scheduler.preempt()
+        deadline_ns = scheduler.deadline_after(timeout) if block and not self._items else None
+        while not self._items:
+            if not block or timeout == 0 or scheduler.has_passed(deadline_ns):
+                raise Empty
+            scheduler.wait((self._waiters,), deadline_ns)
+        return self._items.popleft()
+
+    def put_nowait(self, item: Any) -> None:
+        SimpleQueue.put(self, item)
+
+    def get_nowait(self) -> Any:
+        return SimpleQueue.get(self, False)
+
+    def empty(self) -> bool:
+        return not self.qsize()
+
+    def qsize(self) -> int:
+        scheduler.preempt()
+        return len(self._items)
 
 
 class Local:
@@ -315,7 +368,8 @@ def install() -> None:
     replace_functions(module, **{k: v for k, v in functions.items() if hasattr(_thread, k)})
     replace(module, allocate_lock=Lock)
     replace_functions(sys, _current_frames=_current_frames)
-    sys.modules["_queue"] = None  # type: ignore[assignment] # it blocks in C
+    queues = sys.modules["_queue"] = ModuleType("_queue")
+    replace(queues, Empty=Empty, SimpleQueue=SimpleQueue)
 
     import functools
     import reprlib

@@ -207,6 +207,17 @@ def queues():
 
 
 @scenario
+def simple_queues():
+    items, taken = queue.SimpleQueue[int](), []
+    yield attempt(items.get, timeout=-1), attempt(items.get, False, -1)
+    yield attempt(items.get, timeout=0), attempt(queue.SimpleQueue, 1), repr(queue.Empty)
+    readers = [started(lambda: taken.append(items.get())) for _ in range(2)]
+    weakref.finalize(threading.Event(), items.put, 1)
+    yield items.put_nowait(2), [reader.join() for reader in readers], sorted(taken)
+    yield items.put(3, False, -1), items.qsize(), items.get(timeout=0), items.empty()
+
+
+@scenario
 def pools():
     release = threading.Event()
     with futures.ThreadPoolExecutor(2) as pool:
