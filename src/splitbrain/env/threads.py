@@ -20,13 +20,17 @@ class CallThread:
     """A daemon thread that runs calls in order. A hung call does not keep the process alive."""
 
     def __init__(self) -> None:
-        self._calls: SimpleQueue[tuple[_Outcome, Callable[[], Any]] | None] = SimpleQueue()
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         threading.Thread(target=self._work, name="client", daemon=True).start()
+
+    def submit(self, function: Callable[[], None]) -> None:
+        """Run ``function`` in the thread without waiting for it. It must not raise an exception."""
+        self._calls.put(function)
 
     async def call(self, function: Callable[[], T]) -> T:
         """Run ``function`` in the thread. Cancellation does not stop a call that has started."""
         outcome: _Outcome = asyncio.get_running_loop().create_future()
-        self._calls.put((outcome, function))
+        self.submit(partial(_run, outcome, function))
         result: T
         result, error = await outcome
         if error is not None:
@@ -44,7 +48,7 @@ class CallThread:
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
-            _run(*call)
+            call()
             del call  # an idle thread must not keep the function's object alive
 
     def end(self) -> None:

@@ -38,6 +38,7 @@ handlers: Final[dict[str, Callable[..., None]]] = {}
 _read_into: Final = posix.readv
 _write: Final = posix.write
 _buffer: Final = memoryview(bytearray(1 << 16))
+_length: Final = _buffer[:4]
 
 
 def reply(deadline_ns: int | None, *, is_held: bool = False) -> None:
@@ -59,11 +60,12 @@ def receive() -> Message:
     """
     buffer = _buffer
     filled = _fill(buffer, 0, 4)
-    end = 4 + int.from_bytes(buffer[:4], "little")
+    end = 4 + int.from_bytes(_length, "little")
     if end > len(buffer):
         buffer = memoryview(bytearray(end))
         buffer[:filled] = _buffer[:filled]
-    _fill(buffer, filled, end)
+    if filled < end:
+        _fill(buffer, filled, end)
     step: Message = marshal.loads(buffer[4:end])  # noqa: S302 - the simulator is trusted
     return step
 

@@ -156,11 +156,12 @@ def _write(fd: int, data: Any, offset: int | None = None) -> int:
     file, data = _files[fd], bytes(memoryview(data))
     if not data or not file.flags & _WRITING:
         return posix.write(fd, data)
-    size = posix.fstat(fd).st_size
-    position = posix.lseek(fd, 0, os.SEEK_CUR) if offset is None else offset
-    position = size if file.flags & os.O_APPEND else position
+    if file.flags & os.O_APPEND:
+        position = posix.fstat(fd).st_size
+    else:
+        position = posix.lseek(fd, 0, os.SEEK_CUR) if offset is None else offset
     _point("before", "write", file.handle)
-    if position + len(data) > size:
+    if _disk.is_full and position + len(data) > posix.fstat(fd).st_size:
         _check_space()
     written = posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
     _touch(fd)
@@ -205,10 +206,11 @@ def _sync(file: Any, *, is_data_only: bool = False) -> None:
     fd = descriptors.fd_of(file)
     if fd in descriptors.table:
         raise os_error(errno.EINVAL)
-    is_linked = posix.fstat(fd).st_nlink
     if fd in _files:
         _sync_handle(_files[fd].handle, is_data_only)
-    elif is_linked and posix.readlink(f"/proc/self/fd/{fd}").startswith(f"{_disk.path}/"):
+    elif posix.fstat(fd).st_nlink and posix.readlink(f"/proc/self/fd/{fd}").startswith(
+        f"{_disk.path}/"
+    ):
         _sync_handle(0, False)  # C code has opened it, so its changes are unknown
 
 

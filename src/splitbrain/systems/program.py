@@ -617,6 +617,11 @@ def unwrapped(wrapper: Any) -> Any:
     return wrapper._inner if isinstance(wrapper, _Awaitable) else wrapper
 
 
+def thread_of(session: Any) -> CallThread | None:
+    """Return the thread of a session from ``session_of``, or None if its methods are coroutines."""
+    return session._thread if isinstance(session, _InThread) else None
+
+
 class Prefixed:
     """A session that prepends the run's prefix to every key."""
 

@@ -17,11 +17,11 @@ import msgspec
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.revisions import collecting
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.threads import call_plugin
+from splitbrain.env.threads import CallThread, call_plugin
 from splitbrain.guest import channel
-from splitbrain.systems.program import ProgramSystem, session_of, unwrapped
+from splitbrain.systems.program import ProgramSystem, session_of, thread_of, unwrapped
 from splitbrain.systems.simulated.client_process import RunView, TestbedView
-from splitbrain.systems.simulated.remote import Peer, Remote, Shared, shared
+from splitbrain.systems.simulated.remote import Blocking, Peer, Remote, Shared, shared
 
 
 def load(name: str, path: str, digest: int) -> None:
@@ -83,8 +83,31 @@ class _Session:
                 result, failure = None, error
         if isinstance(result, AsyncGenerator):
             result = shared(_Stream(result))
-        footprint = next((it for it in arguments if isinstance(it, Footprint)), None)
-        return result, failure, revisions, footprint and msgspec.structs.asdict(footprint)
+        return result, failure, revisions, _footprint_in(arguments)
+
+
+class _BlockingSession(Blocking):
+    """Serves the simple calls of a session that blocks. The results are as for ``_Session``."""
+
+    def __init__(self, session: Any, thread: CallThread) -> None:
+        super().__init__(thread)
+        self._session = session
+
+    def call(self, method: str, arguments: tuple[Any, ...], named: Any) -> tuple[Any, ...]:
+        result = failure = None
+        with collecting() as revisions:
+            try:
+                result = getattr(self._session, method)(*arguments, **named)
+            except Exception as error:  # noqa: BLE001 - raised in the harness
+                failure = error
+        return result, failure, revisions, _footprint_in(arguments)
+
+
+def _footprint_in(arguments: tuple[Any, ...]) -> dict[str, Any] | None:
+    for argument in arguments:
+        if isinstance(argument, Footprint):
+            return msgspec.structs.asdict(argument)
+    return None
 
 
 async def _run_body(body: Remote, txn: Any) -> Any:
@@ -126,10 +149,13 @@ class _Agent:
             return list(result) if name == "members" else None  # dict views cannot be pickled
         return result if isinstance(result, int | float | str | bytes) else None
 
-    async def open(self, vocabulary: str, address: str) -> Shared:
+    async def open(self, vocabulary: str, address: str) -> tuple[Shared, Shared | None]:
+        """Return a session, and a faster way to make its simple calls if it blocks."""
         spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
         session = await session_of(partial(self._system.open_client, spec, address))
-        return shared(_Session(session), unwrapped(session))
+        own, thread = unwrapped(session), thread_of(session)
+        blocking = None if thread is None else shared(_BlockingSession(own, thread))
+        return shared(_Session(session), own), blocking
 
 
 def main() -> None:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 _AGENT: Final = "splitbrain.systems.simulated.agent"
 _RUN_FIELDS: Final = ("client_nodes", "data_files", "election_s", "interval_s")
+_LOOP_METHODS: Final = frozenset({"transact", "watch", "close"})
+"""The methods of a session that need the event loop of the clients' process, even if they block."""
 
 
 class NodeView(NamedTuple):
@@ -155,7 +157,7 @@ class ClientProcess:
         return await self.call("routine", name, is_probe, arguments, fields)
 
     async def session(self, vocabulary: str, address: str) -> Any:
-        return _Session(await self.call("open", vocabulary, address))
+        return _Session(*await self.call("open", vocabulary, address))
 
 
 class _Body:
@@ -184,8 +186,8 @@ async def _stream(items: Remote) -> AsyncIterator[Any]:
 class _Session:
     """A session in the clients' process."""
 
-    def __init__(self, remote: Remote) -> None:
-        self._remote = remote
+    def __init__(self, remote: Remote, blocking: Remote | None) -> None:
+        self._remote, self._blocking = remote, blocking
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         getattr(self._remote, name)  # raises AttributeError if the client has no such method
@@ -194,8 +196,9 @@ class _Session:
     async def _call(self, method: str, /, *arguments: Any, **named: Any) -> Any:
         if method == "transact":
             arguments = (shared(_Body(arguments[0])), *arguments[1:])
+        target = self._remote if method in _LOOP_METHODS else self._blocking or self._remote
         result, error, revisions, fields = await invoke(
-            self._remote, "call", method, arguments, named
+            target, "call", method, arguments, named
         )
         for revision in revisions:
             report_revision(revision)
@@ -210,4 +213,5 @@ class _Session:
         try:
             await self._call("close")
         finally:
-            release(self._remote)
+            for remote in filter(None, (self._remote, self._blocking)):
+                release(remote)

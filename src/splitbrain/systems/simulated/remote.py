@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Any, NamedTuple
 
+from splitbrain.env.threads import CallThread
 from splitbrain.errors import HarnessError, mistake_in
 
 
@@ -35,6 +36,13 @@ def shared(target: object, methods_of: object = None) -> Shared:
     if hasattr(type(model), "__getattr__"):
         return Shared(target, None)
     return Shared(target, [name for name in dir(model) if not name.startswith("_")])
+
+
+class Blocking:
+    """A shared object whose calls run in its own thread, which is faster than an event loop."""
+
+    def __init__(self, thread: CallThread) -> None:
+        self.thread = thread
 
 
 class Remote:
@@ -181,7 +189,10 @@ class Peer:
         if kind == "call":
             target, loop = self._objects[rest[0]]
             self._serving[number] = None
-            loop.call_soon_threadsafe(self._begin, number, target, *rest[1:])
+            if isinstance(target, Blocking):
+                target.thread.submit(partial(self._serve_blocking, number, target, *rest[1:]))
+            else:
+                loop.call_soon_threadsafe(self._begin, number, target, *rest[1:])
         elif kind == "result":
             if (outcome := self._pending.get(number)) is not None:
                 outcome.get_loop().call_soon_threadsafe(_resolve, outcome, tuple(rest))
@@ -193,6 +204,18 @@ class Peer:
     def _begin(self, number: int, *call: Any) -> None:
         if number in self._serving:  # otherwise it has been cancelled
             self._serving[number] = asyncio.create_task(self._serve(number, *call))
+
+    def _serve_blocking(
+        self, number: int, target: object, method: str, arguments: Any, named: Any
+    ) -> None:
+        try:
+            if number in self._serving:  # otherwise it has been cancelled
+                result = getattr(target, method)(*arguments, **named)
+                self.send("result", number, result, None)
+        except BaseException as error:  # noqa: BLE001 - passed on
+            self.send("result", number, None, error)
+        finally:
+            self._serving.pop(number, None)
 
     async def _serve(
         self, number: int, target: object, method: str, arguments: Any, named: Any
