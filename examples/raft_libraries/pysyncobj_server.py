@@ -14,7 +14,9 @@ class Store(SyncObj):
 
     def __init__(self):
         settings = SyncObjConf(
-            journalFile=f"{directory}/journal", fullDumpFile=f"{directory}/dump"
+            journalFile=f"{directory}/journal",
+            fullDumpFile=f"{directory}/dump",
+            logCompactionMinEntries=30,  # with the default of 5000, no test would send a snapshot
         )
         super().__init__(own_address, [peer.split("=")[0] for peer in peers], settings)
         self.data = {}
