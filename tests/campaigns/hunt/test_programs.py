@@ -16,7 +16,7 @@ from splitbrain.runner.specify import make_spec
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 
 
-def hunt(directory, first_line=""):
+def hunt(directory, first_line="", *flags):
     """Hunt in the example with its stale reads enabled, after adding a line to its server."""
     shutil.copy(EXAMPLE / "own_service.py", directory)
     (directory / "server.py").write_text(f"{first_line}\n{(EXAMPLE / 'server.py').read_text()}")
@@ -24,7 +24,7 @@ def hunt(directory, first_line=""):
         "splitbrain hunt register --on sim --load own_service.py --system own-service "
         "--option stale=true --first --no-shrink --seed 1 --jobs 1 --minutes 2"
     )
-    argv = [sys.executable, "-m", *command.split()]
+    argv = [sys.executable, "-m", *command.split(), *flags]
     done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
 
@@ -59,6 +59,26 @@ def test_a_hunt_reports_a_nondeterministic_program(tmp_path):
     _, output = hunt(tmp_path, "import os; print(os.stat(__file__).st_mtime_ns)")
     assert "own-service is not deterministic" in output
     assert "first differing log line" in output
+
+
+BUSY_AT_FIRST = """
+import os, threading, time
+def spin():
+    for _ in range(5000):
+        time.sleep(0.0001), sum(range(300_000))
+starts = os.open({path!r}, os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+if os.write(starts, b".") and os.fstat(starts).st_size == 1:
+    threading.Thread(target=spin, daemon=True).start()
+"""
+
+
+def test_a_hunt_continues_after_a_run_that_uses_too_much_cpu_time(tmp_path):
+    busy = BUSY_AT_FIRST.format(path=str(tmp_path / "starts"))
+    code, output = hunt(tmp_path, busy, "--nodes=3", "--option=sim-watchdog-s=0.5")
+    assert code == 1, output
+    assert "a run was abandoned: node n" in output
+    assert "1 run: the program used too much CPU time" in output
+    assert "not deterministic" not in output
 
 
 def test_a_hunt_stops_when_the_program_leaves_the_simulation(tmp_path):

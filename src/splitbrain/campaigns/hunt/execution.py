@@ -8,7 +8,8 @@ On real nodes, an error or a failure that overload may have caused becomes a fin
 with no other run on the machine.
 
 The first configuration of a simulated program also runs twice, to check that it is deterministic. The
-hunt stops if the program does something that the simulator does not support.
+hunt stops if the program does something that the simulator does not support, but continues after a
+run that only used too much CPU time.
 """
 
 from __future__ import annotations
@@ -71,6 +72,7 @@ from splitbrain.runner.evaluation import worst_exit
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
+from splitbrain.substrates.sim.python.overload import Overloaded
 
 _POLL_S = 0.2
 _SAVE_S = 10.0
@@ -89,6 +91,7 @@ _COST_MAX = 2.0
 """A run of a simulated program is not varied if it took this many times the mean CPU time."""
 _OVERLOADED = "failed on an overloaded machine"
 _BROKE_ONCE = "an error that did not recur"
+_TOO_SLOW = "the program used too much CPU time"
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -313,7 +316,7 @@ class Hunt:
         self._followed_groups: set[Hashable] = set()
         self._complaints: set[str] = set()
         self._broken_runs = 0
-        self._is_finishing = False
+        self._is_finishing = self._needs_determinism_check = False
         self._begin_s = self._saved_s = clock()
 
     @property
@@ -468,7 +471,12 @@ class Hunt:
 
     def _handle_reply(self, reply: Reply) -> None:
         task, value = self._running_tasks.pop(reply.number), reply.value
-        if self._simulates_program and isinstance(value, BrokenRun) and value.unsupported:
+        if self._needs_determinism_check and isinstance(value, RunResult):
+            self._needs_determinism_check = False
+            self._queued_tasks.append(RunTwice(next(self._task_numbers), task.spec))
+        if isinstance(value, BrokenRun) and value.error == Overloaded.__name__:
+            self._abandon(task, value, reply.processor_s)
+        elif self._simulates_program and isinstance(value, BrokenRun) and value.unsupported:
             self._stop_unsupported(task.spec, value)
         elif isinstance(task, RunTwice):  # an error also occurs in the ordinary run of the spec
             self._learn(HuntTotals(processor_s=reply.processor_s))
@@ -521,6 +529,20 @@ class Hunt:
             self._advance(repeated_finding)
         elif failure is not None:
             self._record_failure(failure, value if isinstance(value, RunResult) else None)
+
+    def _abandon(self, task: Task, run: BrokenRun, processor_s: float) -> None:
+        """Count a run that was too slow as undecided. Follow-up tasks have no such limit."""
+        self._learn(HuntTotals(processor_s=processor_s))
+        if isinstance(task, RunTwice):
+            self._needs_determinism_check = True
+            return
+        self._retries.pop(task.number, None)
+        if _TOO_SLOW not in self._own_knowledge.undecided:
+            text = f"a run was abandoned: {run.sentence}"
+            command = command_of(task.spec, self._catalogs)
+            self._reporter.complain(f"{text}\nrepeat  {command}" if command else text)
+        tally = Tally(runs=1, configurations=(task.spec,))
+        self._learn(HuntTotals(runs=1, undecided={_TOO_SLOW: tally}))
 
     def _stop_unsupported(self, spec: TestSpec, run: BrokenRun) -> None:
         command = command_of(spec, self._catalogs)

@@ -36,7 +36,7 @@ from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
-from splitbrain.errors import HostError, error_with_origin
+from splitbrain.errors import HostError, Unsupported, error_with_origin
 from splitbrain.harness.driver import Progress
 from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.runner.catalog import Catalog, parts_of
@@ -47,6 +47,7 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
 from splitbrain.runner.stop_on_anomaly import has_registers
+from splitbrain.substrates.sim.python.overload import stopping_overloads
 from splitbrain.systems.program import ProgramSystem
 
 _RUN_CPU_S = 300.0
@@ -164,14 +165,14 @@ def perform(
         elif isinstance(task, ShrinkConfiguration):
             value = _shrink_configuration(task, catalog, signals)
         elif isinstance(task, RunTwice):
-            with _limit_processor_time(2 * _RUN_CPU_S):
+            with _limit_processor_time(2 * _RUN_CPU_S), stopping_overloads():
                 value = nondeterminism_of(task.spec, catalog)
         elif task.spec.substrate != "sim":
             value, observation = _run_on_nodes(task, catalog, observer, signals, on_phase)
         elif task.store:
             value = run(task.spec, catalog, store=Path(task.store)).portable()
         else:
-            with _limit_processor_time(_RUN_CPU_S):
+            with _limit_processor_time(_RUN_CPU_S), stopping_overloads():
                 value, observation = _simulate(task.spec, catalog)
         if isinstance(value, SmallRun):
             value = msgspec.structs.replace(value, finished=value.finished.portable())
@@ -255,7 +256,8 @@ def _shrink_configuration(
 
 
 def broken_run(error: BaseException) -> BrokenRun:
-    return BrokenRun.of(error, error_with_origin(error))
+    is_explained = isinstance(error, Unsupported)  # its origin in our code is irrelevant
+    return BrokenRun.of(error, str(error) if is_explained else error_with_origin(error))
 
 
 class _TimeOver(Exception):

@@ -13,12 +13,14 @@ from splitbrain.errors import HarnessError, HostError, SplitbrainError, Unsuppor
 from splitbrain.guest.channel import ROOT
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.python.affinity import Affinity
+from splitbrain.substrates.sim.python.overload import Overloaded, is_limited
 from splitbrain.substrates.sim.python.process import Died, Frame, Image, Process
 from splitbrain.substrates.sim.python.tcp import Host
 
 _OWN_CODE: Final = f"{Path(__file__).parents[3]}/"
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
 _C_CALL: Final = "called C code that uses a real socket, timer, thread, subprocess or fsync"
+_STEPS_PER_LOAD_CHECK: Final = 100
 
 
 class Context(NamedTuple):
@@ -82,6 +84,9 @@ class Machine:
         self._held_until_ns = 0
         self._timer: Timer | None = None
         self._deadline_ns: int | None = None
+        self._started_ns = self._loop.now_ns
+        self._is_limited = is_limited.get()
+        self._steps = 0
 
     def launch(self, image: Image, directory: Path, settings: Mapping[str, Any]) -> None:
         """Fork the process. ``settings`` are described in ``guest.zygote``."""
@@ -123,6 +128,9 @@ class Machine:
     def _run(self, _: None) -> None:
         """Run steps until the process blocks, is held, or ends."""
         clock, handlers = self._clock, self.handlers
+        self._steps += 1
+        if self._is_limited and not self._steps % _STEPS_PER_LOAD_CHECK:
+            self._check_load()
         while self._process is not None:
             events, self._events = self._events, []
             step = clock.monotonic_ns(), clock.wall_ns(), self.observer_generation(), events
@@ -144,6 +152,22 @@ class Machine:
             if self._held_until_ns > self._loop.now_ns:
                 self._loop.post_ns(self._held_until_ns, self._run, None)
                 return
+
+    def _check_load(self) -> None:
+        if self._process is None or self._process.watchdog_s is None:
+            return
+        cpu_s, age_s = (
+            self._process.cpu_ns() / 1e9,
+            (self._loop.now_ns - self._started_ns) / 1e9,
+        )
+        if cpu_s > age_s + self._process.watchdog_s:
+            self._stop_run(
+                Overloaded(
+                    f"{self._title} used {cpu_s:.1f} s of CPU time in {age_s:.1f} s of virtual "
+                    "time. The program may be in a retry storm. Lower --rate, or increase the "
+                    "option sim-watchdog-s to allow more CPU time."
+                )
+            )
 
     def _set_timer(self, deadline_ns: int | None) -> None:
         if deadline_ns != self._deadline_ns:

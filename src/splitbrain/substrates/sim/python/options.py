@@ -25,6 +25,7 @@ class PythonOptions(Options, owner="sim"):
     sim_watchdog_s: float = option(
         10.0,
         "Number of CPU seconds that a simulated Python program may run without blocking. After "
-        "that, the run stops and reports the line that was executing.",
+        "that, the run stops and reports the line that was executing. A hunt also "
+        "abandons a run if the CPU time of a node exceeds its uptime by this much.",
         between=(0.1, 86400.0),
     )

@@ -267,7 +267,7 @@ class Process:
                 if self.watchdog_s is None:
                     continue
                 # On a busy machine, a step may take long without the program being at fault.
-                cpu_ns = self._cpu_ns()
+                cpu_ns = self.cpu_ns()
                 start_ns = cpu_ns if start_ns is None else start_ns
                 idle_s += _POLL_S if self._is_sleeping() else 0.0
                 if (cpu_ns - start_ns) / 1e9 + idle_s > self.watchdog_s:
@@ -285,7 +285,8 @@ class Process:
         except OSError:
             return ""
 
-    def _cpu_ns(self) -> int:
+    def cpu_ns(self) -> int:
+        """Return the CPU time that the process has used."""
         return int(self._status("schedstat").partition(" ")[0] or 0)
 
     def _is_sleeping(self) -> bool:
@@ -303,7 +304,7 @@ class Process:
     def kill(self) -> None:
         """Send SIGKILL, and wait until the kernel has released the process's file locks."""
         if self._pidfd >= 0:
-            _zygotes.cpu_ns += self._cpu_ns()
+            _zygotes.cpu_ns += self.cpu_ns()
             with contextlib.suppress(ProcessLookupError):
                 signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
             self._wait_for_exit()
