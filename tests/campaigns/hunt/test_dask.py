@@ -24,6 +24,7 @@ import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import dask_workers
 from splitbrain.campaigns.hunt.code_digest import local_code
+from splitbrain.campaigns.hunt.configurations import Choice, Target
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
 from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
 from splitbrain.cli import main
@@ -118,6 +119,26 @@ def test_tasks_of_a_lost_worker_are_completed_by_another(
     report = replies[4].value.report
     assert report.is_relative_to(tmp_path / "store"), "the report is written on this machine"
     assert report.exists()
+
+
+@pytest.mark.deep
+def test_a_worker_simulates_a_python_program_as_this_process_does(cluster: Cluster) -> None:
+    plugin = Path(__file__).parents[3] / "examples/own_service/own_service.py"
+    settings = {"on": "sim", "system": "own-service", "load": (str(plugin),)}
+    catalogs = Catalogs()
+    target = Target(["register"], settings, catalogs.of(settings["load"]))
+    task = Run(1, target.configuration(Choice(1)))
+    with (
+        LocalWorkers(1) as local_workers,
+        connect_when_ready(cluster, local_workers, settings["load"]) as workers,
+    ):
+        replies = []
+        workers.start(task)
+        wait_until(lambda: replies.extend(workers.replies(0.1)) or replies)
+    remote, local = replies[0], perform(task, catalogs)
+    assert remote.value.places == local.value.places != {}
+    assert remote.value.result.summary == local.value.result.summary
+    assert remote.value.seconds == local.value.seconds
 
 
 def connect_when_ready(
