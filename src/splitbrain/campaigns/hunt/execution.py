@@ -474,10 +474,11 @@ class Hunt:
         if self._needs_determinism_check and isinstance(value, RunResult):
             self._needs_determinism_check = False
             self._queued_tasks.append(RunTwice(next(self._task_numbers), task.spec))
-        if isinstance(value, BrokenRun) and value.error == Overloaded.__name__:
-            self._abandon(task, value, reply.processor_s)
-        elif self._simulates_program and isinstance(value, BrokenRun) and value.unsupported:
-            self._stop_unsupported(task.spec, value)
+        if self._simulates_program and isinstance(value, BrokenRun) and value.unsupported:
+            if value.error == Overloaded.__name__:
+                self._abandon(task, value, reply.processor_s)
+            else:
+                self._stop_unsupported(task.spec, value)
         elif isinstance(task, RunTwice):  # an error also occurs in the ordinary run of the spec
             self._learn(HuntTotals(processor_s=reply.processor_s))
             if isinstance(value, str) and value:
@@ -536,7 +537,12 @@ class Hunt:
         if isinstance(task, RunTwice):
             self._needs_determinism_check = True
             return
-        self._retries.pop(task.number, None)
+        if (finding := self._retries.pop(task.number, None)) is not None:
+            # An earlier finding must not disappear. A run with a report has no limit.
+            retry = self._make_run(task.spec, report=True)
+            self._retries[retry.number] = finding
+            self._queued_tasks.append(retry)
+            return
         if _TOO_SLOW not in self._own_knowledge.undecided:
             text = f"a run was abandoned: {run.sentence}"
             command = command_of(task.spec, self._catalogs)

@@ -178,6 +178,8 @@ def perform(
             value = msgspec.structs.replace(value, finished=value.finished.portable())
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
         value = msgspec.structs.replace(broken_run(error), directory=observer.directory)
+        if isinstance(error, Unsupported) and task.spec.substrate == "sim":
+            value = msgspec.structs.replace(value, sentence=str(error))
     return Reply(task.number, value, _processor_s() - began_s, observation)
 
 
@@ -256,8 +258,7 @@ def _shrink_configuration(
 
 
 def broken_run(error: BaseException) -> BrokenRun:
-    is_explained = isinstance(error, Unsupported)  # its origin in our code is irrelevant
-    return BrokenRun.of(error, str(error) if is_explained else error_with_origin(error))
+    return BrokenRun.of(error, error_with_origin(error))
 
 
 class _TimeOver(Exception):

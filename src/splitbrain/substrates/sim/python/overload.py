@@ -1,7 +1,7 @@
 """Lets a hunt abandon a run whose program needs more CPU time than a real node would have.
 
 Computation takes no virtual time, so nothing slows down a program in a retry storm. Its run can
-then take hours. The limit depends on the speed of the machine, so it never produces a verdict.
+then take minutes. The limit depends on the speed of the machine, so it never produces a verdict.
 """
 
 from __future__ import annotations
