@@ -18,10 +18,12 @@ Looking up one name imports only a few modules, but iterating over a table impor
 
 from __future__ import annotations
 
+import sys
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Literal, TypeVar
 
 import msgspec
@@ -75,6 +77,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         families: the nemeses defined by plugins.
         overridden_options: the plugin options that are hidden from built-in objects.
         loaded: the paths of the plugin files.
+        modules: the modules of the plugin files, by name.
         plugin_options: the names of all options that plugins declare.
         plugin_systems: the names of the systems that plugins define.
     """
@@ -89,6 +92,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     families: Mapping[str, Any] = {}
     overridden_options: frozenset[str] = frozenset()
     loaded: tuple[str, ...] = ()
+    modules: Mapping[str, ModuleType] = {}
     plugin_options: frozenset[str] = frozenset()
     plugin_systems: frozenset[str] = frozenset()
 
@@ -198,8 +202,8 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
     """
     own_names = defaultdict[str, set[str]](set)
     for path in paths:
-        module = load_module(Path(path))
-        changes: dict[str, Any] = {}
+        module = load_module(Path(path), catalog.modules)
+        changes: dict[str, Any] = {"modules": {**catalog.modules, module.__name__: module}}
         for table in ("workloads", "systems", "substrates", "models", "options"):
             entries = table_of(module, path, table.upper())
             if table == "options":
@@ -335,6 +339,9 @@ def make_system(spec: TestSpec, catalog: Catalog) -> System:
     """Create the spec's system, using the client program if the spec names one."""
     from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
 
+    # A simulation pickles the system, and pickle finds classes by the name of their module. Another
+    # catalog may have loaded a file with the same name since.
+    sys.modules.update(catalog.modules)
     system = with_defaults(_make("system", spec.system, catalog.systems, spec.load))
     if hidden := catalog.overridden_options & _NEWER_SYSTEM_OPTIONS:
         object.__setattr__(system, "_plugin_options", hidden)

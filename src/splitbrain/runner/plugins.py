@@ -13,7 +13,7 @@ import os
 import re
 import sys
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial, wraps
 from pathlib import Path
 from types import ModuleType
@@ -57,8 +57,8 @@ plugin declares them with only a description.
 """
 
 
-def load_module(path: Path) -> ModuleType:
-    """Execute a plugin file and return its module.
+def load_module(path: Path, taken: Collection[str] = ()) -> ModuleType:
+    """Execute a plugin file and return its module, whose name is not one of ``taken``.
 
     Raises:
         PluginError: the file does not exist or contains an error. The message includes the line.
@@ -66,6 +66,8 @@ def load_module(path: Path) -> ModuleType:
     if not path.is_file():
         raise PluginError(path, None, "no such file; --load expects a Python file")
     name = f"splitbrain_plugin_{path.stem}"
+    while name in taken:
+        name += "_"
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
         raise PluginError(

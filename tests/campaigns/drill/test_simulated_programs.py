@@ -9,7 +9,6 @@ EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 DRILL = """
 [defaults]
 on = "sim"
-load = "own_service.py"
 system = "own-service"
 workload = "register"
 nodes = 3
@@ -19,18 +18,23 @@ seeds = [1]
 
 [[scenario]]
 name = "kills"
+load = "old/own_service.py"
 nemesis = "kill"
 nemesis-interval = 1
 
 [[scenario]]
 name = "stale reads are found"
-options = { stale = true }
+load = ["new/own_service.py", "empty/own_service.py"]
 expect = "invalid"
 """
 
 
-def test_a_drill_runs_a_python_program_in_the_simulator(tmp_path):
-    shutil.copytree(EXAMPLE, tmp_path, dirs_exist_ok=True)
+def test_a_drill_simulates_two_versions_whose_plugins_have_the_same_file_name(tmp_path):
+    plugin = (EXAMPLE / "own_service.py").read_text()
+    stale = plugin.replace('spec.options.get("stale")', "True")
+    for directory, text in {"old": plugin, "new": stale, "empty": ""}.items():
+        shutil.copytree(EXAMPLE, tmp_path / directory)
+        (tmp_path / directory / "own_service.py").write_text(text)
     (tmp_path / "drill.toml").write_text(DRILL)
     argv = [sys.executable, "-m", "splitbrain", "drill", "drill.toml"]
     done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
