@@ -23,6 +23,7 @@ from splitbrain.campaigns.hunt.tasks import (
     Reply,
     Report,
     Run,
+    RunTwice,
     Shrink,
     perform,
 )
@@ -35,6 +36,7 @@ from splitbrain.errors import RequestError
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
+from splitbrain.substrates.sim.python.overload import Overloaded
 from splitbrain.substrates.tools import procfs
 from splitbrain.systems.minitikv.faults.failpoint import FailPoint
 from splitbrain.systems.minitikv.garbage import GarbageCollector
@@ -137,6 +139,7 @@ def hunt(
     *,
     seconds: int = 5,
     substrate: str = "sim",
+    simulates_program: bool = False,
     **request_fields: Any,
 ) -> Any:
     """Run a hunt in which each run takes one second. The seeds are 1, 2, 3 and so on."""
@@ -155,6 +158,7 @@ def hunt(
         reporter=watcher,
         catalogs=Catalogs(),
         stopped=lambda: False,
+        simulates_program=simulates_program,
         clock=lambda: now_s[0],
     ).run()
     return hunt_result, watcher
@@ -177,6 +181,37 @@ def test_first_failure_of_a_cause_is_rerun_and_shrunk(tmp_path: Path) -> None:
     (stored_finding,) = Records(tmp_path).read().findings.values()
     assert finding.details == stored_finding.details == ("seed 77",), "from the shrunk run"
     assert (stored_finding.runs, stored_finding.small) == (2, SMALL)
+
+
+class Slow(Scripted):
+    """Fake workers on which the runs of one seed exceed the CPU limit, if they have that limit."""
+
+    def __init__(self, slow_seed):
+        super().__init__({})
+        self.slow_seed = slow_seed
+
+    def start(self, task):
+        is_limited = isinstance(task, RunTwice) or not task.store
+        if is_limited and task.spec.seed == self.slow_seed:
+            value = BrokenRun.of(Overloaded("too slow"), "too slow")
+        elif isinstance(task, RunTwice):
+            value = f"seed {task.spec.seed} differs"
+        else:
+            super().start(task)
+            return
+        self.reply, self.free = Reply(task.number, value, processor_s=2), 0
+
+
+def test_earlier_finding_that_exceeds_the_cpu_limit_is_still_reported(tmp_path):
+    hunt(tmp_path, Scripted({2: STALE}))
+    result, watcher = hunt(tmp_path, Slow(SMALL.spec.seed), simulates_program=True)
+    assert result.exit_code == 1
+    assert [(it.cause, it.gone) for it in watcher.findings] == [(STALE, "")]
+
+
+def test_determinism_check_that_exceeds_the_cpu_limit_moves_to_another_seed(tmp_path):
+    result, _ = hunt(tmp_path, Slow(1), simulates_program=True)
+    assert result.nondeterminism == "seed 2 differs"
 
 
 def test_next_hunt_retries_earlier_findings_first(tmp_path: Path) -> None:
