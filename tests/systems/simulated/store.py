@@ -5,6 +5,7 @@ Run as a script, this file is the server.
 
 import asyncio
 import json
+import logging
 import socket
 import socketserver
 import sys
@@ -189,6 +190,20 @@ class Store(sb.ProgramSystem):
 
 class AsyncStore(Store):
     client = AsyncClient
+
+
+class NoisyClient(Client):
+    def put(self, key, value):
+        print("writing", value)
+        logging.getLogger("driver").warning("slow write")
+        super().put(key, value)
+
+    def __del__(self):
+        self.request("get", "goodbye")
+
+
+class NoisyStore(Store):
+    client = NoisyClient
 
 
 class MistakenClient(Client):

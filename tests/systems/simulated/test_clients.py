@@ -2,7 +2,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.errors import HarnessError
-from tests.systems.simulated.store import AsyncStore, MistakenStore, Store
+from tests.systems.simulated.store import AsyncStore, MistakenStore, NoisyStore, Store
 
 
 def run(workload, system, tmp_path, *, is_broken=False):
@@ -43,6 +43,14 @@ def test_revisions_and_client_bugs_reach_the_history(tmp_path):
     notes = {str(op.ext) for op in history if op.ext}
     assert any("revision" in note for note in notes)
     assert any("store.py" in note and "KeyError: 'valeu'" in note for note in notes)
+
+
+def test_a_client_can_print_and_can_block_in_its_finalizer(tmp_path):
+    result = run("register", NoisyStore, tmp_path)
+    assert result.verdict == "valid"
+    log = (result.directory / "logs/client.log").read_text()
+    assert " writing 1\n" in log
+    assert " slow write\n" in log
 
 
 def test_class_that_is_local_to_a_function_is_rejected_with_advice(tmp_path):

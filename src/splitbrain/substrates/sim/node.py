@@ -69,13 +69,21 @@ class Logbook:
         self.time_ns = time_ns
         self.crashes: list[NodeCrash] = []
         self._events = events
-        self._tails: dict[str, deque[str]] = {name: deque(maxlen=_TAIL_LINES) for name in names}
+        self._tails: dict[str, deque[str]] = {}
         self._files: dict[str, TextIO] = {}
-        if directory is not None:
-            logs = Path(directory) / "logs"
+        self._directory = directory
+        for name in names:
+            self.open(name)
+
+    def open(self, name: str) -> None:
+        """Start a log, unless it exists. The nodes' logs exist from the beginning."""
+        if name in self._tails:
+            return
+        self._tails[name] = deque(maxlen=_TAIL_LINES)
+        if self._directory is not None:
+            logs = Path(self._directory) / "logs"
             logs.mkdir(parents=True, exist_ok=True)
-            for name in names:
-                self._files[name] = (logs / f"{name}.log").open("w", encoding="utf-8")
+            self._files[name] = (logs / f"{name}.log").open("w", encoding="utf-8")
 
     def log(self, node: str, line: str) -> None:
         """Write one line, prefixed with the virtual time in seconds."""

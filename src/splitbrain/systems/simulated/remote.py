@@ -197,7 +197,8 @@ class Peer:
             if (outcome := self._pending.get(number)) is not None:
                 outcome.get_loop().call_soon_threadsafe(_resolve, outcome, tuple(rest))
         elif kind == "release":
-            self._objects.pop(number, None)
+            # The object's finalizer may block, which only a thread can do.
+            self._loop.call_soon_threadsafe(self._objects.pop, number, None)
         elif (task := self._serving.pop(number, None)) is not None:
             task.get_loop().call_soon_threadsafe(task.cancel)
 

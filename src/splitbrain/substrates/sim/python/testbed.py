@@ -22,7 +22,7 @@ from splitbrain.substrates.sim.node import WALL_START_NS
 from splitbrain.substrates.sim.python.affinity import Affinity
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
-from splitbrain.substrates.sim.python.machine import Context, Machine
+from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
 from splitbrain.substrates.sim.python.node import PythonNode, Setting
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.options import PythonOptions
@@ -158,7 +158,11 @@ class PythonTestbed(SimTestbed):
             machine.kill()
             self._abort(Unsupported(f"the client ended its process with exit code {status}"))
 
-        machine.handlers |= {"log": lambda _: None, "exit": on_exit, **handlers}
+        def on_log(data: bytes, can_hold: bool) -> None:
+            self._logbook.open(CLIENT)
+            self._logbook.log(CLIENT, short_path(data.decode(errors="replace")))
+
+        machine.handlers |= {"log": on_log, "exit": on_exit, **handlers}
         self._client_machines.append(machine)
         settings = {"entry": entry, "seed": self._random.draw("clients")}
         machine.launch(image, self._new_directory(CLIENT), settings)
