@@ -7,9 +7,11 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``channel``: the messages that a process exchanges with the simulator.
 - ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
 - ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
+- ``garbage``: runs the garbage collector only where finalizers can safely block.
 - ``descriptors``: the table of simulated file descriptors, and pipes.
 - ``signals``: delivers the signal for a clean shutdown.
 - ``escapes``: stops code that would bypass the simulation.
+- ``machine_info``: finds shared libraries and the processor type without a subprocess.
 - ``coverage``: loads the user's modules with coverage counters.
 - ``program``: runs a command line, as ``python`` would.
 - ``companion``: connects a program's standard input and output to other code.

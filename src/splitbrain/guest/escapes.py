@@ -183,13 +183,6 @@ def install() -> None:
     replace_functions(_signal, alarm=timer, setitimer=timer)
 
 
-def describe_machine() -> None:
-    """Keep ``platform`` from running ``uname -p``, which many libraries cause on import."""
-    import platform
-
-    replace(vars(platform)["_Processor"], from_subprocess=staticmethod(lambda: ""))
-
-
 def reject_blocking_tls(context_class: Any) -> None:
     """Stop at TLS over a blocking socket, because OpenSSL would use the descriptor itself."""
     replace(context_class, wrap_socket=_escaping("used TLS on a socket outside asyncio"))

@@ -15,7 +15,7 @@ from typing import Any, Final, NoReturn
 
 from greenlet import getcurrent, greenlet
 
-from splitbrain.guest import channel
+from splitbrain.guest import channel, garbage
 
 MAIN_IDENT: Final = 1
 
@@ -148,6 +148,7 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     _hub.switch()
     for queue in queues:
         queue.pop(key, None)
+    garbage.collect_if_due()
     if state.interruption is not None and thread.ident == MAIN_IDENT:
         interruption, state.interruption = state.interruption, None
         interruption()

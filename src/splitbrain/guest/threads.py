@@ -23,6 +23,7 @@ from splitbrain.guest.scheduler import WaitQueue, current_ident
 class Lock:
     """A ``threading.Lock``. As on Linux, a released lock goes to any of its waiters."""
 
+    __module__ = "_thread"
     __slots__ = ("__weakref__", "_is_held", "_waiters")
 
     def __init__(self) -> None:
@@ -82,6 +83,7 @@ def _check_timeout(blocking: bool, timeout: float) -> None:
 class RLock:
     """A ``threading.RLock``."""
 
+    __module__ = "_thread"  # trio checks this
     __slots__ = ("__weakref__", "_count", "_lock", "_owner")
     _lock_class = Lock
 

@@ -31,6 +31,8 @@ from splitbrain.guest import (
     entropy,
     escapes,
     files,
+    garbage,
+    machine_info,
     polling,
     program,
     scheduler,
@@ -73,6 +75,7 @@ def _install() -> None:
     assert not loaded, f"{loaded} must not be imported before the simulation is installed"
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
         module.install()
+    garbage.install()
     signals.install()
     buffers.install()
     clocks.install_datetime()
@@ -80,7 +83,7 @@ def _install() -> None:
     program.open_standard_streams()
     for name in _COMMON_MODULES:
         import_module(name)
-    escapes.describe_machine()
+    machine_info.install()
     if "ssl" in sys.modules:
         escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
 
@@ -124,7 +127,6 @@ def _run_child(source: _socket.socket) -> NoReturn:
         posix.close(fd)
     posix.write(channel.CHANNEL_FD, struct.pack("i", posix.getpid()))
     channel.handlers.update(start=_on_start, debug=debugger.stop_at_next_line)
-    gc.enable()
     try:
         scheduler.run_forever()
     except BaseException:  # noqa: BLE001 - a bug in the simulation
@@ -166,7 +168,6 @@ def main(paths_added: int) -> NoReturn:
     _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # the kernel reaps the children
     gc.collect()
     gc.freeze()
-    gc.disable()
     requests.send(b".")
     request, fork, receive = bytearray(1), libc.fork, requests.recv_into
     while receive(request):

@@ -1,4 +1,5 @@
 import asyncio
+import ctypes.util
 import os
 
 import pytest
@@ -42,6 +43,49 @@ def test_randomness_and_thread_order_repeat_but_differ_between_nodes_and_seeds()
     assert len(first) == 8
     for lines in zip(first, second, draws(2)[0], strict=True):
         assert len(set(lines)) == 3, lines
+
+
+FINALIZERS = """
+import gc, queue, random, threading, time
+gc.set_threshold(random.randrange(1, 10), 1000, 1000)
+class Cycle:
+    collected = 0
+    def __init__(self): self.me = self
+    def __del__(self):
+        Cycle.collected += 1
+        time.sleep(0.001)
+def echo(source, target):
+    kept = []
+    for number in range(100):
+        [Cycle() for _ in range(random.randrange(4))]
+        target.put(number)
+        Cycle()
+        kept.append([([],) for _ in range(random.randrange(4))])  # empties the free lists
+        source.get()
+queues = queue.SimpleQueue(), queue.Queue()
+other = threading.Thread(target=echo, args=queues[::-1], daemon=True)
+other.start()
+threading.Thread(target=echo, args=queues, daemon=True).start()
+other.join(60)
+print(other.is_alive(), gc.isenabled(), Cycle.collected > 0)
+gc.disable()
+time.sleep(1)
+before = Cycle.collected
+[Cycle() for _ in range(100)]
+time.sleep(1)
+print(gc.isenabled(), Cycle.collected - before)
+"""
+
+
+def test_the_garbage_collector_can_run_finalizers_that_block():
+    for seed in range(10):
+        assert run_program(FINALIZERS, seed=seed) == ["False True True", "False 0"]
+
+
+def test_shared_libraries_are_found_without_a_subprocess():
+    names = ["c", "m", "ssl", "stdc++", "missing"]
+    source = f"import ctypes.util; print(list(map(ctypes.util.find_library, {names})))"
+    assert run_program(source) == [str(list(map(ctypes.util.find_library, names)))]
 
 
 def test_the_cpu_affinity_is_restored_even_after_an_error():

@@ -356,6 +356,11 @@ def asyncio_datagrams():
 
 
 @scenario
+def lock_types():
+    yield [type(it).__module__ for it in (threading.Lock(), threading.RLock())]
+
+
+@scenario
 def signals():
     received = []
     signal.signal(signal.SIGUSR1, lambda number, _: received.append(number))
