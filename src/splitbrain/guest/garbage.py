@@ -30,7 +30,7 @@ def collect_if_due() -> None:
     if _setting.is_enabled:
         _enable()
         try:
-            set()  # sets have no free list, so this allocation checks the thresholds
+            _ = set()  # sets have no free list, so this allocation checks the thresholds
         finally:
             _disable()
 

@@ -107,7 +107,8 @@ def _on_start(settings: dict[str, Any]) -> None:
     if settings["forbids_syncs"]:
         escapes.forbid_syncs()
     endpoints.start(settings["name"], settings["addresses"])
-    files.start(settings["is_disk_full"])
+    if "is_disk_full" in settings:  # the clients' process has no data directory
+        files.start(settings["is_disk_full"])
     os.fchdir(channel.ROOT_FD)
     os.environ.update(settings["environment"], TMPDIR=os.path.join(channel.ROOT, "tmp"))
     sys.path[:0] = filter(None, settings["environment"].get("PYTHONPATH", "").split(":"))

@@ -194,6 +194,8 @@ class AsyncStore(Store):
 
 class NoisyClient(Client):
     def put(self, key, value):
+        Path("data").mkdir(exist_ok=True)
+        Path("data/last").write_text(str(value))
         print("writing", value)
         logging.getLogger("driver").warning("slow write")
         super().put(key, value)

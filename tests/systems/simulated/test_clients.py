@@ -45,7 +45,7 @@ def test_revisions_and_client_bugs_reach_the_history(tmp_path):
     assert any("store.py" in note and "KeyError: 'valeu'" in note for note in notes)
 
 
-def test_a_client_can_print_and_can_block_in_its_finalizer(tmp_path):
+def test_a_client_can_print_write_files_and_block_in_its_finalizer(tmp_path):
     result = run("register", NoisyStore, tmp_path)
     assert result.verdict == "valid"
     log = (result.directory / "logs/client.log").read_text()

@@ -104,7 +104,7 @@ class Machine:
         host = self._host
         host.start(self.post)
         defaults: dict[str, Any] = {"environment": {}, "covered": None, "forbids_syncs": False}
-        own = {"name": host.name, "addresses": host.network.addresses, "is_disk_full": False}
+        own = {"name": host.name, "addresses": host.network.addresses}
         self.post("start", {**defaults, **own, **settings})
 
     def post(self, *event: Any) -> None:
