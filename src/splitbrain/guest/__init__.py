@@ -8,6 +8,7 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
 - ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
 - ``garbage``: runs the garbage collector only where finalizers can safely block.
+- ``semaphores``: the replacement for the locks of ``multiprocessing``.
 - ``descriptors``: the table of simulated file descriptors, and pipes.
 - ``signals``: delivers the signal for a clean shutdown.
 - ``escapes``: stops code that would bypass the simulation.

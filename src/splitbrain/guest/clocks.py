@@ -76,6 +76,7 @@ def install() -> None:
         sleep=sleep,
         clock_gettime=lambda clock: _clock_ns(clock) / 1e9,
         clock_gettime_ns=_clock_ns,
+        pthread_getcpuclockid=lambda _: time.CLOCK_THREAD_CPUTIME_ID,
         gmtime=_defaulting_to_now(time.gmtime),
         localtime=_defaulting_to_now(time.localtime),
         ctime=_defaulting_to_now(time.ctime),

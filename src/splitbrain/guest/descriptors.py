@@ -184,6 +184,7 @@ class PipeWriter(Description):
         return POLLOUT if len(self.reader.data) <= _PIPE_CAPACITY - _PIPE_BUF else 0
 
     def write(self, data: bytes) -> int:
+        scheduler.reject_in_child("wrote to a pipe")
         written = 0
         while written < len(data):
             if self.reader is None:
@@ -228,6 +229,7 @@ class _Counter(Description):
     def write(self, data: bytes) -> int:
         if len(data) != 8:
             raise os_error(errno.EINVAL)
+        scheduler.reject_in_child("wrote to an eventfd")
         self._value += int.from_bytes(data, "little")
         self.notify()
         return 8

@@ -412,6 +412,7 @@ class PairEnd(Stream):
             self.twin.add_credit(size)
 
     def _transmit(self, data: bytes) -> None:
+        scheduler.reject_in_child("wrote to a socket pair")
         if self.twin is not None:
             self.twin.data += data
             self.twin.notify()

@@ -15,7 +15,7 @@ import faulthandler
 import os
 import posix
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
 from splitbrain.guest import channel, scheduler
@@ -32,7 +32,9 @@ _FORBIDDEN: Final = {
     "eventfd2": 290, "epoll_create1": 291, "execveat": 322, "io_uring_setup": 425,
 }  # fmt: skip
 _SYNCS: Final = {"msync": 26, "fsync": 74, "fdatasync": 75, "sync": 162, "syncfs": 306}
-_MMAP, _SOCKET, _CLONE, _CLONE3 = 9, 41, 56, 435
+_MMAP, _SOCKET, _CLONE, _FUTEX, _CLONE3 = 9, 41, 56, 202, 435
+_FUTEX_WAITS: Final = (0x0, 0x80, 0x9, 0x89, 0x109, 0x189)
+"""FUTEX_WAIT and FUTEX_WAIT_BITSET, with their possible flags."""
 _AF_UNIX, _CLONE_VM, _MAP_STACK = 1, 0x100, 0x20000
 
 _LOAD, _JUMP_IF_EQUAL, _JUMP_IF_SET, _RETURN = 0x20, 0x15, 0x45, 0x06
@@ -52,14 +54,13 @@ def _rule(call: int, action: int) -> bytes:
 
 
 def _rule_by_argument(
-    call: int, argument: int, test: int, operand: int, then: int, otherwise: int
+    call: int, argument: int, test: int, operands: Sequence[int], then: int, otherwise: int
 ) -> bytes:
     return b"".join(
         (
-            _instruction(_JUMP_IF_EQUAL, call, 4),
+            _instruction(_JUMP_IF_EQUAL, call, 2 + 2 * len(operands)),
             _instruction(_LOAD, _ARGUMENTS_OFFSET + 8 * argument),
-            _instruction(test, operand, 1),
-            _instruction(_RETURN, then),
+            *(_instruction(test, it, 1) + _instruction(_RETURN, then) for it in operands),
             _instruction(_RETURN, otherwise),
         )
     )
@@ -82,11 +83,13 @@ def forbid_system_calls() -> None:
     _add_filter(
         # Looking up a user tries the socket of nscd first, and continues without it.
         _rule_by_argument(
-            _SOCKET, 0, _JUMP_IF_EQUAL, _AF_UNIX, _ERRNO | errno.EAFNOSUPPORT, _TRAP
+            _SOCKET, 0, _JUMP_IF_EQUAL, [_AF_UNIX], _ERRNO | errno.EAFNOSUPPORT, _TRAP
         ),
         # pthread_create blocks SIGSYS before it calls clone, but not yet while it maps the stack.
-        _rule_by_argument(_MMAP, 3, _JUMP_IF_SET, _MAP_STACK, _TRAP, _ALLOW),
-        _rule_by_argument(_CLONE, 0, _JUMP_IF_SET, _CLONE_VM, _TRAP, _ALLOW),
+        _rule_by_argument(_MMAP, 3, _JUMP_IF_SET, [_MAP_STACK], _TRAP, _ALLOW),
+        _rule_by_argument(_CLONE, 0, _JUMP_IF_SET, [_CLONE_VM], _TRAP, _ALLOW),
+        # There is only one real thread, so nothing could end a wait for a lock in C.
+        _rule_by_argument(_FUTEX, 1, _JUMP_IF_EQUAL, _FUTEX_WAITS, _TRAP, _ALLOW),
         _rule(_CLONE3, _ERRNO | errno.ENOSYS),  # the C library then uses clone
         *(_rule(call, _TRAP) for call in _FORBIDDEN.values()),
         *(_rule(call, _ERRNO) for call in _SYNCS.values()),  # they succeed at once
@@ -181,6 +184,8 @@ def install() -> None:
     )
     timer = _escaping("set a signal timer")
     replace_functions(_signal, alarm=timer, setitimer=timer)
+    raising = _escaping("raised an exception in another thread")
+    replace(ctypes.pythonapi, PyThreadState_SetAsyncExc=raising)
 
 
 def reject_blocking_tls(context_class: Any) -> None:

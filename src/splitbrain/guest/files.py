@@ -84,6 +84,16 @@ def _tracked(path: Any, dir_fd: int | None = None, *, follow: bool = False) -> s
     return real[len(_disk.path) :] if real.startswith(f"{_disk.path}/") else None
 
 
+def _real_proc_path(path: Any) -> Any:
+    """Translate a path in ``/proc`` that has the simulated process ID, as psutil uses."""
+    name = os.fspath(path) if isinstance(path, os.PathLike) else path
+    if isinstance(name, str) and name.startswith("/proc/"):
+        process, slash, rest = name.removeprefix("/proc/").partition("/")
+        if process == str(os.getpid()):
+            return f"/proc/self{slash}{rest}"
+    return path
+
+
 def _point(side: str, kind: str, target: int | str, source: str = "") -> None:
     """Offer a trigger point. ``target`` is a path or the handle of an open file."""
     if state.observer_generation:
@@ -118,7 +128,7 @@ def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
     if name is None:
         if os.fspath(path) in _RANDOM_DEVICES:
             return descriptors.open_descriptor(_RandomDevice())
-        return posix.open(path, flags, mode, dir_fd=dir_fd)
+        return posix.open(_real_proc_path(path), flags, mode, dir_fd=dir_fd)
     scheduler.preempt()
     if flags & os.O_TMPFILE == os.O_TMPFILE:
         return posix.open(path, flags, mode, dir_fd=dir_fd)
@@ -327,7 +337,7 @@ class _FileIO(io.FileIO):
 
 
 class _SimulatedIO(io.RawIOBase):
-    """A raw file for a simulated pipe or socket."""
+    """A raw file for a simulated pipe or socket. ``os.dup2`` may redirect it to a real file."""
 
     def __init__(self, fd: int, mode: str, closefd: bool) -> None:
         self.name, self.mode, self.closefd = fd, mode, closefd
@@ -342,22 +352,28 @@ class _SimulatedIO(io.RawIOBase):
         return "r" not in self.mode or "+" in self.mode
 
     def readinto(self, buffer: Any) -> int | None:
+        description = descriptors.table.get(self.name)
+        if description is None:
+            return posix.readv(self.name, [buffer])
         try:
-            data = descriptors.table[self.name].read(len(buffer))
+            data = description.read(len(buffer))
         except BlockingIOError:
             return None
         buffer[: len(data)] = data
         return len(data)
 
     def write(self, data: Any) -> int | None:
+        description = descriptors.table.get(self.name)
+        if description is None:
+            return os.write(self.name, data)
         try:
-            return descriptors.table[self.name].write(bytes(data))
+            return description.write(bytes(data))
         except BlockingIOError:
             return None
 
     def close(self) -> None:
         if not self.closed and self.closefd:
-            descriptors.close_descriptor(self.name)
+            os.close(self.name)
         super().close()
 
 
@@ -382,6 +398,7 @@ def open_file(
     elif opener is None and not (
         file in _files if isinstance(file, int) else _tracked(file, follow=True)
     ):
+        file = _real_proc_path(file)
         return _real_open(file, mode, buffering, encoding, errors, newline, closefd)
     else:
         name = file if isinstance(file, int) else os.fspath(file)
@@ -515,7 +532,9 @@ def install() -> None:
         unlink=_removing(posix.unlink),
         remove=_removing(posix.unlink),
         rmdir=_removing(posix.rmdir),
-        listdir=lambda path=".": sorted(posix.listdir(path)),
+        listdir=lambda path=".": sorted(posix.listdir(_real_proc_path(path))),
+        stat=lambda path, **named: posix.stat(_real_proc_path(path), **named),
+        readlink=lambda path, **named: posix.readlink(_real_proc_path(path), **named),
         scandir=_SortedEntries,
         **{name: _on_tracked_files(it, getattr(os, name)) for name, it in tracked.items()},
     )

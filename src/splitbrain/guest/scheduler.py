@@ -41,6 +41,7 @@ class Thread(greenlet):  # type: ignore[misc]
     Attributes:
         on_exit: functions to call when the thread ends.
         loop, generator_hooks: asyncio's state for this thread, while another thread runs.
+        blocked_in: the greenlet to resume, which may be one that the program has created.
     """
 
     def __init__(self, function: Callable[[], None], ident: int) -> None:
@@ -49,6 +50,7 @@ class Thread(greenlet):  # type: ignore[misc]
         self.on_exit: list[Callable[[], None]] = []
         self.loop: Any = None
         self.generator_hooks: tuple[Any, Any] = None, None
+        self.blocked_in: greenlet | None = None
         self._function = function
 
     def run(self) -> None:
@@ -65,6 +67,7 @@ class _State:
     """The mutable state of the scheduler.
 
     Attributes:
+        thread: the running thread, or None while the scheduler itself runs.
         now_ns: the monotonic clock.
         calls: the number of recent calls. It decreases by one in each ``_CALL_NS``.
         wall_offset_ns: the difference between the wall clock and the monotonic clock.
@@ -77,6 +80,7 @@ class _State:
     """
 
     def __init__(self) -> None:
+        self.thread: Thread | None = None
         self.now_ns = self.wall_offset_ns = self.calls = self.sequence = 0
         self.observer_generation = 0
         self.can_switch = True
@@ -117,7 +121,7 @@ def next_number() -> int:
 
 def current_ident() -> int:
     """Return the running thread's identifier. Imports in the zygote count as the main thread."""
-    return getattr(getcurrent(), "ident", MAIN_IDENT)
+    return MAIN_IDENT if state.thread is None else state.thread.ident
 
 
 def spawn(function: Callable[[], None]) -> Thread:
@@ -132,8 +136,8 @@ def spawn(function: Callable[[], None]) -> Thread:
 
 def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> None:
     """Block until one of the queues is woken or the deadline passes. The caller must check which."""
-    thread = getcurrent()
-    if thread is _hub or not state.can_switch:
+    thread = state.thread
+    if thread is None or not state.can_switch:
         _reject("blocked")
     waiter = [thread]
     if thread.ident == MAIN_IDENT:
@@ -145,7 +149,9 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
         queue[key] = waiter
     if deadline_ns is not None:
         heappush(_timers, (deadline_ns, key, waiter))
+    thread.blocked_in = getcurrent()
     _hub.switch()
+    thread.blocked_in = None
     for queue in queues:
         queue.pop(key, None)
     garbage.collect_if_due()
@@ -167,6 +173,12 @@ def _reject(action: str) -> NoReturn:
         raise RuntimeError(f"a preloaded module {action} while it was being imported")
     where = "in a finalizer" if state.can_switch else "in a child process"
     escape(f"{action} {where}")
+
+
+def reject_in_child(action: str) -> None:
+    """Stop the run if this is a child process, whose action the parent would never notice."""
+    if not state.can_switch and not state.is_frozen:
+        _reject(action)
 
 
 def wake_all(queue: WaitQueue) -> None:
@@ -206,7 +218,7 @@ def read_clock_ns() -> int:
 
 
 def _sleep_if_possible(duration_ns: int) -> None:
-    if state.can_switch and getcurrent() is not _hub:
+    if state.can_switch and state.thread is not None:
         wait((), state.now_ns + duration_ns)
 
 
@@ -289,7 +301,9 @@ def run_forever() -> NoReturn:
             if thread is not previous:
                 _exchange_asyncio_state(previous, thread)
                 previous = thread
-            thread.switch()
+            state.thread = thread
+            (thread if thread.blocked_in is None else thread.blocked_in).switch()
+            state.thread = None
         if len(timers) > state.timers_max:
             timers[:] = [timer for timer in timers if timer[2][0] is not None]
             heapify(timers)

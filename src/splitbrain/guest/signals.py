@@ -70,7 +70,13 @@ def _raise_signal(number: int) -> None:
         _real_raise_signal(number)
 
 
+def _signal_thread(ident: int, number: int, /) -> None:
+    if number:  # Python runs the handler in the main thread, whichever thread gets the signal
+        _raise_signal(number)
+
+
 def install() -> None:
+    replace_functions(_signal, pthread_kill=_signal_thread)
     replace_functions(_signal, set_wakeup_fd=_set_wakeup_fd, raise_signal=_raise_signal)
     replace_functions(_signal, signal=_set_handler, pause=scheduler.wait)
     channel.handlers["signal"] = _interrupt

@@ -36,6 +36,7 @@ from splitbrain.guest import (
     polling,
     program,
     scheduler,
+    semaphores,
     signals,
     sockets,
     threads,
@@ -76,6 +77,7 @@ def _install() -> None:
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
         module.install()
     garbage.install()
+    semaphores.install()
     signals.install()
     buffers.install()
     clocks.install_datetime()

@@ -113,6 +113,9 @@ def test_sets_of_objects_have_the_same_order_in_every_process():
         ("ctypes.CDLL(None).socket(2, 1, 0)", "called C code"),
         ("ctypes.CDLL(None).usleep(1000)", "called C code"),
         ("faulthandler.dump_traceback_later(100, file=2)", "called C code"),  # starts a thread
+        ("ctypes.CDLL(None).sem_wait(ctypes.create_string_buffer(32))", "called C code"),
+        ("ctypes.pythonapi.PyThreadState_SetAsyncExc(1, None)", "raised an exception in"),
+        ("_, end = os.pipe(); os.fork() or os.write(end, b'.')", "wrote to a pipe in a child"),
         ("socket.socket(socket.AF_UNIX)", "opened a socket that is neither TCP nor UDP"),
         ("while True: pass", "ran for 0.2 s without blocking"),
     ],

@@ -19,7 +19,9 @@ from splitbrain.substrates.sim.python.tcp import Host
 
 _OWN_CODE: Final = f"{Path(__file__).parents[3]}/"
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
-_C_CALL: Final = "called C code that uses a real socket, timer, thread, subprocess or fsync"
+_C_CALL: Final = (
+    "called C code that uses a real socket, timer, lock, thread, subprocess or fsync"
+)
 _STEPS_PER_LOAD_CHECK: Final = 100
 
 

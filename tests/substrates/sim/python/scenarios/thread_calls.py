@@ -9,6 +9,7 @@ import decimal
 import functools
 import gc
 import logging
+import multiprocessing
 import os
 import queue
 import signal
@@ -16,9 +17,11 @@ import sys
 import threading
 import time
 import traceback
+import warnings
 import weakref
 from concurrent import futures
 
+import greenlet
 from observe import BRIEF_S, HOST, attempt, main, scenario, settle
 
 
@@ -358,6 +361,69 @@ def asyncio_datagrams():
 @scenario
 def lock_types():
     yield [type(it).__module__ for it in (threading.Lock(), threading.RLock())]
+
+
+@scenario
+def multiprocessing_locks():
+    event, queued = multiprocessing.Event(), multiprocessing.Queue()
+    yield event.wait(BRIEF_S), attempt(queued.get, timeout=BRIEF_S)
+    started(lambda: (settle(), event.set(), queued.put(1)))
+    yield event.wait(5), queued.get(timeout=5)
+    for lock in (multiprocessing.RLock(), multiprocessing.Lock()):
+        yield attempt(lock.release), lock.acquire(), lock.acquire(timeout=BRIEF_S)
+        with futures.ThreadPoolExecutor() as pool:
+            yield pool.submit(lock.acquire, False).result()
+            yield pool.submit(attempt, lock.release).result()
+        yield [attempt(lock.release) for _ in range(3)]
+    semaphore = multiprocessing.Semaphore(0)
+    waiter = started(semaphore.acquire)
+    settle()
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+    if not (child := os.fork()):
+        semaphore.release()
+        os._exit(0)
+    waiter.join(5)
+    yield os.waitpid(child, 0)[1], waiter.is_alive(), semaphore.get_value()
+
+
+@scenario
+def greenlets_belong_to_their_thread():
+    local, seen = threading.local(), []
+
+    def inner():
+        settle()
+        seen.append((local.name, threading.current_thread().name))
+
+    def outer():
+        local.name = threading.current_thread().name
+        greenlet.greenlet(inner).switch()
+
+    for thread in [started(outer, name=name) for name in "ab"]:
+        thread.join()
+    yield sorted(seen)
+
+
+@scenario
+def identifiers():
+    received, ident = [], threading.get_ident()
+    signal.signal(signal.SIGUSR1, lambda number, _: received.append(number))
+    signal.pthread_kill(ident, signal.SIGUSR1)
+    yield received, time.clock_gettime(time.pthread_getcpuclockid(ident)) > 0
+    process = f"/proc/{os.getpid()}"
+    with open(f"{process}/statm") as file:
+        yield len(file.read().split()), "stat" in os.listdir(process), os.path.isdir(process)
+    yield os.readlink(f"{process}/exe") == os.path.realpath(sys.executable)
+
+
+@scenario
+def redirected_output():
+    saved = os.dup(2)
+    with open("errors", "w+") as file:
+        os.dup2(file.fileno(), 2)
+        print("redirected", file=sys.stderr, flush=True)
+        os.dup2(saved, 2)
+        file.seek(0)
+        yield file.read()
 
 
 @scenario
