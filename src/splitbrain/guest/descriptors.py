@@ -346,13 +346,13 @@ def install() -> None:
     """Make the functions of ``os`` accept simulated descriptors."""
     duplicate_to = os.dup2
 
-    def dup2(fd: int, target: int, inheritable: bool = True) -> int:
-        duplicate_to(fd, target, inheritable)
-        if fd != target:
-            _forget(target)
+    def dup2(fd: int, fd2: int, inheritable: bool = True) -> int:
+        duplicate_to(fd, fd2, inheritable)
+        if fd != fd2:
+            _forget(fd2)
             if fd in table:
-                open_descriptor(table[fd], target)
-        return target
+                open_descriptor(table[fd], fd2)
+        return fd2
 
     simulated: dict[str, Callable[..., Any]] = {
         "read": _read,

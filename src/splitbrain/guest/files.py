@@ -185,6 +185,12 @@ def _write(fd: int, data: Any, offset: int | None = None) -> int:
     return written
 
 
+def _write_buffers(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
+    if flags:
+        scheduler.escape("called os.pwritev with flags")
+    return _write(fd, b"".join(buffers), offset)
+
+
 def _truncate_open_file(fd: int, size: int) -> None:
     handle = _files[fd].handle
     _point("before", "truncate", handle)
@@ -212,8 +218,8 @@ def _allocate(fd: int, offset: int, length: int) -> None:
         _truncate_open_file(fd, offset + length)
 
 
-def _sync(file: Any, *, is_data_only: bool = False) -> None:
-    fd = descriptors.fd_of(file)
+def _sync(fd: Any, *, is_data_only: bool = False) -> None:
+    fd = descriptors.fd_of(fd)
     if fd in descriptors.table:
         raise os_error(errno.EINVAL)
     if fd in _files:
@@ -502,14 +508,22 @@ def install() -> None:
         return copy
 
     def forget_and_close(fd: int) -> None:
+        if channel.ROOT_FD <= fd <= channel.COVERAGE_FD:
+            raise os_error(errno.EBADF)
         _forget(fd)
         close(fd)
+
+    def close_range(low: int, high: int, /) -> None:
+        for fd in map(int, posix.listdir("/proc/self/fd")):
+            if low <= fd < high:
+                with contextlib.suppress(OSError):
+                    forget_and_close(fd)
 
     tracked: dict[str, Callable[..., Any]] = {
         "write": _write,
         "pwrite": _write,
         "writev": lambda fd, buffers: _write(fd, b"".join(buffers)),
-        "pwritev": lambda fd, buffers, offset: _write(fd, b"".join(buffers), offset),
+        "pwritev": _write_buffers,
         "ftruncate": _truncate_open_file,
         "posix_fallocate": _allocate,
     }
@@ -517,12 +531,13 @@ def install() -> None:
         os,
         open=_open,
         close=forget_and_close,
+        closerange=close_range,
         dup=lambda fd: share(fd, duplicate(fd)),
         dup2=lambda fd, *rest, **named: share(fd, duplicate_to(fd, *rest, **named)),
         truncate=_truncate,
         utime=_set_times,
         fsync=_sync,
-        fdatasync=lambda file: _sync(file, is_data_only=True),
+        fdatasync=lambda fd: _sync(fd, is_data_only=True),
         sync=lambda: _sync_handle(0, False),
         mkdir=_mkdir,
         symlink=_symlink,

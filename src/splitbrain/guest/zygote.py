@@ -57,6 +57,8 @@ _COMMON_MODULES: Final = (
     "runpy", "secrets", "tempfile", "traceback", "urllib.request", "uuid",
 )  # fmt: skip
 """Standard modules that are imported once instead of at each start of a node."""
+_FIRST_PID: Final = 1 << 22
+"""Linux has no such process, so C code that uses a simulated ID cannot affect a real one."""
 _ADDR_NO_RANDOMIZE: Final = 0x40000
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -104,7 +106,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     seed = settings["seed"]
     scheduler.seed(seed)
     entropy.seed(seed + 1)
-    escapes.start(pid=100 + int(scheduler.random.random() * 30000))
+    escapes.start(pid=_FIRST_PID + int(scheduler.random.random() * 30000))
     threads.start()
     if settings["forbids_syncs"]:
         escapes.forbid_syncs()

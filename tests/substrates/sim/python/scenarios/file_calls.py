@@ -264,4 +264,14 @@ def devices():
         yield len(file.read(4)), file.read(8) != file.read(8)
 
 
+@scenario
+def close_range():
+    reader, writer = os.pipe()
+    os.dup2(fd=writer, fd2=800)
+    os.close(writer)
+    os.closerange(800, 1024)
+    yield os.read(reader, 1), attempt(os.fsync, fd=800), attempt(os.close, 901)
+    os.close(reader)
+
+
 main()
