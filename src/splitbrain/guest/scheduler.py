@@ -154,10 +154,10 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     thread.blocked_in = None
     for queue in queues:
         queue.pop(key, None)
-    garbage.collect_if_due()
     if state.interruption is not None and thread.ident == MAIN_IDENT:
         interruption, state.interruption = state.interruption, None
         interruption()
+    garbage.collect_if_due()
 
 
 def interrupt(function: Callable[[], None]) -> None:

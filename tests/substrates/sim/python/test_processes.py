@@ -83,7 +83,7 @@ def test_the_garbage_collector_can_run_finalizers_that_block():
 
 
 def test_shared_libraries_are_found_without_a_subprocess():
-    names = ["c", "m", "ssl", "stdc++", "missing"]
+    names = ["c", "m", "resolv", "missing"]
     source = f"import ctypes.util; print(list(map(ctypes.util.find_library, {names})))"
     assert run_program(source) == [str(list(map(ctypes.util.find_library, names)))]
 
