@@ -55,7 +55,7 @@ def test_scheduled_fault_that_was_never_injected_gives_unknown(
 ) -> None:
     schedule = tmp_path / "late.jsonl"
     line = '{"time_ns":%d000000000,"f":"start-kill","targets":["n1"],"id":"k"}\n'
-    for second, code in ((1, 0), (9, 3)):
+    for second, code in ((2, 0), (9, 3)):
         schedule.write_text(line % second)
         result = run(invoke, f"--time-limit 3 --faults {schedule} --seed 3")
         assert result.exit_code == code, result.stdout

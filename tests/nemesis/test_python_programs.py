@@ -98,7 +98,8 @@ def test_routine_operations_run_in_the_simulation():
 )
 def test_power_loss_strikes_exactly_at_the_event(at, verdict):
     faults = [(1, 2.5, "power", {"at": at})]
-    result = run(STORE, faults=faults, rate=80, options={"keys": 30}, time_limit=2.6)
+    # The seed determines whether a rename that was not synced survives.
+    result = run(STORE, faults=faults, rate=80, options={"keys": 30}, time_limit=2.6, seed=2)
     assert result.verdict == verdict, result.result.summary
     assert effects(result) == {"power": [True]}
 

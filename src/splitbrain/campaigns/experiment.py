@@ -250,7 +250,10 @@ def _duplicate_arms(arms: Sequence[Scenario]) -> Iterator[Problem]:
 
 def _late_faults(arm: Scenario, form: ScenarioForm) -> Iterator[Problem]:
     """Report a fault schedule that extends to or beyond the end of the run."""
-    last_s = max((fault.time_ns for fault in arm.spec.schedule), default=0) / 1e9
+    last_s = (
+        max((fault.time_ns - (fault.ready_ns or 0) for fault in arm.spec.schedule), default=0)
+        / 1e9
+    )
     if last_s >= arm.spec.time_limit_s:
         line = form.key_lines.get("time-limit", form.key_lines.get("faults", form.line))
         text = (

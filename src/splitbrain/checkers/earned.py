@@ -7,8 +7,8 @@ Its verdict is then unknown, with one of these reasons:
 - ``refused``: fewer than 90% of the operations outside fault intervals got a response.
 - ``no-effect``: a requested fault was never proven effective, or more than a fifth of its unmasked
   injections have no proof of effect.  This also applies if a scheduled fault was never injected or
-      was
-  observed to have no effect, and if operations succeeded that only a paused node can have served.
+  was observed to have no effect, if operations succeeded that only a paused node can have served,
+  and if every kill, or every power loss, came before the first acknowledged write.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
 - ``no-progress``: some worker had no success after the last heal, or a restarted node is stuck.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
@@ -43,6 +43,7 @@ from splitbrain.checkers.bands import (
     value_of,
 )
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
 from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unhandled import MISTAKE
@@ -55,6 +56,9 @@ OVERDUE: Final = "timeout: no answer within the harness's own limit"
 
 BUFFERED: Final = "buffered"
 """Marks, in ``ext``, an operation whose result the server may have sent before it was invoked."""
+
+_CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
+"""The faults that test whether written data survives, with their names in messages."""
 
 _VARIABLE_PARTS = re.compile(r"'[^']*'|\"[^\"]*\"|\d+")
 """The parts of a message that can differ between occurrences of the same error."""
@@ -136,9 +140,13 @@ class Earned:
         stats["faults"] = _application_counts(bands, {})
         bands = [band for band in bands if not band.marked]
         hidden_kinds = self._hidden_kinds(bands)
+        early_crashes = self._early_crashes(history, bands)
         lists = {
             "hidden": hidden_kinds,
-            "not_shown": self._unproven_kinds(bands),
+            "not_shown": {
+                **self._unproven_kinds(bands),
+                **dict.fromkeys(early_crashes, "injected only before any acknowledged write"),
+            },
             "left_out": expect.left_out,
         }
         stats.update({name: value for name, value in lists.items() if value})
@@ -158,6 +166,7 @@ class Earned:
             *(() if power_problems else self._progress_problems(history)),
             *_restart_problems(history, bands),
             *(_overdue_problems(history, bands) if expect.ends else ()),
+            *self._early_crash_problems(early_crashes, bands),
         ]
         if share < expect.answered_share:
             text = (
@@ -322,6 +331,31 @@ class Earned:
         """Return the injections of a fault, or of all faults in a package."""
         packages = self._expectation.packages
         return [band for band in bands if name in (band.fault, packages.get(band.fault))]
+
+    def _early_crashes(self, history: History, bands: Sequence[Band]) -> Mapping[str, int]:
+        """Return the kinds of crash that had no write to lose, each with its last time."""
+        if not any(map(may_write, self._expectation.functions)):
+            return {}
+        last_ns: dict[str, int] = {}
+        for band in bands:
+            if band.fault in _CRASHES and not band.missed and _effect(band) != "denied":
+                last_ns[band.fault] = max(band.begin_ns, last_ns.get(band.fault, 0))
+        return {name: ns for name, ns in last_ns.items() if not has_written(history, ns)}
+
+    def _early_crash_problems(
+        self, early: Mapping[str, int], bands: Sequence[Band]
+    ) -> Problems:
+        """Report early crashes, unless they were optional and another fault was effective."""
+        expect = self._expectation
+        requested = {*self._required, *expect.scheduled}
+        has_other = any(b.fault not in early and _effect(b) == "effective" for b in bands)
+        for name, time_ns in early.items():
+            if requested & {name, expect.packages.get(name)} or not has_other:
+                text = (
+                    f"{NO_WRITE} before the last {_CRASHES[name]}: at "
+                    f"{time_ns / 1e9:.3f} s, there was no data to lose"
+                )
+                yield "no-effect", text
 
     def _schedule_problems(self, bands: Sequence[Band]) -> Problems:
         for name in self._expectation.scheduled:

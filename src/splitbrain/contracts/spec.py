@@ -23,12 +23,15 @@ class ScheduledFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     """The start or stop of a fault at a fixed time: one line of ``faults.jsonl`` or a schedule.
 
     Attributes:
-        time_ns: nanoseconds since the test began.
+        time_ns: the time in nanoseconds. See ``ready_ns`` for its origin.
         f: the nemesis function, such as ``start-partition`` or ``stop-kill``.
         targets: node names, or roles such as ``leader`` and ``follower``, which are resolved when
             the fault is injected.
         parameters: the fault's other parameters, such as ``{"cut": [["n1", "n2"]]}``.
         id: links a start to its stop.
+        ready_ns: the value of ``time_ns`` that stands for the moment when the system becomes ready.
+            Saved schedules contain it. The default is 0 on real nodes. In a simulation, or
+            with scripted operations, times count from the start of the nodes by default.
     """
 
     time_ns: int
@@ -36,6 +39,7 @@ class ScheduledFault(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     targets: tuple[str, ...] = ()
     parameters: Mapping[str, Any] = {}
     id: str = ""
+    ready_ns: int | None = None
 
 
 class ScriptedOperation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -148,6 +148,11 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     def client_nodes(self) -> tuple[str, ...]:
         return self.serving or self.spec.nodes
 
+    @property
+    def starts_programs(self) -> bool:
+        """Whether the nodes are programs, real or simulated, whose startup can take any time."""
+        return self.spec.substrate != "sim" or getattr(self.system, "simulated", False)
+
     def run_info(
         self, *, directory: str | None, label: str, journal: Journal, events: EventSink
     ) -> RunInfo:

@@ -45,6 +45,7 @@ from splitbrain.harness.phases import (
     lateness_ns,
     limit_rate,
     make_script,
+    schedule_timing,
     scheduled_faults,
     without_rate,
 )
@@ -207,6 +208,7 @@ class _Driver:
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
         self._idle_workers: list[int] = []
         self._phase = "start"
+        self._ready_ns: int | None = None
         self._heal_failed = False
         self._progress = progress
         self._read_marks = read_marks
@@ -260,8 +262,9 @@ class _Driver:
         spec, workload = self._spec, self.setup.test.workload
         faults = [lift(package.generator) for package in self._packages]
         now_ns = self._now()
-        shift_ns = lateness_ns((*spec.schedule, *spec.operations), now_ns)
-        if shift_ns:
+        self._ready_ns = now_ns if self.setup.test.starts_programs else None
+        shift_ns, end_ns = schedule_timing(spec, now_ns)
+        if lateness_ns((*spec.schedule, *spec.operations), now_ns):
             scheduled_steps = "faults and operations" if spec.operations else "faults"
             self.setup.record_message(
                 f"the system became ready late, so all scheduled {scheduled_steps} are "
@@ -276,7 +279,7 @@ class _Driver:
             work=work,
             faults=any_of(*faults, scheduled_faults(spec.schedule, shift_ns)),
             final_generator=lift(workload.final_generator),
-            end_ns=now_ns + round(spec.time_limit_s * 1e9),
+            end_ns=end_ns,
             min_end_ns=min_end_ns,
         )
         # Operations that are still waiting for their effect must not delay the heal phase.
@@ -708,7 +711,9 @@ class _Driver:
     def _record_fault(self, invocation: Op | None, completion: Op | None) -> None:
         """Record a nemesis operation as a fault, using its invocation if it never completed."""
         if invocation is not None and invocation.f.startswith(("start-", "stop-")):
-            self._recorder.fault(_scheduled_fault(invocation, completion or invocation))
+            self._recorder.fault(
+                _scheduled_fault(invocation, completion or invocation, self._ready_ns)
+            )
 
     def _begin_phase(self, phase: str) -> None:
         self._phase = phase
@@ -719,7 +724,7 @@ class _Driver:
         self._interpreter.record_event(op, self._now())
 
 
-def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
+def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> ScheduledFault:
     """Return a schedule entry that repeats a fault, with its start time and resolved targets.
 
     The completion has nodes where the invocation had roles, and links where it had a partition
@@ -732,6 +737,7 @@ def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
         targets=tuple(value.get("targets") or ()),
         parameters=value.get("parameters") or {},
         id=str(value.get("id", "")),
+        ready_ns=ready_ns,
     )
 
 

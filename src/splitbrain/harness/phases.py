@@ -9,7 +9,7 @@ import msgspec
 
 from splitbrain.checkers.durability import Ledger
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
-from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation
+from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, Wrapper, lift
@@ -155,13 +155,35 @@ def scheduled_id(fault: ScheduledFault) -> str:
 def lateness_ns(schedule: Sequence[ScheduledFault | ScriptedOperation], now_ns: int) -> int:
     """Return how far the first scheduled step is overdue, or 0 if it is still in the future.
 
-    If the system becomes ready after the first scheduled time, the whole schedule is shifted by
-    this amount, which preserves the intervals between its steps.
-
     >>> lateness_ns([ScheduledFault(time_ns=5, f="start-kill")], now_ns=7)
     2
     """
     return max(0, now_ns - min((step.time_ns for step in schedule), default=now_ns))
+
+
+def schedule_timing(spec: TestSpec, ready_ns: int) -> tuple[int, int]:
+    """Return the delay of all scheduled steps, and the time at which the main phase ends.
+
+    The delay keeps the time that clients have before each fault, however long the system took to
+    become ready. Scripted operations need a delay only if they are overdue, because they move with
+    the faults. A simulation's startup always takes equally long, and its stored specs include it.
+
+    >>> kill = ScheduledFault(time_ns=3, f="start-kill")
+    >>> schedule_timing(TestSpec(workload="set", time_limit_s=6e-9, schedule=(kill,)), ready_ns=50)
+    (50, 56)
+    """
+    steps: Sequence[ScheduledFault | ScriptedOperation] = (*spec.schedule, *spec.operations)
+    end_ns = ready_ns + round(spec.time_limit_s * 1e9)
+    late_ns = lateness_ns(steps, ready_ns)
+    origins = [fault.ready_ns for fault in spec.schedule if fault.ready_ns is not None]
+    if not origins and (spec.substrate == "sim" or spec.operations or not steps):
+        return late_ns, end_ns
+    shift_ns = ready_ns - min([max(origins, default=0), *(step.time_ns for step in steps)])
+    # A schedule may have left room for the startup. The delay must not push its faults off the end.
+    starts = (fault.time_ns for fault in spec.schedule if fault.f.startswith("start-"))
+    if not any(origins) and any(ns + late_ns < end_ns <= ns + shift_ns for ns in starts):
+        end_ns += shift_ns - late_ns
+    return shift_ns, end_ns
 
 
 def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> Generator:

@@ -32,6 +32,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.bands import value_of
+from splitbrain.checkers.first_write import NO_WRITE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
@@ -715,6 +716,8 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
         if spec is None:
             return "raise --budget-mb, or split the history by key"
         return "recheck this run with splitbrain check and a larger --budget-mb"
+    if decider.summary.startswith(NO_WRITE):
+        return "schedule the fault later, or run longer, so that it follows a successful write"
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
     if spec is not None and 0 < spec.time_limit_s < math.inf:
         seconds = _longer_time_limit_s(spec, needs_faults=decider.reason == "no-effect")

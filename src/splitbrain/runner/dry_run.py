@@ -24,7 +24,7 @@ from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.generator.threads import nemesis
 from splitbrain.harness.heal import OpenFaults
 from splitbrain.harness.interpreter import Interpreter, Invoke, Pseudo, WaitUntil
-from splitbrain.harness.phases import Until, scheduled_faults
+from splitbrain.harness.phases import Until, schedule_timing, scheduled_faults
 from splitbrain.harness.setup import ComposedNemesis
 from splitbrain.history.op import NEMESIS, Op
 
@@ -136,10 +136,11 @@ class _Rehearsal:
         )
         packages = tuple(test.packages(run_context))
         composed_nemesis = ComposedNemesis([package.nemesis for package in packages])
+        shift_ns, end_ns = schedule_timing(spec, ready_ns=0)
         faults = any_of(
-            *(lift(package.generator) for package in packages), scheduled_faults(spec.schedule)
+            *(lift(package.generator) for package in packages),
+            scheduled_faults(spec.schedule, shift_ns),
         )
-        end_ns = round(spec.time_limit_s * 1e9)
         await self._execute(composed_nemesis, Until(nemesis(faults), end_ns))
         self._add_line("heal")
         stops = self._open_faults.stops(composed_nemesis.functions)

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from operator import itemgetter
 from pathlib import Path
 from typing import Any
@@ -40,10 +41,11 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.history.foreign_json import entries
+from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
 from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS, names_of
-from splitbrain.results.runs import read_spec
+from splitbrain.results.runs import is_run, read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
 from splitbrain.runner.resolve import abilities_of
@@ -69,12 +71,16 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         has_lines: whether the entries' positions are line numbers.
         entries: the faults in time order.
         left_out: the faults that an earlier run of this schedule skipped.
+        is_stored: whether it comes from a run's spec, whose timing must not change.
+        ready_ns: when the run that saved the file became ready, if its history is available.
     """
 
     name: str
     has_lines: bool
     entries: tuple[Entry, ...]
     left_out: tuple[LeftOut, ...] = ()
+    is_stored: bool = False
+    ready_ns: int | None = None
 
     @property
     def faults(self) -> tuple[ScheduledFault, ...]:
@@ -105,7 +111,8 @@ def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
     if path.is_file():
         if path.name == "spec.json":
             spec = read_spec(path)
-            return _numbered_schedule(str(path), spec.schedule, spec.left_out)
+            stored = _numbered_schedule(str(path), spec.schedule, spec.left_out)
+            return msgspec.structs.replace(stored, is_stored=True)
         return _read_file(path)
     if path.name == name and (_DRILLS / name).is_file():
         return _read_file(_DRILLS / name)
@@ -205,7 +212,25 @@ def _read_file(path: Path) -> Schedule:
         raise MalformedFile(path, error.line or 1, problem) from error
     if not faults:
         raise MalformedFile(path, None, "the file contains no scheduled faults")
-    return Schedule(name=str(path), has_lines=has_lines, entries=_sort_by_time(faults))
+    return Schedule(
+        name=str(path),
+        has_lines=has_lines,
+        entries=_sort_by_time(faults),
+        ready_ns=_saved_ready_ns(path),
+    )
+
+
+def _saved_ready_ns(path: Path) -> int | None:
+    """Return the start of the main phase, if this is the faults.jsonl in a run's directory."""
+    if path.name != "faults.jsonl" or not is_run(path.parent):
+        return None
+    with (
+        suppress(OSError, msgspec.DecodeError),
+        path.with_name("history.jsonl").open("rb") as file,
+    ):
+        first = msgspec.json.decode(file.readline(), type=Op)
+        return first.time_ns if first.f == "phase" else None
+    return None
 
 
 def _fault(value: Any, path: Path, line: int | None, number: int) -> ScheduledFault:
@@ -219,6 +244,12 @@ def _fault(value: Any, path: Path, line: int | None, number: int) -> ScheduledFa
         problem = (
             f"not a scheduled fault{label}: got f={fault.f!r} and time_ns={fault.time_ns}, but f "
             "must be start-FAULT or stop-FAULT, and time_ns must not be negative"
+        )
+        raise MalformedFile(path, line, problem)
+    if not 0 <= (fault.ready_ns or 0) <= fault.time_ns:
+        problem = (
+            f"not a scheduled fault{label}: got ready_ns={fault.ready_ns}, but it must be between 0 "
+            f"and time_ns, which is {fault.time_ns}"
         )
         raise MalformedFile(path, line, problem)
     return fault
@@ -281,6 +312,10 @@ def fit_schedule(
             omitted_ids.add(fault.id)
     if left_out and not skip:
         raise _unsupported(schedule, spec, left_out)
+    if test.starts_programs and not (spec.operations or schedule.is_stored):
+        # The explicit 0 gives a program the same timing in the simulator as on real nodes.
+        ready_ns = schedule.ready_ns or (0 if spec.substrate == "sim" else None)
+        kept = [msgspec.structs.replace(it, ready_ns=it.ready_ns or ready_ns) for it in kept]
     return tuple(kept), schedule.left_out + tuple(omission for _, omission in left_out)
 
 

@@ -1,0 +1,61 @@
+"""Decides whether a crash could have lost an acknowledged write."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from splitbrain.history.history import History
+from splitbrain.history.op import NEMESIS, Op
+
+NO_WRITE: Final = "no write was acknowledged"
+"""The start of the summary of a run whose crashes came too early."""
+
+_WRITES: Final = frozenset(
+    {"write", "put", "cas", "append", "add", "inc", "transfer", "leave", "txn"}
+    | {"enqueue", "send", "acquire", "generate", "broadcast"}
+)
+_STORE_NOTHING: Final = frozenset(
+    {"read", "read-at", "get", "scan", "poll", "resume", "assign", "subscribe", "dump"}
+    | {"timestamp", "echo", "delete", "dequeue", "drain", "release", "restart"}
+)
+"""Reads, and the operations that change nothing in an empty system."""
+_STEPS_THAT_STORE_NOTHING: Final = ("r", "lock", "scan", "select", "delete")
+
+
+def may_write(f: str) -> bool:
+    """Whether an operation with this function can store data."""
+    return f not in _STORE_NOTHING
+
+
+def has_written(history: History, before_ns: int) -> bool:
+    """Whether a write was acknowledged before the given time.
+
+    A custom workload does not declare which of its functions write. All of those that it had
+    invoked must therefore have succeeded, except any that fails throughout the run.
+    """
+    invoked: set[str] = set()
+    succeeded: set[str] = set()
+    for op in history:
+        if op.process == NEMESIS or not may_write(op.f) or _is_read_only_transaction(op):
+            continue
+        if op.time_ns >= before_ns:
+            if op.type == "ok" and op.f in invoked and op.f not in succeeded:
+                return False
+        elif op.type != "ok":
+            invoked.add(op.f)
+        elif op.f in _WRITES:
+            return True
+        else:
+            succeeded.add(op.f)
+    return bool(succeeded)
+
+
+def _is_read_only_transaction(op: Op) -> bool:
+    return (
+        op.f == "txn"
+        and isinstance(op.value, list | tuple)
+        and all(
+            isinstance(step, list | tuple) and step and step[0] in _STEPS_THAT_STORE_NOTHING
+            for step in op.value
+        )
+    )
