@@ -164,3 +164,15 @@ def test_doctor_agrees_with_run_on_supported_faults(substrate: str) -> None:
             with pytest.raises(SplitbrainError) as caught:
                 resolve(spec, names)
             assert reason in str(caught.value), fault
+
+
+def test_an_interpreter_that_cannot_be_executed_is_reported(tmp_path: Path) -> None:
+    python = tmp_path / "python"
+    python.touch()
+    code = (
+        f"import sys; sys.executable = {str(python)!r}; from splitbrain.cli import main; main()"
+    )
+    statuses = rows(call(tmp_path, "doctor", "--details", tool=(sys.executable, "-c", code)))
+    for feature in ("python", "local: vdso"):
+        assert statuses[feature][0] == "no"
+        assert f"cannot execute {python}" in statuses[feature][1]

@@ -17,6 +17,7 @@ from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
 from splitbrain.runner.resolve import abilities
+from splitbrain.substrates.interpreter import interpreter_problem
 from splitbrain.substrates.real.testbed import RealSubstrate
 
 Row = tuple[str, str, str]
@@ -32,9 +33,10 @@ _CLOCK_METHODS = {
 def diagnose(catalog: Catalog) -> Sequence[Row]:
     """Return a row of feature, "yes" or "no", and a note for everything that a test may need."""
     python = f"{platform.python_version()} on {platform.system()} {platform.release()}"
+    problem = interpreter_problem()
     rows: list[Row] = [
         ("splitbrain", "yes", splitbrain.__version__),
-        ("python", "yes", python),
+        ("python", "no", f"{python}: {problem}") if problem else ("python", "yes", python),
         ("cores", "yes", str(os.cpu_count())),
     ]
     for package in _PACKAGES:
@@ -65,8 +67,11 @@ def summarize(rows: Sequence[Row]) -> list[str]:
             if feature.startswith(flag)
         }
 
-    machine = f"Python {notes['python']}, {notes['cores']} cores"
+    python, _, problem = notes["python"].partition(": ")
+    machine = f"Python {python}, {notes['cores']} cores"
     lines = _wrap("", f"splitbrain {notes['splitbrain']}, {machine}")
+    if problem:
+        lines += _wrap("", f"Nodes cannot start, because {problem}")
     if missing_packages := [name for name in _PACKAGES if not is_available[name]]:
         lines += _wrap("", f"Missing Python packages: {', '.join(missing_packages)}")
     lines += ["", "Where nodes can run (--on)"]

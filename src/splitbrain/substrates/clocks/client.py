@@ -56,7 +56,12 @@ def parse_problems(output: bytes, errors: bytes) -> Problems:
 @functools.cache
 def problems_here() -> Problems:
     """Try both methods on this machine. This starts a process, so the result is cached."""
-    result = subprocess.run((*CLOCK_AGENT_ARGV, "check"), capture_output=True, check=False)
+    try:
+        result = subprocess.run((*CLOCK_AGENT_ARGV, "check"), capture_output=True, check=False)
+    except OSError as error:
+        return parse_problems(
+            b"", f"cannot execute {sys.executable}: {error.strerror}".encode()
+        )
     return parse_problems(result.stdout, result.stderr)
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import sys
 from collections.abc import Mapping
 from typing import Literal
 
@@ -15,6 +13,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Program, RunInfo, site_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
+from splitbrain.substrates.interpreter import interpreter_problem
 from splitbrain.substrates.local.diagnosis import Traffic, likely_cause, listens_for_udp
 from splitbrain.substrates.local.links import (
     CUT_MODES,
@@ -274,9 +273,6 @@ class LocalSubstrate(RealSubstrate):
         )
 
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
-        if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
-            raise HostError(
-                "--on local requires Linux 5.3 or newer, which this machine does not run. "
-                "Use --on sim or --on docker instead"
-            )
+        if problem := interpreter_problem():
+            raise HostError(f"--on local cannot start nodes, because {problem}")
         return LocalTestbed(run, LocalOptions.from_spec(run.spec))
