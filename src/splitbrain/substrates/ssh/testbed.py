@@ -153,6 +153,8 @@ class _RemoteInstance(Instance):
 
     async def observe(self) -> ProcessState | None:
         """Return the combined state of all of the node's processes, according to the host's /proc."""
+        if self._host.is_closed:  # the testbed killed its nodes before it disconnected
+            return self.state
         state = await self._host.supervisor.call("state")
         alive = int(state.get("alive", 0))
         self.state = (
@@ -199,6 +201,7 @@ class SshHost(PacketHost):
         self, entry: Entry, access: Access, installer: Installer, directory: str, run: RunInfo
     ) -> None:
         super().__init__(entry.name, Paths(address="", log="", events=""))
+        self.is_closed = False
         self.entry = entry
         self.access = access
         self.directory = directory
@@ -489,6 +492,7 @@ class SshHost(PacketHost):
             self._record_undone(act)
 
     async def close(self) -> None:
+        self.is_closed = True
         await self._commands.close()
         await self.access.close()
 
