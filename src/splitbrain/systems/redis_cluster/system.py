@@ -131,6 +131,11 @@ class RedisCluster(Redis):
         if faults <= {*RedisCluster.also_withstands} and not has_endpoints(spec):
             settings = {}
         cause = super().explain(spec, kind, settings)
+        if not cause and "transfer" in faults and kind.startswith("stale"):
+            return (
+                "during a manual failover, the old primary serves reads until it learns of its "
+                "successor"
+            )
         is_interrupted = "migrate-slots" in faults and faults & {"kill", "pause", "partition"}
         if (
             is_interrupted
