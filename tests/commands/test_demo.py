@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.campaigns.demo import Part, demo_parts, run_demo
+from splitbrain.campaigns.demo import Part, run_demo
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
 
@@ -64,12 +64,13 @@ def test_exit_code_depends_on_the_expected_verdicts(
     assert outcome == (code, verdicts)
 
 
-def test_simulated_demo_has_the_expected_verdicts(tmp_path: Path) -> None:
-    parts = [
-        msgspec.structs.replace(each, spec=msgspec.structs.replace(each.spec, substrate="sim"))
-        for each in demo_parts(seconds=20.0, seed=1)
-    ]
-    assert demo(tmp_path, *parts) == (0, ["valid", "invalid"])
+@pytest.mark.processes
+def test_demo_has_the_expected_verdicts_on_real_processes(invoke: Callable[..., Any]) -> None:
+    result = invoke("demo", "--seconds", 10)
+    assert result.exit_code == 0, result.output
+    valid, _ = result.stdout.split("\nINVALID: ")
+    faults = valid.partition("  faults ")[2]
+    assert all(name in faults for name in ("partition", "kill", "clock")), valid
 
 
 def test_command_prints_both_reports(

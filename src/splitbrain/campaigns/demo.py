@@ -1,6 +1,6 @@
 """The two minitikv tests that ``splitbrain demo`` runs.
 
-The first tests a correct cluster under network partitions and node kills, and should be valid. The
+The first tests a correct cluster under partitions, kills and clock skew, and should be valid. The
 second enables a seeded bug that acknowledges a write as soon as the leader has logged it. The
 leader is repeatedly partitioned from the other nodes, so acknowledged writes are lost and the test
 should be invalid.
@@ -36,8 +36,8 @@ def demo_parts(*, seconds: float = 20.0, seed: int = 1, on: str = "local") -> tu
     correct = TestSpec(
         workload="register",
         substrate=on,
-        nemesis=("partition", "kill"),
-        nemesis_interval_s=3.0,
+        nemesis=("partition", "kill", "clock"),
+        nemesis_interval_s=min(3.0, seconds / 8),  # every kind of fault gets a turn
         time_limit_s=seconds,
         seed=seed,
     )
@@ -52,7 +52,7 @@ def demo_parts(*, seconds: float = 20.0, seed: int = 1, on: str = "local") -> tu
     return (
         Part(
             title="Test 1 of 2: a correct minitikv cluster (should be VALID)\nThe test partitions "
-            "the network and kills nodes while clients read and write.",
+            "the network, kills nodes and skews their clocks.",
             spec=correct,
             expect="valid",
         ),
