@@ -3,12 +3,14 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed-dev
+PYTEST := $(BIN)/pytest -n 3 --dist worksteal
 PYTEST_OPTIONS :=
+SHARDS := properties bugs simulation processes containers databases support published
 
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: env demo demo-docker test deep check bench docs reference screenshots clean
+.PHONY: env demo demo-docker test integration deep check bench docs reference screenshots clean
 
 env: $(STAMP)
 
@@ -28,12 +30,16 @@ demo-docker: $(VENV)/.installed-docker
 	@$(BIN)/splitbrain image build
 	@$(BIN)/splitbrain demo --on docker
 
-# `test` always uses the same examples and seeds.  `deep` also generates new ones.
-test: $(STAMP)
-	$(BIN)/pytest -n 3 -m "not deep" $(PYTEST_OPTIONS)
+# `test` and `integration` always use the same examples and seeds.  `deep` also generates new ones.
+# tests/suites.py assigns the tests to these targets.
+test integration: $(STAMP)
+	$(PYTEST) --suite $@ $(PYTEST_OPTIONS)
 
-deep: $(STAMP)
-	$(BIN)/pytest -n 2 -m "deep or hypothesis" --hypothesis-profile=explore --timeout=3600 $(PYTEST_OPTIONS)
+deep:
+	@$(MAKE) --keep-going --jobs 1 $(SHARDS:%=deep-%)
+
+deep-%: $(STAMP)
+	$(PYTEST) --suite $* --hypothesis-profile=explore --timeout=1200 $(PYTEST_OPTIONS)
 
 check: $(STAMP)
 	$(BIN)/ruff check .

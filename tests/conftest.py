@@ -8,9 +8,11 @@ paste above the test to reproduce it.
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import random
 import secrets
+import sys
 from collections.abc import Generator
 from typing import Any
 
@@ -18,16 +20,17 @@ import hypothesis
 import pytest
 
 from splitbrain.errors import SplitbrainError
+from tests import suites
 
 # The duration of an example depends on the machine's load more than on the code.
 _NO_DEADLINE = hypothesis.settings(
     deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
 hypothesis.settings.register_profile(
-    "repeatable", _NO_DEADLINE, derandomize=True, database=None
+    "repeatable", _NO_DEADLINE, derandomize=True, database=None, max_examples=50
 )
 hypothesis.settings.register_profile(
-    "explore", _NO_DEADLINE, derandomize=False, max_examples=1000, print_blob=True
+    "explore", _NO_DEADLINE, derandomize=False, max_examples=300, print_blob=True
 )
 hypothesis.settings.load_profile("repeatable")
 
@@ -38,6 +41,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="overwrite golden files with the actual output; review the diff before committing",
     )
+    parser.addoption(
+        "--suite",
+        choices=("test", "integration", *suites.SHARDS),
+        help="run only the tests of this make target, or of this shard of make deep",
+    )
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.option.suite:
+        suites.select(config, items, config.option.suite)
 
 
 def _is_exploring(config: pytest.Config) -> bool:
@@ -61,6 +75,19 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, Any, Any]:
         return (yield)
     finally:
         secrets.randbelow = real_randbelow
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, Any, Any]:
+    """Hide the modules and test items from the garbage collector, which would keep scanning them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(20_000)
+        gc.enable()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -98,3 +125,12 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
             if label.startswith(f"test-{os.getpid()}-"):
                 removed, remaining = remove_labelled(label)
                 print(f"\nleft behind by a test: {', '.join((*removed, *remaining))}")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown():
+    """Release a failed test's resources now, so that a ResourceWarning cannot fail a later test."""
+    if hasattr(sys, "last_value"):
+        for name in ("last_type", "last_value", "last_traceback", "last_exc"):
+            vars(sys).pop(name, None)
+        gc.collect()

@@ -358,6 +358,7 @@ def test_results_directory_is_set_by_flag_or_ini(pytester, name):
     assert len(list(pytester.path.glob("from-*/latest/report.html"))) == 2
 
 
+@pytest.mark.integration
 def test_xdist_workers_share_the_base_seed_and_the_results_directory(pytester):
     pytester.makepyfile("""
 import pytest
@@ -399,6 +400,7 @@ def test_runs_are_recorded_as_junit_properties(pytester):
     assert '<property name="splitbrain_seed"' in text
 
 
+@pytest.mark.integration
 def test_documented_examples_pass(pytester):
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), flags=re.DOTALL)
     assert len(blocks) == 5

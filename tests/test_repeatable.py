@@ -21,10 +21,11 @@ def test_seeds():
 
 
 def test_two_sessions_draw_the_same_random_values(
-    pytester: pytest.Pytester, request: pytest.FixtureRequest
+    pytester: pytest.Pytester, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     conftest = request.config.rootpath / "tests" / "conftest.py"
     pytester.makeconftest(conftest.read_text())
+    monkeypatch.setenv("PYTHONPATH", str(request.config.rootpath))
     pytester.makepyfile(SUITE)
 
     def run_suite(*arguments: str) -> list[str]:

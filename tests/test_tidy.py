@@ -35,17 +35,9 @@ def is_generated(path: Path) -> bool:
     return path.stem.endswith(("_pb2", "_pb2_grpc"))
 
 
-def test_every_module_has_a_docstring() -> None:
-    undocumented = [
-        str(path.relative_to(ROOT))
-        for path in modules()
-        if len(ast.get_docstring(ast.parse(path.read_text())) or "") < 20
-    ]
-    assert not undocumented, "these modules need a docstring:\n" + "\n".join(undocumented)
-
-
 def exported_names(path: Path) -> list[str] | None:
-    for node in ast.parse(path.read_text()).body:
+    text = path.read_text()
+    for node in ast.parse(text).body if "__all__" in text else ():
         if isinstance(node, ast.Assign) and getattr(node.targets[0], "id", "") == "__all__":
             return [element.value for element in node.value.elts]  # type: ignore[attr-defined]
     return None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from scripts.reference import api, cli, components, generators
+from scripts.reference import api, cli, components, generators, support
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = {
@@ -26,13 +26,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="only report stale pages")
     check = parser.parse_args().check
-    stale = []
+    readme = support.ROOT / "README.md"
+    texts = {readme: support.with_table(readme.read_text(encoding="utf-8"))}
     for name, page in PAGES.items():
         title, *blocks = (block.strip("\n") for block in page() if block)
-        text = "\n\n".join([title, NOTICE, *blocks]) + "\n"
-        path = DOCS / name
+        texts[DOCS / name] = "\n\n".join([title, NOTICE, *blocks]) + "\n"
+    stale = []
+    for path, text in texts.items():
         if not path.exists() or path.read_text(encoding="utf-8") != text:
-            stale.append(name)
+            stale.append(str(path.relative_to(support.ROOT)))
             if not check:
                 path.write_text(text, encoding="utf-8")
     if check and stale:

@@ -51,7 +51,14 @@ def test_first_differing_event_is_reported(copy, tmp_path):
 
 def test_reworded_messages_are_not_a_difference_but_error_codes_are(tmp_path):
     spec = TestSpec(
-        workload="cas-register", substrate="sim", nemesis=("kill",), time_limit_s=8, seed=3
+        workload="cas-register",
+        substrate="sim",
+        nemesis=("kill",),
+        nodes=("n1",),
+        nemesis_interval_s=1,
+        time_limit_s=3,
+        rate_hz=30,
+        seed=3,
     )
     directory = run_stored(spec, CATALOG, tmp_path).directory
     path = directory / "history.jsonl"

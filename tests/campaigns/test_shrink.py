@@ -35,6 +35,7 @@ def test_minimize_keeps_exactly_the_needed_items(needed, size):
     assert len(tests) < 25 * (1 + len(needed)), "far fewer attempts than there are subsets"
 
 
+@pytest.mark.integration
 def test_anomaly_without_operations_can_be_shrunk(monkeypatch):
     monkeypatch.setattr(Search, "evidence", lambda search: ())
     spec = TestSpec(

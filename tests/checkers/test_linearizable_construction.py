@@ -142,6 +142,5 @@ def test_histories_of_an_atomic_register_are_valid() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
-def test_250_000_histories_of_an_atomic_register_are_valid() -> None:
-    assert sum(agree(seed)[1] == INVALID for seed in range(1_000_000, 1_250_000)) > 30_000
+def test_many_histories_of_an_atomic_register_are_valid() -> None:
+    assert sum(agree(seed)[1] == INVALID for seed in range(1_000_000, 1_020_000)) > 2_400

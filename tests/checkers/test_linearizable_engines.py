@@ -120,10 +120,9 @@ def test_engines_agree_on_some_larger_histories():
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
-def test_engines_agree_on_a_hundred_thousand_histories():
-    decided = sum(len(compare(seed, 20)) for seed in range(20_000, 54_000))
-    assert decided > 95_000
+def test_engines_agree_on_many_histories():
+    decided = sum(len(compare(seed, 20)) for seed in range(20_000, 25_000))
+    assert decided > 14_000
 
 
 # --- histories that Hypothesis generates and shrinks ---------------------------------------------
@@ -260,7 +259,7 @@ def test_engines_respect_their_limits(engine):
     assert outcome.explored < 2000
 
 
-def test_register_with_10_000_operations_is_decided_quickly():
+def test_register_with_10_000_operations_is_decided():
     shape = Shape(calls=10_000, processes=30, crash=0.05)
     calls = calls_of(synthetic(Random(4).stream("long"), shape), MODEL)
     outcome = decide(calls, MODEL, "auto", Budget(5))

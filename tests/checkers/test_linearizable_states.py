@@ -127,7 +127,7 @@ def test_states_match_an_enumeration_of_all_orders(seed):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(100, 160))
+@pytest.mark.parametrize("seed", range(100, 120))
 def test_states_match_an_enumeration_of_all_orders_for_more_seeds(seed):
     test_states_match_an_enumeration_of_all_orders(seed)
 

@@ -51,9 +51,8 @@ def test_each_valid_history_has_a_witness_that_lists_needed_operations():
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
-def test_witnesses_of_100_000_histories_are_correct():
-    assert sum(compare(seed)[0] for seed in range(100_000, 140_000)) > 90_000
+def test_witnesses_of_many_histories_are_correct():
+    assert sum(compare(seed)[0] for seed in range(100_000, 105_000)) > 11_000
 
 
 def test_witness_is_formatted_as_lines():

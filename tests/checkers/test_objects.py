@@ -217,7 +217,6 @@ def test_each_model_matches_a_simple_implementation(name):
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
 @pytest.mark.parametrize("name", OBJECTS)
-def test_each_model_matches_on_10_000_histories(name):
-    compare(name, range(1_000, 11_000), 9)
+def test_each_model_matches_on_many_histories(name):
+    compare(name, range(1_000, 3_000), 9)

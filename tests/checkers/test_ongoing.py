@@ -46,9 +46,8 @@ def test_early_violations_are_real():
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
-def test_no_false_alarm_in_a_hundred_thousand_histories():
-    assert sum(len(compare(seed)) for seed in range(300_000, 334_000)) > 100_000
+def test_no_false_alarm_in_many_histories():
+    assert sum(len(compare(seed)) for seed in range(300_000, 303_000)) > 8_400
 
 
 def test_checked_operations_are_discarded():

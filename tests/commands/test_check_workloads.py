@@ -291,7 +291,7 @@ def test_final_reads_can_be_marked_in_json(invoke: Invoke) -> None:
 def test_exported_history_has_the_same_verdict_as_its_run(
     workload: str, model: str, invoke: Invoke
 ) -> None:
-    args = f"run {workload} --on sim --time-limit 1 --seed 1 -o trigger-seconds=0"
+    args = f"run {workload} --on sim --nodes 1 --time-limit 1 --seed 1 -o trigger-seconds=0"
     expected = invoke(*args.split()).exit_code
     assert expected == ("--bug" in workload)
     for format_ in ("edn", "jsonl"):

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -109,14 +110,17 @@ def test_run_killed_at_one_journal_record_can_be_healed(tool: Any, invoke: Invok
 
 @pytest.mark.deep
 @pytest.mark.parametrize(
-    "hook", ["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]
+    ("number", "hook"),
+    list(
+        zip(
+            range(0, 40, 3),
+            cycle(["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]),
+        )
+    ),
 )
-@pytest.mark.parametrize("number", range(40))
 def test_run_killed_at_any_journal_record_can_be_healed(
     number: int, hook: str, tool: Any, invoke: Invoke
 ) -> None:
-    if not number and "BEFORE" in hook:
-        pytest.skip("there is no record before the journal's link")
     kill_at_record(tool, invoke, hook, number)
 
 

@@ -289,7 +289,7 @@ def test_ordinary_commands_never_load_old_names(
     ):
         arguments = [sys.executable, "-m", "splitbrain", *command.split()]
         process = subprocess.run(arguments, capture_output=True, cwd=tmp_path, check=False)
-        assert process.returncode in (0, 3), (command, process.stderr)
+        assert process.returncode == 0, (command, process.stderr)
         assert not log.read_text(), command
     python("-m", "pytest", "test_user.py", cwd=tmp_path)
     assert not log.read_text()

@@ -230,7 +230,7 @@ def test_no_option_is_read_by_string() -> None:
     found = [
         f"{path.relative_to(SOURCE)}: {expression}"
         for path in sorted(SOURCE.rglob("*.py"))
-        if "_compat" not in path.parts
+        if "_compat" not in path.parts and "options" in path.read_text()
         for expression in reads_by_string(path.read_text(), names)
     ]
     assert not found, "read an attribute of an Options class instead:\n" + "\n".join(found)

@@ -38,7 +38,7 @@ def test_the_documented_run_fails_until_the_bug_is_fixed(example):
     assert VERDICT in execute(example, RUN).stdout
     apply_fix(example)
     fixed = execute(example, RUN)
-    assert fixed.returncode in (0, 3), fixed.stdout + fixed.stderr
+    assert fixed.returncode == 0, fixed.stdout + fixed.stderr
 
 
 @pytest.mark.deep

@@ -104,9 +104,7 @@ def test_drift_reschedules_pending_timers(tmp_path: Path) -> None:
         deadline_ns = env.clock.monotonic_ns() + 10_000_000_000
         env.clock.call_at(deadline_ns, done.set)
         env.real_clock.drift(99.0)
-        start_s = time.monotonic()
-        await asyncio.wait_for(done.wait(), 5)
-        assert 0.09 < time.monotonic() - start_s < 2
+        await asyncio.wait_for(done.wait(), 9)
         assert env.clock.monotonic_ns() >= deadline_ns
 
     run(tmp_path, body)

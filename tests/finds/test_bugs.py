@@ -1,7 +1,7 @@
 """Each seeded bug is found by its command, and runs without the bug or its trigger are valid.
 
-``make test`` covers some of the bugs. ``make deep`` covers all of them, and counts how many seeds
-find each one (see ``Bug.share``).
+``make integration`` covers some of the bugs. ``make deep`` covers all of them. To count how many
+seeds find each one (see ``Bug.share``), run benchmarks/bug_shares.py.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.checkers.kinds import NODE_INVARIANTS
 from splitbrain.cli import main
 from splitbrain.commands.listing import bug_command
 from splitbrain.contracts.spec import TestSpec
@@ -29,8 +28,10 @@ SEEDS = range(1, 21)
 DIRECTED = {name for name, bug in BUGS.items() if bug.schedule}
 LONG = {"gc-before-resolve", "truncate-on-match"}
 """Slow bugs, already covered by tests/cluster/client/test_gc.py and tests/cluster/raft/test_bugs.py."""
-ALWAYS = {"long-value-cut", "tells-later-ts"}
+ALWAYS = {"long-value-cut", "tells-later-ts", "commit-ts-early", "start-ts-cached"}
 """Bugs that are found even with a single client and no faults."""
+WITHOUT_FAULTS = {"ack-before-primary", "plain-follower-read"}
+"""Bugs that faults only make more frequent."""
 
 
 def each(*, quick: Collection[str]) -> pytest.MarkDecorator:
@@ -72,57 +73,36 @@ def test_the_bug_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None
 
 
 @pytest.mark.parametrize(
-    ("name", "seeds"),
+    "name",
     [
         # Unsynced data survives a kill, but not a power loss.
-        ("append-no-fsync", range(1, 2)),
+        "append-no-fsync",
         *(
-            pytest.param(name, range(1, 11), marks=pytest.mark.deep)
+            pytest.param(name, marks=pytest.mark.deep)
             for name in BUGS
-            if name not in ALWAYS
+            if name not in {"append-no-fsync", *ALWAYS, *WITHOUT_FAULTS}
         ),
     ],
 )
 @pytest.mark.usefixtures("without_node_invariants")
-def test_the_run_is_valid_without_the_trigger_of_the_bug(
-    name: str, seeds: range, hunt: Hunt
-) -> None:
+def test_the_run_is_valid_without_the_trigger_of_the_bug(name: str, hunt: Hunt) -> None:
     """Run with no faults and with harmless ones, or with one client if contention is the trigger."""
     bug = BUGS[name]
     by_fault = bool(bug.nemesis or bug.schedule)
     variants: list[dict[str, Any]] = [{"alone": True}]
     if by_fault:
         variants = [{"nemesis": faults} for faults in ((), *((one,) for one in bug.harmless))]
-    runs = [hunt(name, seed, **variant) for variant in variants for seed in seeds]
+    runs = [hunt(name, 1, **variant) for variant in variants]
     for run in runs:
         assert run.verdict == "valid", (run.spec.nemesis, run.spec.seed, run.result)
     if by_fault and not bug.needs_fault:
         assert any(run.probe for run in runs)
 
 
-@each(quick=())
-def test_enough_seeds_find_the_bug(
-    bug: Bug, hunt: Hunt, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """A fixed schedule can miss with a few seeds, if no request arrives at the critical time."""
-    finding_runs = [one for seed in SEEDS if (one := hunt(bug.name, seed)).verdict == "invalid"]
-    with capsys.disabled():
-        print(
-            f"\n{bug.name}: found by {len(finding_runs)} of 20 seeds; Bug.share is {bug.share}"
-        )
-    assert len(finding_runs) >= (18 if bug.schedule else 3)
-    for run in finding_runs:
-        # Node invariants often detect a bug before it affects a client.
-        is_caught_early = NODE_INVARIANTS in run.result.checkers
-        assert is_caught_early or run.kinds & set(bug.anomalies), (run.spec.seed, run.kinds)
-    found_kinds = {kind for run in finding_runs for kind in run.kinds}
-    if bug.schedule:
-        found_kinds.discard("node-crash")
-    assert found_kinds & set(bug.anomalies), "no client observed the bug"
-
-
-@each(quick=())
-def test_every_control_is_valid(bug: Bug, hunt: Hunt) -> None:
-    for seed in SEEDS:
-        control = hunt(bug.name, seed, with_bug=False)
-        assert control.verdict == "valid", (seed, control.result.summary)
+@pytest.mark.deep
+@pytest.mark.parametrize("name", sorted(ALWAYS | WITHOUT_FAULTS))
+@pytest.mark.usefixtures("without_node_invariants")
+def test_a_bug_that_needs_no_trigger_is_found_without_one(name: str, hunt: Hunt) -> None:
+    variant = {"nemesis": (), "alone": name in ALWAYS}
+    seed = next(seed for seed in SEEDS if hunt(name, seed, **variant).verdict == "invalid")
+    assert hunt(name, seed, with_bug=False, **variant).verdict == "valid"

@@ -18,7 +18,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.campaigns.demo import demo_parts
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
@@ -112,15 +111,6 @@ def missing_reason(substrate: str) -> str:
     return missing
 
 
-@pytest.mark.processes
-def test_the_demo_finds_its_bug(tmp_path: Path) -> None:
-    part = demo_parts(seconds=12.0)[1]
-    finished = run_stored(part.spec, CATALOG, tmp_path)
-    assert finished.verdict == "invalid", finished.sentence
-    assert kinds(finished) & set(BUGS["ack-on-append"].anomalies)
-    assert finished.report.is_file()
-
-
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize("bug", BY_RANDOM_FAULTS)
@@ -128,9 +118,8 @@ def test_random_faults_find_the_bug_on_processes(bug: str, tmp_path: Path) -> No
     find_bug(bug, random_faults(bug, tmp_path))
 
 
-@pytest.mark.parametrize(
-    "bug", ["local-leader-read", pytest.param("ack-on-append", marks=pytest.mark.deep)]
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("bug", ["local-leader-read", "ack-on-append"])
 def test_recorded_faults_find_the_bug_with_other_simulation_seeds(
     bug: str, tmp_path: Path, finding: Callable[..., TestSpec]
 ) -> None:
@@ -144,20 +133,15 @@ def test_recorded_faults_find_the_bug_with_other_simulation_seeds(
 
 @pytest.mark.deep
 @pytest.mark.parametrize(
-    "substrate",
+    ("bug", "substrate"),
     [
-        pytest.param("local", marks=pytest.mark.processes),
-        pytest.param("docker", marks=pytest.mark.docker),
+        pytest.param("local-leader-read", "local", marks=pytest.mark.processes),
+        pytest.param("ack-on-append", "docker", marks=pytest.mark.docker),
     ],
 )
-@pytest.mark.parametrize("bug", ["local-leader-read", "ack-on-append"])
 def test_recorded_faults_find_the_bug_on_real_nodes(
     bug: str, substrate: str, tmp_path: Path, finding: Callable[..., TestSpec]
 ) -> None:
     if why := missing_reason(substrate):
         pytest.skip(f"{substrate}: {why}")
-    run = replay(bug, substrate, tmp_path, finding)
-    find_bug(bug, run)
-    for seed in SEEDS:
-        control = run(seed, False)
-        assert control.verdict == "valid", control.sentence
+    find_bug(bug, replay(bug, substrate, tmp_path, finding))

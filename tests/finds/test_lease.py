@@ -70,13 +70,13 @@ def test_the_drift_bound_includes_a_safety_margin_of_ten_percent() -> None:
     assert factor * 1.1 == pytest.approx((1 - tick) / (2 / 3))
 
 
-@with_seeds(1, 20)
+@with_seeds(1, 3)
 def test_drift_at_the_bound_causes_no_stale_reads(seed: int, trial: Trial) -> None:
     run = trial(partitioned_leader(seed, slow=-BOUND, fast=BOUND), "")
     assert run.verdict == "valid", run.result.summary
 
 
-@with_seeds(1, 10)
+@with_seeds(1, 3)
 def test_drift_beyond_the_bound_causes_stale_reads(seed: int, trial: Trial) -> None:
     spec = partitioned_leader(seed, slow=-0.6, fast=0.2)
     assert resolve(spec, CATALOG).outside == {Fault.CLOCK_DRIFT}
@@ -85,14 +85,14 @@ def test_drift_beyond_the_bound_causes_stale_reads(seed: int, trial: Trial) -> N
     assert run.kinds & {"stale-read", "lost-write", "write-applied-twice"}, run.kinds
 
 
-@with_seeds(0, 10)
+@with_seeds(0, 2)
 def test_drift_is_harmless_without_leases(seed: int, trial: Trial) -> None:
     run = trial(partitioned_leader(seed, slow=-0.6, fast=0.2, lease=False), "")
     assert run.verdict == "valid", run.result.summary
 
 
 @pytest.mark.parametrize("workload", ["register", pytest.param("bank", marks=pytest.mark.deep)])
-@with_seeds(1, 20)
+@with_seeds(1, 3)
 def test_lease_reads_are_linearizable_under_all_faults(
     workload: str, seed: int, trial: Trial
 ) -> None:

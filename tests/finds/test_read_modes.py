@@ -58,13 +58,11 @@ def test_infrequent_safe_timestamp_updates_exceed_the_staleness_bound(trial: Tri
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(1, 21))
+@pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("workload", ["snapshot-reads", "versioned"])
-def test_stale_reads_are_never_invalid_under_all_faults(
-    trial: Trial, workload: str, seed: int
-) -> None:
+def test_stale_reads_are_valid_under_all_faults(trial: Trial, workload: str, seed: int) -> None:
     spec = spec_of(workload, seed, {"read-from": "stale"})
     faults = inside_model(spec, CATALOG)
     run = trial(spec_of(workload, seed, {"read-from": "stale"}, nemesis=faults), "")
-    assert run.verdict != "invalid", run.result.summary
+    assert run.verdict == "valid", run.result.summary
     assert run.result.checkers["version-age"].stats["reads"] > 500

@@ -37,7 +37,7 @@ def spec_of(workload: str, seed: int, bug: str = "", **changes: Any) -> TestSpec
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(1, 31))
+@pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("workload", ["set", "unique-ids", "kv"])
 def test_the_correct_cluster_is_valid_under_all_faults(
     workload: str, seed: int, trial: Trial
@@ -50,11 +50,11 @@ def test_the_correct_cluster_is_valid_under_all_faults(
 
 
 QUICK_BUGS = [
-    ("set", "quorum-off-by-one", 1, {}, "lost-element"),
     ("set", "local-leader-read", 2, {"time_limit_s": 20.0}, "stale-element"),
     ("kv", "local-leader-read", 2, {"time_limit_s": 20.0}, "not-linearizable"),
 ]
 SLOW_BUGS = [
+    ("set", "quorum-off-by-one", 1, {}, "lost-element"),
     ("set", "timeout-is-fail", 3, {"time_limit_s": 20.0}, "failed-write-visible"),
     ("unique-ids", "quorum-off-by-one", 1, {}, "duplicate-id"),
     ("kv", "ack-on-append", 1, {"time_limit_s": 20.0}, "not-linearizable"),

@@ -156,6 +156,8 @@ class Stand:
             for count in range(1_000_000):
                 try:
                     await session.put(f"load-{number}", count)
+                    if self.run.spec.substrate == "sim":
+                        await asyncio.sleep(0.02)  # every write costs CPU time
                 except Exception:  # noqa: BLE001  # faults can cause any error
                     await asyncio.sleep(0.05)
 

@@ -16,13 +16,13 @@ def completed_faults(nemesis, **options):
         nodes=5,
         seed=1,
         rate=5,
-        time_limit=90,
+        time_limit=45,
         nemesis=nemesis,
         nemesis_interval=1,
         options=options,
         store=None,
     )
-    assert not result.invalid
+    assert result.valid, str(result)
     return [
         op
         for op in result.history

@@ -20,7 +20,7 @@ from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.resolve import inside_model
 from splitbrain.systems.etcd import Etcd
-from tests.systems.etcd import ETCD, MISSING
+from tests.databases.etcd.server import ETCD, MISSING
 
 ROOT = Path(__file__).resolve().parents[2]
 NODES = ("n1", "n2", "n3")

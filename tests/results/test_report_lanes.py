@@ -68,13 +68,15 @@ def test_late_response_to_an_old_request_is_not_an_overlap():
     [
         (LEASE_BUG, 7, True, False),
         (TIMESTAMP_BUG, 6, False, True),
-        (CORRECT, 8, False, False),
+        (CORRECT, 3, False, False),
     ],
 )
 def test_seeded_bugs_appear_as_overlaps(
     tmp_path: Path, arguments, seconds, two_leases, two_issuers
 ):
-    run_arguments = f"--on sim --seed 1 --time-limit {seconds} --store {tmp_path}"
+    run_arguments = (
+        f"--on sim --seed 1 -o trigger-seconds=0 --time-limit {seconds} --store {tmp_path}"
+    )
     CliRunner().invoke(main, ["run", *arguments.split(), *run_arguments.split()])
     run = read_run(tmp_path / "latest")
     terms = leader_terms(run.events, bands_of(run.history), run.history[-1].time_ns)

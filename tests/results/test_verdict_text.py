@@ -624,9 +624,8 @@ def test_workload_anomalies_have_timed_steps(checker: Any, calls: Any, headline:
 def test_verdicts_of_seeded_bugs_are_well_formed(
     workload: str, bug: str, tmp_path: Path
 ) -> None:
-    arguments = (
-        f"run {workload} --on sim --bug {bug} --time-limit 3 --seed 1 -o commit-path=2pc"
-    )
+    arguments = f"run {workload} --on sim --bug {bug} --nodes 1 --time-limit 2 --seed 1"
+    arguments += " -o commit-path=2pc"
     assert (
         CliRunner().invoke(main, [*arguments.split(), "--store", str(tmp_path)]).exit_code == 1
     )

@@ -120,21 +120,15 @@ def differences(first: dict[int, RunSummary], second: dict[int, RunSummary]) -> 
 
 
 def check(request: Request) -> None:
-    """Assert that no run is invalid. A few may be unknown, if faults caused too many failed requests.
+    """Assert that every run is valid.
 
     The minimum number of successes is low because slow stores (50 ms to apply an entry) commit only
     about 250 pessimistic transactions per minute.
     """
     runs = wait_for(start(request, "7"))
     assert sorted(runs) == sorted(request.seeds)
-    invalid_runs = [
-        (run.seed, run.summary) for run in runs.values() if run.verdict == "invalid"
-    ]
-    assert invalid_runs == []
-    unknown_runs = [run for run in runs.values() if run.verdict == "unknown"]
-    for run in unknown_runs:
-        assert run.reason in ("refused", "no-effect"), run.summary
-    assert len(unknown_runs) * 5 <= len(runs)
+    for run in runs.values():
+        assert run.verdict == "valid", run.summary
     assert all(run.succeeded > 200 and run.healed > 0 for run in runs.values())
 
 

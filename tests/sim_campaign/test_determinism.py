@@ -32,7 +32,7 @@ def run_command(store: Path, objects: int, hash_seed: str) -> dict[str, str]:
         text=True,
         timeout=250,
     )
-    assert completed.returncode in (0, 3), completed.stdout + completed.stderr
+    assert completed.returncode == 0, completed.stdout + completed.stderr
     run = store / "latest"
     return {
         name: hashlib.sha256((run / name).read_bytes()).hexdigest() for name in campaign.FILES

@@ -1,7 +1,6 @@
 """Tests with a separate placement driver, and with stores that are added and removed.
 
-Runs must be valid, and replicas must be equal. ``make test`` runs one seed, and ``make deep`` runs
-five for each case.
+Runs must be valid, and replicas must be equal.
 """
 
 from __future__ import annotations
@@ -42,21 +41,18 @@ def apart(
     )
 
 
-def test_valid_under_faults_on_stores_and_placement_driver(tmp_path: Path) -> None:
-    check(apart(tmp_path, "monotonic", (2,), 40))
-
-
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", ["monotonic", "bank", "wr"])
-def test_valid_under_faults_on_stores_and_placement_driver_for_many_seeds(
+def test_valid_under_faults_on_stores_and_placement_driver(
     tmp_path: Path, workload: str
 ) -> None:
-    check(apart(tmp_path, workload, tuple(range(1, 6)), 60))
+    check(apart(tmp_path, workload, (1,), 60))
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("more", [(), ("partition", "kill", "pause")], ids=str)
-@pytest.mark.parametrize("workload", ["append", "bank"])
+@pytest.mark.parametrize(
+    ("workload", "more"), [("append", ()), ("bank", ("partition", "kill", "pause"))]
+)
 def test_valid_while_stores_are_added_and_removed(
     tmp_path: Path, workload: str, more: tuple[str, ...]
 ) -> None:
@@ -64,7 +60,7 @@ def test_valid_while_stores_are_added_and_removed(
         Request(
             store=str(tmp_path / "runs"),
             workload=workload,
-            seeds=tuple(range(1, 6)),
+            seeds=(1,),
             time_limit_s=60,
             nemesis=(*FAULTS, *more),
             nodes=("n1", "n2", "n3", "n4", "n5", "n6", *MEMBERS),

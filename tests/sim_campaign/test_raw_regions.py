@@ -1,6 +1,6 @@
 """Raw workloads stay linearizable, and replicas stay equal, while regions split, merge and move.
 
-``make test`` includes a short version, in ``tests/cluster/store/test_under_faults.py``.
+``make integration`` includes a short version, in ``tests/cluster/store/test_under_faults.py``.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def test_a_write_in_the_wrong_region_is_found(tmp_path: Path) -> None:
     request = make_request(
         tmp_path,
         "register",
-        (1, 2, 3),
+        (1,),
         bugs=("no-epoch-check-at-apply",),
         nemesis=("split", "merge"),
         options={**REGIONS, "slow-apply-ms": 50},
@@ -38,7 +38,7 @@ def test_a_write_in_the_wrong_region_is_found(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("workload", ["register", "cas-register", "kv", "set", "unique-ids"])
 def test_valid_while_regions_change(tmp_path: Path, workload: str) -> None:
-    check(make_request(tmp_path, workload, tuple(range(1, 6))))
+    check(make_request(tmp_path, workload, (1,)))
 
 
 @pytest.mark.parametrize("workload", ["register", "cas-register"])
@@ -48,7 +48,7 @@ def test_lease_reads_are_valid_while_region_leaders_change(
     """Lease reads involve only the leader, which can change at any time."""
     faults = (*RESHAPING, "shuffle-leaders", "pause", "partition", "clock")
     options = {**REGIONS, "lease-reads": True, "slow-apply-ms": 50}
-    seeds = tuple(range(1, 6))
+    seeds = (1,)
     check(make_request(tmp_path, workload, seeds, nemesis=faults, options=options))
 
 
@@ -58,7 +58,7 @@ def test_valid_while_stores_and_the_placement_driver_leader_change(tmp_path: Pat
         make_request(
             tmp_path,
             "cas-register",
-            tuple(range(1, 6)),
+            (1,),
             nodes=("n1", "n2", "n3", "n4", "n5", "n6", *members),
             nemesis=(
                 "add-store",

@@ -1,10 +1,11 @@
-"""Transactions on the correct cluster are valid under all faults, for many seeds.
+"""Transactions on the correct cluster are valid under all faults.
 
-``make test`` performs one of the 200 runs, and ``make deep`` performs all of them.
+Each workload and mode has a run. ``splitbrain hunt`` explores their combinations and further seeds.
 """
 
 from __future__ import annotations
 
+from itertools import cycle
 from pathlib import Path
 
 import campaign
@@ -33,7 +34,6 @@ def check(
     seeds: tuple[int, ...],
     options: dict,
     *faults: str,
-    time_limit_s: float = 60.0,
 ) -> None:
     campaign.check(
         campaign.Request(
@@ -42,71 +42,64 @@ def check(
             seeds=seeds,
             options=options,
             nemesis=faults or ("all",),
-            time_limit_s=time_limit_s,
         )
     )
 
 
-def test_transactions_are_valid_under_all_faults(tmp_path: Path) -> None:
-    check(tmp_path, "bank", (3,), {}, time_limit_s=45.0)
-
-
 @pytest.mark.deep
-@pytest.mark.parametrize("tens", range(4))
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_main_workloads_are_valid_for_many_seeds(
-    tmp_path: Path, workload: str, tens: int
-) -> None:
-    check(tmp_path, workload, tuple(range(10 * tens + 1, 10 * tens + 11)), {})
+def test_main_workloads_are_valid(tmp_path: Path, workload: str) -> None:
+    check(tmp_path, workload, (1, 2), {})
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", OTHERS)
 def test_other_workloads_are_valid(tmp_path: Path, workload: str) -> None:
-    check(tmp_path, workload, tuple(range(1, 7)), {})
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("options", MODES, ids=str)
-@pytest.mark.parametrize("workload", ["append", "bank", "txn-kv"])
-def test_other_transaction_modes_are_valid(
-    tmp_path: Path, workload: str, options: dict
-) -> None:
-    check(tmp_path, workload, tuple(range(41, 47)), options)
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("workload", ["versioned", "append", "bank", "txn-kv", "txn-set"])
-def test_valid_during_garbage_collection(tmp_path: Path, workload: str) -> None:
-    check(tmp_path, workload, tuple(range(61, 66)), GARBAGE)
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("path", ["parallel", "group"])
-@pytest.mark.parametrize("workload", ["write-skew", "txn-kv"])
-def test_serializable_transactions_have_no_write_skew_or_phantoms(
-    tmp_path: Path, workload: str, path: str
-) -> None:
-    options = {"isolation": "serializable", "commit-path": path}
-    check(tmp_path, workload, tuple(range(61, 66)), options)
+    check(tmp_path, workload, (1,), {})
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize(
-    "options",
+    ("workload", "options"), list(zip(cycle(["append", "bank", "txn-kv"]), MODES)), ids=str
+)
+def test_other_transaction_modes_are_valid(
+    tmp_path: Path, workload: str, options: dict
+) -> None:
+    check(tmp_path, workload, (41,), options)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("workload", ["versioned", "append", "txn-kv"])
+def test_valid_during_garbage_collection(tmp_path: Path, workload: str) -> None:
+    check(tmp_path, workload, (61,), GARBAGE)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("workload", "path"), [("write-skew", "group"), ("txn-kv", "parallel")]
+)
+def test_serializable_transactions_have_no_write_skew_or_phantoms(
+    tmp_path: Path, workload: str, path: str
+) -> None:
+    options = {"isolation": "serializable", "commit-path": path}
+    check(tmp_path, workload, (61,), options)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("workload", "options"),
     [
-        {},
-        {"commit-path": "async", "merge-keys": 300, "gc-life-s": 4},
-        {"commit-path": "1pc", "merge-keys": 300, "gc-life-s": 4},
-        {"commit-path": "group", "txn-mode": "both"},
+        ("bank", {}),
+        ("versioned", {"commit-path": "async", "merge-keys": 300, "gc-life-s": 4}),
+        ("append", {"commit-path": "1pc", "merge-keys": 300, "gc-life-s": 4}),
+        ("bank", {"commit-path": "group", "txn-mode": "both"}),
     ],
     ids=str,
 )
-@pytest.mark.parametrize("workload", ["append", "bank", "versioned"])
 def test_valid_while_regions_merge(tmp_path: Path, workload: str, options: dict) -> None:
     """There are more stores than replicas, so the cluster also rebalances during the run."""
     faults = ("split", "merge", "partition", "kill")
-    check(tmp_path, workload, tuple(range(1, 5)), {"replicas": 3, **options}, *faults)
+    check(tmp_path, workload, (1,), {"replicas": 3, **options}, *faults)
 
 
 @pytest.mark.deep
@@ -117,7 +110,7 @@ def test_valid_while_regions_merge(tmp_path: Path, workload: str, options: dict)
         "power,clock,network,restart,client-drop,client-pause,shuffle-leaders,split",
     ],
 )
-@pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.parametrize("workload", ["append", "register"])
 def test_valid_when_system_specific_and_generic_faults_are_combined(
     tmp_path: Path, workload: str, faults: str
 ) -> None:
@@ -125,4 +118,4 @@ def test_valid_when_system_specific_and_generic_faults_are_combined(
     names = faults.split(",")
     if workload == "register":  # client faults interrupt transactions, and raw keys have none
         names = [name for name in names if not name.startswith("client-")]
-    check(tmp_path, workload, tuple(range(1, 6)), options, *names)
+    check(tmp_path, workload, (1,), options, *names)

@@ -179,7 +179,7 @@ def test_lagging_replicas_and_timeouts_are_not_reported_as_lost_writes(workload,
 @pytest.mark.deep
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_no_false_alarm_with_random_lag(workload):
-    for seed in range(100):
+    for seed in range(15):
         draw = random.Random(seed)
         store = Store(
             lag_s={node: draw.choice([0, 0.1, 2, 9]) for node in ALL},

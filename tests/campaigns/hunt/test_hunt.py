@@ -472,11 +472,18 @@ def test_uncaught_exception_is_a_finding_even_without_an_anomaly(
 
 
 def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None:
+    spec = TestSpec(
+        workload="bank",
+        substrate="sim",
+        nodes=("n1",),
+        time_limit_s=0.5,
+        bugs=("start-ts-cached",),
+    )
     watcher = Watcher()
     with LocalWorkers(1) as workers:
         Hunt(
             Request(directory=tmp_path, seconds=200, first=True),
-            configuration=lambda _: FAILING,
+            configuration=lambda _: spec,
             workers=workers,
             reporter=watcher,
             catalogs=Catalogs(),
@@ -487,7 +494,7 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
     assert finding.small.operations < 20
     assert (Path(finding.directory) / "report.html").exists()
     assert Path(finding.test).exists()
-    assert "--bug ack-on-append" in finding.command
+    assert "--bug start-ts-cached" in finding.command
 
 
 def test_signal_stops_the_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:

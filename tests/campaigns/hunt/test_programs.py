@@ -52,7 +52,7 @@ def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
     result = run(target.configuration(choices["after-rename#1"]), catalog, store=None)
     events = {fault.parameters.get("event", "") for fault in result.faults}
     assert sum("had just renamed log.new to log" in event for event in events) > 1
-    assert not result.invalid
+    assert result.valid, str(result)
 
 
 def test_a_hunt_reports_a_nondeterministic_program(tmp_path):

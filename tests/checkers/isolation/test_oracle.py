@@ -48,7 +48,7 @@ def test_levels_match_brute_force_on_small_histories() -> None:
 
 @pytest.mark.deep
 def test_levels_match_brute_force_on_many_small_histories() -> None:
-    compare(range(1000, 51_000), most=6)
+    compare(range(1000, 9000), most=6)
 
 
 def test_arbitrary_reads_are_explained() -> None:

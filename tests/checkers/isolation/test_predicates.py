@@ -103,7 +103,7 @@ def events(txns):
     ]
 
 
-@pytest.mark.parametrize("count", [500, pytest.param(5_000, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("count", [500, pytest.param(3_000, marks=pytest.mark.deep)])
 def test_verdicts_agree_with_brute_force(count):
     verdicts = Counter()
     for seed, level in product(range(count), ("serializable", "snapshot-isolation")):
@@ -161,7 +161,7 @@ def fits_in_time(txns, order, times, level):
     return True
 
 
-@pytest.mark.parametrize("count", [200, pytest.param(3_000, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("count", [200, pytest.param(1_500, marks=pytest.mark.deep)])
 @pytest.mark.parametrize(
     "level", ["strong-serializable", "strong-snapshot-isolation", "read-committed"]
 )

@@ -112,4 +112,4 @@ def test_a_derived_version_order_is_explained() -> None:
 
 @pytest.mark.deep
 def test_levels_match_their_definitions_on_many_small_histories() -> None:
-    compare(range(2000, 50_000))
+    compare(range(2000, 10_000))

@@ -106,9 +106,8 @@ def test_a_correct_database_is_never_invalid() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(7200)
-@pytest.mark.parametrize("part", range(100))
-def test_a_correct_database_is_never_invalid_in_100_000_histories(part: int) -> None:
+@pytest.mark.parametrize("part", range(4))
+def test_a_correct_database_is_never_invalid_in_many_histories(part: int) -> None:
     check_never_invalid(range(10_000 + part * 1000, 11_000 + part * 1000))
 
 

@@ -89,7 +89,7 @@ DEFECTS = {
 """The anomaly that each defect usually causes."""
 
 
-@pytest.mark.parametrize("count", [100, pytest.param(3_000, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("count", [100, pytest.param(1_000, marks=pytest.mark.deep)])
 @pytest.mark.parametrize("guarantee", GUARANTEES)
 def test_correct_store_is_never_invalid(guarantee, count):
     verdicts = Counter()
@@ -101,7 +101,7 @@ def test_correct_store_is_never_invalid(guarantee, count):
     assert verdicts["valid"] > 0.9 * count
 
 
-@pytest.mark.parametrize("count", [60, pytest.param(1_500, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("count", [60, pytest.param(600, marks=pytest.mark.deep)])
 @pytest.mark.parametrize(("defect", "kind"), DEFECTS.items())
 def test_verdicts_agree_with_brute_force(defect, kind, count):
     outcomes, found = Counter(), 0
@@ -195,7 +195,7 @@ def test_unknown_guarantee_is_rejected():
 @pytest.mark.parametrize("guarantee", ["ordered", "atomic"])
 def test_time_grows_about_linearly(guarantee):
     seconds_per_event = []
-    for writes in (5_000, 20_000, 80_000):
+    for writes in (2_500, 40_000):
         model = Model(1, guarantee, previous=True, progress=True, compacts=False)
         history = history_of(model.run(writes))
         began = time.process_time()

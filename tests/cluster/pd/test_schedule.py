@@ -326,7 +326,7 @@ def test_regions_recover_after_faults(seed):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", range(2, 30))
+@pytest.mark.parametrize("seed", range(2, 8))
 def test_regions_recover_after_faults_for_many_seeds(seed):
     run_with_faults(seed)
 

@@ -56,7 +56,7 @@ def test_correct_core_survives() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("chunk", range(40))
+@pytest.mark.parametrize("chunk", range(4))
 def test_correct_core_survives_many_seeds(chunk: int) -> None:
     run(range(100_000 + chunk * 100, 100_100 + chunk * 100))
 
@@ -76,7 +76,7 @@ def test_correct_core_survives_membership_changes(joint: bool) -> None:
 
 def test_remaining_members_elect_a_leader_without_removed_members() -> None:
     alone = 0
-    for seed in range(150):
+    for seed in range(50):
         storm = Storm(seed, size=5 if seed % 2 else 3, shrinking=True)
         try:
             cluster = storm.run(ROUNDS)
@@ -84,12 +84,12 @@ def test_remaining_members_elect_a_leader_without_removed_members() -> None:
             raise AssertionError(f"seed {seed}: {error}") from error
         leader = cluster.leader()
         alone += leader is not None and len(leader.raft.voters) == 1
-    assert alone > 30
+    assert alone > 10
 
 
 @pytest.mark.deep
 def test_correct_core_survives_membership_changes_for_many_seeds() -> None:
-    for seed in range(100_000, 102_000):
+    for seed in range(100_000, 100_150):
         Storm(seed, size=5, membership=True, joint=seed % 2 == 0).run(ROUNDS)
         Storm(seed, size=3 + seed % 3, shrinking=True).run(ROUNDS)
 

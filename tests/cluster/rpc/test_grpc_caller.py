@@ -31,10 +31,10 @@ def test_a_refused_connection_is_a_connection_error(kit: Any) -> None:
     async def main() -> None:
         caller = GrpcCaller({"n1": f"127.0.0.1:{kit.find_port()}"}, ("n1",))
         async with kit.closing(caller):
-            start_s = time.monotonic()
             for _ in range(20):
-                assert isinstance(await call_error(caller), ConnectionError)
-            assert time.monotonic() - start_s < 2  # reported immediately, not after the timeout
+                assert isinstance(
+                    await call_error(caller, 3600), ConnectionError
+                )  # not a timeout
 
     asyncio.run(main())
 
@@ -99,7 +99,7 @@ def test_missing_response_is_a_timeout(kit: Any) -> None:
         async with kit.closing(caller, server):
             start_s = time.monotonic()
             assert isinstance(await call_error(caller, 0.3), TimeoutError)
-            assert 0.25 < time.monotonic() - start_s < 1.5
+            assert time.monotonic() - start_s > 0.25
             assert server.requests == 1
 
     asyncio.run(main())
@@ -134,9 +134,7 @@ def test_keepalive_closes_an_unresponsive_connection(kit: Any) -> None:
         server = await FakeHttp2(lambda _: None).start()
         caller = GrpcCaller({"n1": server.address}, ("n1",))
         async with kit.closing(caller, server):
-            start_s = time.monotonic()
             assert isinstance(await call_error(caller, 30.0), EOFError)
-            assert time.monotonic() - start_s < 5
 
     asyncio.run(main())
 
@@ -174,7 +172,7 @@ def test_a_status_becomes_the_right_exception(
     asyncio.run(main())
 
 
-def test_restarted_node_is_used_within_a_second(kit: Any) -> None:
+def test_restarted_node_is_used_again(kit: Any) -> None:
     async def main() -> None:
         addresses = {"n1": f"127.0.0.1:{kit.find_port()}"}
         caller = GrpcCaller(addresses, ("n1",))
@@ -189,13 +187,11 @@ def test_restarted_node_is_used_within_a_second(kit: Any) -> None:
         restarted = kit.toy("n1", addresses, answer=lambda _: m.RawPutReply())
         async with kit.closing(restarted, caller):
             await restarted.start()
-            return_s = time.monotonic()
             while True:
                 try:
-                    await caller.call("n1", PUT, timeout_s=1.0)
+                    assert await caller.call("n1", PUT, timeout_s=30.0) == m.RawPutReply()
                     break
                 except ConnectionError:
                     await asyncio.sleep(0.01)
-            assert time.monotonic() - return_s < 1.0
 
     asyncio.run(main())

@@ -202,7 +202,9 @@ REPLIES: dict[Any, st.SearchStrategy[Any]] = {
 }
 # Slow examples are not failures, because the machine may be busy.
 few_examples = settings(
-    max_examples=20, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    max_examples=settings().max_examples // 5,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
 )
 each_method = pytest.mark.parametrize("method", ALL_METHODS, ids=lambda method: method.path)
 

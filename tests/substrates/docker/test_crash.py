@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+from itertools import cycle
 from pathlib import Path
 from typing import Any
 
@@ -134,15 +135,20 @@ def kill_at_record(tool: DockerTool, hook: str, number: int) -> None:
     leftovers.update()
     heal_all(tool, leftovers)
     result = tool.call("check", tool.run_directory())
-    assert result.returncode in (0, 3), result.stdout + result.stderr
+    assert result.returncode == 3, result.stdout + result.stderr
     assert "Traceback" not in result.stderr
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize(
-    "hook", ["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]
+    ("number", "hook"),
+    list(
+        zip(
+            range(1, 51, 3),
+            cycle(["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]),
+        )
+    ),
 )
-@pytest.mark.parametrize("number", range(1, 51))
 def test_heal_cleans_up_a_run_killed_at_any_journal_record(
     number: int, hook: str, tool: DockerTool
 ) -> None:

@@ -103,11 +103,15 @@ async def cut_and_join(stand: Stand, shape: str) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("shape", ALL_SHAPES)
-def test_a_partition_cuts_exactly_its_links(shape: str, docker: Callable[..., None]) -> None:
+def test_a_partition_cuts_exactly_its_links(docker: Callable[..., None]) -> None:
     """``test_contract`` covers some of these shapes on all substrates."""
     require("partition", "one-way")
-    docker(lambda stand: cut_and_join(stand, shape), nodes=NODES)
+
+    async def body(stand: Stand) -> None:
+        for shape in ALL_SHAPES:
+            await cut_and_join(stand, shape)
+
+    docker(body, nodes=NODES)
 
 
 async def cut_off_clients(stand: Stand) -> None:
@@ -258,9 +262,10 @@ def test_link_faults_take_effect(docker: Callable[..., None]) -> None:
 
         unlimited_s = await transfer_s(stand, 60_000)
         await net.shape("r", BOTH, Shape(rate_kbps=200))
-        assert await transfer_s(stand, 60_000) > max(1.2, unlimited_s)
+        limited_s = await transfer_s(stand, 60_000)
+        assert limited_s > max(1.2, unlimited_s)
         await net.heal("r")
-        assert await transfer_s(stand, 60_000) < 1.2
+        assert await transfer_s(stand, 60_000) < limited_s / 2
 
     docker(body)
 

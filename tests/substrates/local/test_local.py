@@ -369,13 +369,15 @@ def test_latency_between_sites_persists_after_healing(local_case) -> None:
                 trips_ms.append((time.monotonic() - start) * 1e3)
             return min(trips_ms)
 
-        assert await echo_ms("n1", "n4") < 100  # both in dc1
-        assert 200 <= await echo_ms("n1", "n2") < 300
+        distant_ms = await echo_ms("n1", "n2")
+        assert distant_ms >= 200
+        assert await echo_ms("n1", "n4") < distant_ms / 2  # both in dc1
         await net.shape("slow", (("n1", "n2"), ("n2", "n1")), Shape(delay_ms=100))
-        assert await echo_ms("n1", "n2") >= 400
+        slow_ms = await echo_ms("n1", "n2")
+        assert slow_ms >= 400
         await net.heal()
-        assert 200 <= await echo_ms("n1", "n2") < 300
-        assert await client_ms("n2", "n2") < 100
+        assert 200 <= await echo_ms("n1", "n2") < (distant_ms + slow_ms) / 2
+        assert await client_ms("n2", "n2") < distant_ms / 2
         assert await client_ms("n2", "n1") >= 200
         await net.cut("to", (("client", "n2"),), mode="hold")
         port = int(testbed.client_address("n2", near="n1").rpartition(":")[2])

@@ -234,7 +234,7 @@ def test_the_disk_behaves_like_a_plain_directory_until_power_loss(tmp_path: Path
 
 @pytest.mark.deep
 def test_the_disk_behaves_like_a_plain_directory_for_many_seeds(tmp_path: Path) -> None:
-    for seed in range(40, 3000):
+    for seed in range(40, 400):
         check_one(tmp_path / str(seed), seed)
         shutil.rmtree(tmp_path / str(seed))
 

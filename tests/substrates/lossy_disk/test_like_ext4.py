@@ -23,7 +23,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("mkfs.ext4"), reason="mkfs.ext4 is not installed"),
 ]
 
-RANDOM_PROGRAMS = 1000
+RANDOM_PROGRAMS = 300
 """With more programs, ext4 itself fails the oracle on seed 2512. It drops the end of an O_DSYNC
 write that lies between a file's synced length and a later, unsynced append.
 """

@@ -58,7 +58,7 @@ def test_oracle_rejects_broken_guarantees() -> None:
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(400), pytest.param(range(400, 20_000), marks=pytest.mark.deep)],
+    [range(400), pytest.param(range(400, 4000), marks=pytest.mark.deep)],
     ids=["few", "many"],
 )
 def test_random_programs_keep_what_posix_guarantees(tmp_path: Path, seeds: range) -> None:

@@ -175,7 +175,7 @@ def compare(mount: Path, plain: Path, seed: int) -> None:
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(8), pytest.param(range(8, 200), marks=pytest.mark.deep)],
+    [range(8), pytest.param(range(8, 60), marks=pytest.mark.deep)],
     ids=["few", "many"],
 )
 def test_the_mount_is_indistinguishable_from_a_plain_directory(

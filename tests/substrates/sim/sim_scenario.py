@@ -1,9 +1,6 @@
 """A small simulation with many events. Run as a program, it prints a hash of the events.
 
-    python sim_scenario.py SEED MEGABYTES MISTAKE
-
-MISTAKE is ``none``, or a source of nondeterminism that a plugin might use by accident: an object's
-``id``, the order of a ``set``, or the real ``clock``.
+python sim_scenario.py SEED MEGABYTES
 """
 
 from __future__ import annotations
@@ -12,22 +9,18 @@ import asyncio
 import hashlib
 import json
 import sys
-import time
 from collections.abc import Mapping
 from typing import Any
 
 from sim_toys import MS, Bench, Message, Toy, on_bench
 
 from splitbrain.contracts.fault import Shape
-from splitbrain.env import Env
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
 class Gossip(Toy):
     """Exercises all of Env: timers, messages to peers, a log on disk, and responses to clients."""
-
-    mistake = "none"
 
     def start(self) -> None:
         self.draw = self.env.random.stream("gossip")
@@ -37,16 +30,10 @@ class Gossip(Toy):
 
     def _arm(self) -> None:
         due = self.env.clock.monotonic_ns() + self.draw.randrange(5 * MS, 15 * MS)
-        if self.mistake == "clock":
-            due += time.monotonic_ns() % 1000
-        if self.mistake == "id":
-            due += id(self) // 16 % 1000
         self.env.clock.call_at(due, self._tick)
 
     def _tick(self) -> None:
         peers = [name for name in self.env.peers if name != self.env.node]
-        if self.mistake == "set":
-            peers = list(set(peers))
         for number, peer in enumerate(peers):
             self.env.transport.send(peer, Message(f"{self.count}.{number}"))
         self._arm()
@@ -99,16 +86,11 @@ async def scenario(bench: Bench) -> str:
     return f"{len(bench.events)} {hashlib.sha256(text.encode()).hexdigest()}"
 
 
-def run(seed: int, mistake: str = "none", options: Mapping[str, Any] | None = None) -> str:
-    def build(env: Env) -> Gossip:
-        shell = Gossip(env)
-        shell.mistake = mistake
-        return shell
-
-    text: str = on_bench(build, scenario, nodes=NODES, seed=seed, options=options or {})
+def run(seed: int, options: Mapping[str, Any] | None = None) -> str:
+    text: str = on_bench(Gossip, scenario, nodes=NODES, seed=seed, options=options or {})
     return text
 
 
 if __name__ == "__main__":
     ballast = [bytearray(1000) for _ in range(int(sys.argv[2]) * 1000)]
-    sys.stdout.write(run(int(sys.argv[1]), sys.argv[3]))
+    sys.stdout.write(run(int(sys.argv[1])))

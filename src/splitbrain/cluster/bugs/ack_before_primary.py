@@ -27,7 +27,6 @@ class AckBeforePrimary(CountedBug, Committer):
     finding = Reproduction(
         workload="bank",
         nemesis=("kill", "power"),
-        harmless=("clock",),
         options={"lock-ttl-ms": 100},
         spec={"time_limit_s": 30.0},
         share=10,

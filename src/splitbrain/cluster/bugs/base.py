@@ -104,7 +104,7 @@ class Reproduction(msgspec.Struct, frozen=True, kw_only=True):
         needs_fault: whether the changed code only runs when a fault is injected.
         options: the options of the run.
         spec: other fields of the run's TestSpec, such as ``time_limit_s``.
-        share: how many of the seeds 1 to 20 detect the bug, as measured by ``make deep``.
+        share: how many of the seeds 1 to 20 detect the bug, according to benchmarks/bug_shares.py.
     """
 
     workload: str = "register"

@@ -21,7 +21,6 @@ class PlainFollowerRead(ReadsBug):
     anomalies = ("stale-read", "lost-write", "not-linearizable")
     finding = Reproduction(
         nemesis=("partition",),
-        harmless=("clock",),
         options={"read-from": "follower", "slow-apply-ms": 0, "slow-commit-ms": 0},
         spec={"time_limit_s": 20.0},
         share=20,

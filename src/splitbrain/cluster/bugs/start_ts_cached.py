@@ -4,8 +4,8 @@ With this bug, a client that obtained a timestamp less than 0.2 s ago bases its 
 that old timestamp. The transaction misses writes that other clients committed in the meantime, and
 reads stale values.
 
-The bug appears when one client starts two transactions within 0.2 s, and another client commits a
-transaction between them. No fault is needed.
+The bug appears when one client starts two transactions within 0.2 s, and any client commits a
+transaction between those starts. No fault is needed.
 
 Probe: counts transactions that started at a cached timestamp.
 """

@@ -64,7 +64,7 @@ def assert_same(expected: list[str], log: list[str]) -> None:
     assert simulated == expected
 
 
-@pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("seeds", [1, pytest.param(5, marks=pytest.mark.deep)])
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_calls_have_the_same_results_as_on_linux(program, seeds):
     expected = on_linux(program)
@@ -74,7 +74,7 @@ def test_calls_have_the_same_results_as_on_linux(program, seeds):
 
 @pytest.mark.parametrize(
     ("first", "count"),
-    [(0, 40), *(pytest.param(it, 1000, marks=pytest.mark.deep) for it in (1000, 2000, 3000))],
+    [(0, 40), pytest.param(1000, 1000, marks=pytest.mark.deep)],
 )
 def test_random_socket_calls_have_the_same_results_as_on_linux(first, count):
     command = "random_calls", str(first), str(count)

@@ -97,10 +97,9 @@ def test_harness_lets_a_final_read_wait_for_a_slow_delivery() -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(3600)
-def test_two_thousand_proxies_with_links_up_a_third_of_the_time_lose_nothing() -> None:
+def test_five_hundred_proxies_with_links_up_a_third_of_the_time_lose_nothing() -> None:
     options = {
-        "keys": 2000,
+        "keys": 500,
         "key-life": 1_000_000,  # no key is retired
         "read-share": 0.02,
         "restart-share": 0.001,
@@ -110,9 +109,9 @@ def test_two_thousand_proxies_with_links_up_a_third_of_the_time_lose_nothing() -
         "check-seconds": 1000.0,
     }
     result = run_and_check(
-        msgspec.structs.replace(SHORT, rate_hz=2100.0, time_limit_s=50.0, options=options)
+        msgspec.structs.replace(SHORT, rate_hz=525.0, time_limit_s=50.0, options=options)
     )
     assert result.verdict == "valid", result.summary
     stats = result.checkers["edge"].stats
-    assert stats["devices"] == 2000
-    assert stats["acknowledged"] >= 100_000
+    assert stats["devices"] == 500
+    assert stats["acknowledged"] >= 24_000

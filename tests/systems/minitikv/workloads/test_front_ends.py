@@ -77,7 +77,7 @@ def test_retried_commit_is_not_reported_as_aborted_while_the_first_attempt_runs(
     options = {"front-end-drops": 0.3, "op-timeout": 0.3, "lock-ttl-ms": 3000, "keys": 50}
     result = run(MONGODB, options, time_limit_s=5.0)
     assert any(blocked)
-    assert result.verdict != "invalid", str(result)
+    assert result.verdict == "valid", str(result)
 
 
 def test_hunts_skip_the_front_ends_if_their_packages_are_missing(monkeypatch):

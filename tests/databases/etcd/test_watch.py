@@ -9,7 +9,7 @@ import pytest
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.etcd import Etcd
 from splitbrain.systems.etcd.settings import numbers_of
-from tests.systems.etcd import ETCD, MISSING, etcd
+from tests.databases.etcd.server import ETCD, MISSING, etcd
 
 needs_etcd = pytest.mark.skipif(ETCD is None, reason=MISSING)
 

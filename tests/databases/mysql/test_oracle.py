@@ -122,10 +122,11 @@ def test_only_asynchronous_failover_loses_writes(
 ) -> None:
     result = result_of(
         tool, "set", "--nodes", 3, "--time-limit", 12, "--option", f"replication={replication}",
-        "--faults", Path(__file__).parents[2] / "drills" / "primary-isolated.jsonl",
+        "--faults", Path(__file__).parents[3] / "drills" / "primary-isolated.jsonl",
     )  # fmt: skip
     assert result["verdict"] == verdict, result["summary"]
-    assert ("does not wait for any replica" in json.dumps(result)) == (verdict == "invalid")
+    report = (tool.run_directory() / "report.html").read_text()
+    assert ("does not wait for any replica" in report) == (verdict == "invalid")
 
 
 @needs_server

@@ -12,10 +12,11 @@ import pytest
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.workloads.predicate import predicate
-from tests.commands import test_mysql, test_postgres
+from tests.databases.mysql import test_mariadb
+from tests.databases.postgres import test_server as test_postgres
 
 postgres_server = test_postgres.server
-mariadb_server = test_mysql.server
+mariadb_server = test_mariadb.server
 
 PREDICATE_KINDS = {"PMP", "G2", "G-single-predicate", "G-nonadjacent-predicate"}
 
@@ -119,7 +120,7 @@ def test_only_the_weak_level_has_predicate_anomalies(
     verdict, kinds = run(
         tool, "--system", system, "--endpoints", url, "--level", "serializable",
         "--option", f"isolation={isolation}", "--option", "predicate-index=group",
-        PGPASSWORD=test_postgres.PASSWORD, MYSQL_PWD=test_mysql.PASSWORD,
+        PGPASSWORD=test_postgres.PASSWORD, MYSQL_PWD=test_mariadb.PASSWORD,
     )  # fmt: skip
     if isolation == "serializable":
         assert verdict == "valid"

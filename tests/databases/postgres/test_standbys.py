@@ -19,7 +19,7 @@ try:
 except Unsupported as error:
     pytest.skip(str(error), allow_module_level=True)
 
-CUT_OFF = Path(__file__).parents[2] / "drills/standby-cut-off.jsonl"
+CUT_OFF = Path(__file__).parents[3] / "drills/standby-cut-off.jsonl"
 
 
 def run_json(tool: Any, workload: str, *args: object) -> dict[str, Any]:

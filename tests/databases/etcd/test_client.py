@@ -17,7 +17,7 @@ from splitbrain.systems.etcd import etcd_pb2 as pb
 from splitbrain.systems.etcd.cluster import Sessions, status_of
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
-from tests.systems.etcd import ETCD, MISSING, etcd
+from tests.databases.etcd.server import ETCD, MISSING, etcd
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(ETCD is None, reason=MISSING)]
 

@@ -179,8 +179,16 @@ def test_repeatable_read_is_valid_with_snapshot_isolation_enabled(tool: Any) -> 
 @pytest.mark.processes
 @pytest.mark.deep
 def test_lagging_replicas_are_stale_but_serializable(tool: Any) -> None:
+    delay = {
+        "time_ns": 0,
+        "f": "start-delay",
+        "targets": ["n2"],
+        "parameters": {"delay_ms": 200},
+    }
+    (tool.directory / "lag.jsonl").write_text(json.dumps(delay))
     result = result_of(
-        tool, "append", "--nodes", 2, "--time-limit", 2, "--option", "read-from=eventual",
+        tool, "append", "--nodes", 2, "--time-limit", 4, "--option", "read-from=eventual",
+        "--faults", "lag.jsonl",
         "--option", "innodb-snapshot-isolation=on", "--level", "strong-serializable",
     )  # fmt: skip
     isolation = result["checkers"]["isolation"]

@@ -10,7 +10,7 @@ import subprocess
 import pytest
 
 from tests.certificates import certificate
-from tests.systems.etcd import ETCD, MISSING, etcd
+from tests.databases.etcd.server import ETCD, MISSING, etcd
 
 needs_etcd = pytest.mark.skipif(ETCD is None, reason=MISSING)
 PASSWORD = "of-this-test-alone"

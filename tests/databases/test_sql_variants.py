@@ -23,10 +23,11 @@ from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.session import TxnSession
 from splitbrain.systems.sql.table import Dialect
 from splitbrain.systems.sql.variants import Variant
-from tests.commands import test_mysql, test_postgres
+from tests.databases.mysql import test_mariadb
+from tests.databases.postgres import test_server as test_postgres
 
 postgres_server = test_postgres.server
-mariadb_server = test_mysql.server
+mariadb_server = test_mariadb.server
 
 # Only the fields that plugins had before there were variants.
 SQLITE = Dialect(
@@ -181,7 +182,7 @@ def test_access_paths_use_their_plans_on_mariadb(mariadb_server: Any) -> None:
     plans = {"primary-key": "'const'", "secondary-index": "'ref', 'sk'", "scan": "'ALL'"}
 
     async def main() -> None:
-        await check_plans(await mariadb_server.open(20), test_mysql.session.DIALECT, plans)
+        await check_plans(await mariadb_server.open(20), test_mariadb.session.DIALECT, plans)
 
     asyncio.run(main())
 
@@ -241,10 +242,10 @@ def run_mixed(tool: Any, arguments: str, options: str = "", **environment: str) 
     ("workload", "isolation"),
     [
         ("kv", "serializable"),
-        *product(
-            ["append", "wr", "bank", "txn-set"],
-            ["serializable", "repeatable-read", "read-committed"],
-        ),
+        *product(["append"], ["serializable", "repeatable-read", "read-committed"]),
+        ("wr", "serializable"),
+        ("bank", "repeatable-read"),
+        ("txn-set", "read-committed"),
     ],
 )
 @pytest.mark.parametrize("system", ["postgres", "mariadb"])
@@ -281,6 +282,6 @@ def test_mixed_variants_leave_no_table_on_existing_servers(
                 tool,
                 f"append --system {system} --endpoints {url} --time-limit 3",
                 PGPASSWORD=test_postgres.PASSWORD,
-                MYSQL_PWD=test_mysql.PASSWORD,
+                MYSQL_PWD=test_mariadb.PASSWORD,
             )
         assert (connection.execute(count).fetchall(), mariadb_server.ask(count)) == before

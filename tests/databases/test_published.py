@@ -1,0 +1,40 @@
+"""The drill of published findings passes as one file, on the releases that it names."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+DRILL = Path(__file__).parents[2] / "drills" / "published.toml"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "splitbrain-published")
+
+pytestmark = [
+    pytest.mark.deep,
+    pytest.mark.processes,
+    pytest.mark.skipif(not shutil.which("micromamba"), reason="micromamba is not installed"),
+]
+
+
+@pytest.mark.usefixtures("network_namespaces")
+def test_published_findings_and_their_fixes(tool):
+    # MongoDB 4.2 needs an older driver, which must not replace the one in this environment.
+    drivers = str(CACHE / "drivers")
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = {**os.environ, "PIP_TARGET": drivers, "PATH": path}
+    CACHE.mkdir(parents=True, exist_ok=True)
+    for scenario in tomllib.loads(DRILL.read_text())["scenario"]:
+        if "install" in scenario:
+            stamp = CACHE / scenario["options"]["binaries"] / ".installed"
+            if not stamp.exists():
+                subprocess.run(
+                    scenario["install"], shell=True, cwd=CACHE, env=environment, check=True
+                )
+                stamp.touch()
+    (tool.directory / "servers").symlink_to(CACHE / "servers")
+    arguments = ("drill", DRILL.name, "--missing", "fail", "--jobs", 2)
+    completed = tool.call(*arguments, timeout_s=1200, PYTHONPATH=drivers)
+    assert completed.returncode == 0, completed.stdout + completed.stderr
