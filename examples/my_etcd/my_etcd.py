@@ -1,7 +1,9 @@
 """A plugin for etcd, written as an example of how to add a database to splitbrain."""
 
+import asyncio
 import json
 from base64 import b64decode, b64encode
+from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 
 import splitbrain as sb
@@ -63,6 +65,13 @@ class MyEtcd(sb.ProgramSystem):
         argv += ["--initial-advertise-peer-urls", f"http://{peers[node.name]}"]
         argv += ["--initial-cluster", cluster]
         return sb.Program(name="etcd", argv=tuple(argv))
+
+    async def serves(self, address):
+        """Wait until a read succeeds, because etcd opens its port before it has a leader."""
+        client = Client(address, timeout_s=1)
+        with closing(client.connection):
+            await asyncio.to_thread(client.get, "ready")  # an error means "not yet"
+        return True
 
 
 SYSTEMS = {"my-etcd": MyEtcd}
