@@ -7,7 +7,7 @@ import pytest
 import splitbrain as sb
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.first_write import has_written
-from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.phases import schedule_timing
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -20,7 +20,7 @@ S = 10**9
 def run(tmp_path):
     """Test a store whose first start is slow, and which loses its data when it restarts."""
 
-    def run(start_s, faults, on="sim"):
+    def run(start_s, faults, on="sim", **script):
         directory = tmp_path / str(start_s)
         directory.mkdir(exist_ok=True)
         start = f"os.remove('state') if os.path.exists('state') else time.sleep({start_s})"
@@ -28,7 +28,9 @@ def run(tmp_path):
         plugin = directory / "forgetful.py"
         plugin.write_text(f"SERVER, STYLE = {server!r}, 'rewrite'\n{PLUGIN}")
         settings = {"system": "one-file", "nodes": 1, "time_limit": 3, "seed": 1, "on": on}
-        return sb.run("register", load=str(plugin), faults=faults, store=directory, **settings)
+        return sb.run(
+            "register", load=str(plugin), faults=faults, store=directory, **settings, **script
+        )
 
     return run
 
@@ -87,6 +89,7 @@ def test_timing_after_a_startup_of_20_seconds(substrate, fault_s, timing_s):
         ([("read", "ok", 1), ("delete", "ok", None), ("write", "info", 1)], False),
         ([("txn", "ok", [["r", 1, None]])], False),
         ([("txn", "ok", [["r", 1, None], ["append", 1, 2]])], True),
+        ([("lookup", "ok", 1)], False),
         ([("lookup", "ok", 1), ("store", "fail", 1)], False),
         ([("lookup", "ok", 1), ("store", "ok", 1), ("always-fails", "fail", 1)], True),
     ],
@@ -98,3 +101,18 @@ def test_only_acknowledged_writes_count(before, expected):
         for kind in ("invoke", outcome)
     )
     assert has_written(history, before_ns=len(before)) == expected
+
+
+def test_a_schedule_stays_aligned_with_recorded_operations(run):
+    first = run(5, [(1, 3, "kill", "n1")])
+    history = str(first.directory / "history.jsonl")
+    again = run(0, str(first.directory / "spec.json"), operations=history)
+    assert lead_s(again) == pytest.approx(1)
+    assert again.invalid, str(again)
+
+
+def test_a_replay_that_starts_faster_reaches_its_last_fault():
+    write = ScriptedOperation(time_ns=20 * S, f="write")
+    kill = ScheduledFault(time_ns=29 * S, f="start-kill")
+    spec = TestSpec(workload="register", time_limit_s=10, schedule=(kill,), operations=(write,))
+    assert schedule_timing(spec, 1 * S) == (0, 30 * S)

@@ -140,13 +140,9 @@ class Earned:
         stats["faults"] = _application_counts(bands, {})
         bands = [band for band in bands if not band.marked]
         hidden_kinds = self._hidden_kinds(bands)
-        early_crashes = self._early_crashes(history, bands)
         lists = {
             "hidden": hidden_kinds,
-            "not_shown": {
-                **self._unproven_kinds(bands),
-                **dict.fromkeys(early_crashes, "injected only before any acknowledged write"),
-            },
+            "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,
         }
         stats.update({name: value for name, value in lists.items() if value})
@@ -166,7 +162,7 @@ class Earned:
             *(() if power_problems else self._progress_problems(history)),
             *_restart_problems(history, bands),
             *(_overdue_problems(history, bands) if expect.ends else ()),
-            *self._early_crash_problems(early_crashes, bands),
+            *self._early_crash_problems(history, bands),
         ]
         if share < expect.answered_share:
             text = (
@@ -332,30 +328,19 @@ class Earned:
         packages = self._expectation.packages
         return [band for band in bands if name in (band.fault, packages.get(band.fault))]
 
-    def _early_crashes(self, history: History, bands: Sequence[Band]) -> Mapping[str, int]:
-        """Return the kinds of crash that had no write to lose, each with its last time."""
+    def _early_crash_problems(self, history: History, bands: Sequence[Band]) -> Problems:
+        """Report each kind of crash that never had an acknowledged write to lose."""
         if not any(map(may_write, self._expectation.functions)):
-            return {}
-        last_ns: dict[str, int] = {}
-        for band in bands:
-            if band.fault in _CRASHES and not band.missed and _effect(band) != "denied":
-                last_ns[band.fault] = max(band.begin_ns, last_ns.get(band.fault, 0))
-        return {name: ns for name, ns in last_ns.items() if not has_written(history, ns)}
-
-    def _early_crash_problems(
-        self, early: Mapping[str, int], bands: Sequence[Band]
-    ) -> Problems:
-        """Report early crashes, unless they were optional and another fault was effective."""
-        expect = self._expectation
-        requested = {*self._required, *expect.scheduled}
-        has_other = any(b.fault not in early and _effect(b) == "effective" for b in bands)
-        for name, time_ns in early.items():
-            if requested & {name, expect.packages.get(name)} or not has_other:
-                text = (
-                    f"{NO_WRITE} before the last {_CRASHES[name]}: at "
-                    f"{time_ns / 1e9:.3f} s, there was no data to lose"
-                )
-                yield "no-effect", text
+            return
+        for fault, name in _CRASHES.items():
+            times_ns = [
+                band.begin_ns
+                for band in bands
+                if band.fault == fault and not band.missed and _effect(band) != "denied"
+            ]
+            if times_ns and not has_written(history, max(times_ns)):
+                text = f"at {max(times_ns) / 1e9:.3f} s, there was no data to lose"
+                yield "no-effect", f"{NO_WRITE} before the last {name}: {text}"
 
     def _schedule_problems(self, bands: Sequence[Band]) -> Problems:
         for name in self._expectation.scheduled:

@@ -30,23 +30,26 @@ def may_write(f: str) -> bool:
 def has_written(history: History, before_ns: int) -> bool:
     """Whether a write was acknowledged before the given time.
 
-    A custom workload does not declare which of its functions write. All of those that it had
-    invoked must therefore have succeeded, except any that fails throughout the run.
+    A custom workload does not declare which of its functions write. Each function of its main
+    phase must therefore have succeeded by then, except any that fails throughout the run.
     """
     invoked: set[str] = set()
     succeeded: set[str] = set()
+    is_main_phase = True
     for op in history:
-        if op.process == NEMESIS or not may_write(op.f) or _is_read_only_transaction(op):
+        if op.process == NEMESIS:
+            is_main_phase &= op.value != {"phase": "heal"}
+        elif not may_write(op.f) or _is_read_only_transaction(op):
             continue
-        if op.time_ns >= before_ns:
-            if op.type == "ok" and op.f in invoked and op.f not in succeeded:
-                return False
         elif op.type != "ok":
-            invoked.add(op.f)
-        elif op.f in _WRITES:
-            return True
-        else:
+            if is_main_phase:
+                invoked.add(op.f)
+        elif op.time_ns < before_ns:
+            if op.f in _WRITES:
+                return True
             succeeded.add(op.f)
+        elif op.f not in succeeded and (op.f in invoked or op.f in _WRITES):
+            return False
     return bool(succeeded)
 
 

@@ -176,9 +176,14 @@ def schedule_timing(spec: TestSpec, ready_ns: int) -> tuple[int, int]:
     end_ns = ready_ns + round(spec.time_limit_s * 1e9)
     late_ns = lateness_ns(steps, ready_ns)
     origins = [fault.ready_ns for fault in spec.schedule if fault.ready_ns is not None]
-    if not origins and (spec.substrate == "sim" or spec.operations or not steps):
+    if not steps or (spec.substrate == "sim" and not origins):
         return late_ns, end_ns
-    shift_ns = ready_ns - min([max(origins, default=0), *(step.time_ns for step in steps)])
+    first_ns = min(step.time_ns for step in steps)
+    shift_ns = ready_ns - min(max(origins, default=0), first_ns)
+    if spec.operations:
+        shift_ns = shift_ns if origins else late_ns
+        # After a faster start, the wait for the first step must not use up the time limit.
+        return shift_ns, end_ns + first_ns + shift_ns - ready_ns
     # A schedule may have left room for the startup. The delay must not push its faults off the end.
     starts = (fault.time_ns for fault in spec.schedule if fault.f.startswith("start-"))
     if not any(origins) and any(ns + late_ns < end_ns <= ns + shift_ns for ns in starts):

@@ -717,7 +717,10 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
             return "raise --budget-mb, or split the history by key"
         return "recheck this run with splitbrain check and a larger --budget-mb"
     if decider.summary.startswith(NO_WRITE):
-        return "schedule the fault later, or run longer, so that it follows a successful write"
+        return (
+            "schedule the fault later, or run longer; if the server opens its port before it is "
+            "ready, define serves in its plugin"
+        )
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
     if spec is not None and 0 < spec.time_limit_s < math.inf:
         seconds = _longer_time_limit_s(spec, needs_faults=decider.reason == "no-effect")

@@ -72,7 +72,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         entries: the faults in time order.
         left_out: the faults that an earlier run of this schedule skipped.
         is_stored: whether it comes from a run's spec, whose timing must not change.
-        ready_ns: when the run that saved the file became ready, if its history is available.
+        ready_ns: the origin that follows from the run that saved the file, if there is one.
     """
 
     name: str
@@ -112,7 +112,8 @@ def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
         if path.name == "spec.json":
             spec = read_spec(path)
             stored = _numbered_schedule(str(path), spec.schedule, spec.left_out)
-            return msgspec.structs.replace(stored, is_stored=True)
+            ready_ns = None if spec.substrate == "sim" or spec.operations else 0
+            return msgspec.structs.replace(stored, is_stored=True, ready_ns=ready_ns)
         return _read_file(path)
     if path.name == name and (_DRILLS / name).is_file():
         return _read_file(_DRILLS / name)
@@ -212,22 +213,18 @@ def _read_file(path: Path) -> Schedule:
         raise MalformedFile(path, error.line or 1, problem) from error
     if not faults:
         raise MalformedFile(path, None, "the file contains no scheduled faults")
+    is_saved = path.name == "faults.jsonl" and is_run(path.parent)
     return Schedule(
         name=str(path),
         has_lines=has_lines,
         entries=_sort_by_time(faults),
-        ready_ns=_saved_ready_ns(path),
+        ready_ns=recorded_ready_ns(path.with_name("history.jsonl")) if is_saved else None,
     )
 
 
-def _saved_ready_ns(path: Path) -> int | None:
-    """Return the start of the main phase, if this is the faults.jsonl in a run's directory."""
-    if path.name != "faults.jsonl" or not is_run(path.parent):
-        return None
-    with (
-        suppress(OSError, msgspec.DecodeError),
-        path.with_name("history.jsonl").open("rb") as file,
-    ):
+def recorded_ready_ns(history: Path) -> int | None:
+    """Return the start of the main phase, or None if the file is not the history of a run."""
+    with suppress(OSError, msgspec.DecodeError), history.open("rb") as file:
         first = msgspec.json.decode(file.readline(), type=Op)
         return first.time_ns if first.f == "phase" else None
     return None
@@ -273,13 +270,19 @@ _POSITIONS_MAX = 8
 
 
 def fit_schedule(
-    schedule: Schedule, test: Test, catalog: Catalog, *, skip: bool
+    schedule: Schedule,
+    test: Test,
+    catalog: Catalog,
+    *,
+    skip: bool,
+    script_ready_ns: int | None = None,
 ) -> tuple[tuple[ScheduledFault, ...], tuple[LeftOut, ...]]:
     """Split a schedule into the faults that the test injects and those that it skips.
 
     Args:
         test: the test, resolved without this schedule.
         skip: skip unsupported faults instead of raising an error.
+        script_ready_ns: when the run that recorded the test's scripted operations became ready.
 
     Raises:
         MalformedFile: a fault, node, shape or action is unknown, or a numeric parameter is invalid.
@@ -312,11 +315,31 @@ def fit_schedule(
             omitted_ids.add(fault.id)
     if left_out and not skip:
         raise _unsupported(schedule, spec, left_out)
-    if test.starts_programs and not (spec.operations or schedule.is_stored):
-        # The explicit 0 gives a program the same timing in the simulator as on real nodes.
-        ready_ns = schedule.ready_ns or (0 if spec.substrate == "sim" else None)
-        kept = [msgspec.structs.replace(it, ready_ns=it.ready_ns or ready_ns) for it in kept]
+    if test.starts_programs:
+        kept = _with_origin(kept, schedule, spec, script_ready_ns)
     return tuple(kept), schedule.left_out + tuple(omission for _, omission in left_out)
+
+
+def _with_origin(
+    faults: list[ScheduledFault],
+    schedule: Schedule,
+    spec: TestSpec,
+    script_ready_ns: int | None,
+) -> list[ScheduledFault]:
+    """Set each fault's ``ready_ns``, and move the faults to the clock of recorded operations."""
+    given = (fault.ready_ns for fault in faults if fault.ready_ns is not None)
+    ready_ns, shift_ns = max(given, default=schedule.ready_ns), 0
+    if script_ready_ns is not None:
+        shift_ns = 0 if ready_ns is None else script_ready_ns - ready_ns
+        ready_ns = script_ready_ns
+    elif schedule.is_stored and (spec.substrate != "sim" or spec.operations):
+        return faults
+    elif spec.substrate == "sim" and not (spec.operations or schedule.is_stored):
+        ready_ns = ready_ns or 0  # a simulated program gets the same timing as a real one
+    return [
+        msgspec.structs.replace(fault, time_ns=fault.time_ns + shift_ns, ready_ns=ready_ns)
+        for fault in faults
+    ]
 
 
 def _why_cannot_wait(fault: ScheduledFault, triggers: TriggerSupport) -> str | None:

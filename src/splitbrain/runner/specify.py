@@ -111,11 +111,17 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
             )
         reject_idle_triggers(catalog.spec_for_builtins(spec))
         return spec
-    from splitbrain.runner.schedule import find_schedule, fit_schedule
+    from splitbrain.runner.schedule import find_schedule, fit_schedule, recorded_ready_ns
 
     schedule = find_schedule(values["faults"], system)
+    script = values["operations"]
+    ready_ns = recorded_ready_ns(Path(script)) if isinstance(script, str | Path) else None
     scheduled, left_out = fit_schedule(
-        schedule, resolve(spec, catalog), catalog, skip=values["skip_unsupported"]
+        schedule,
+        resolve(spec, catalog),
+        catalog,
+        skip=values["skip_unsupported"],
+        script_ready_ns=ready_ns,
     )
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
 
