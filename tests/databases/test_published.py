@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 DRILL = Path(__file__).parents[2] / "drills" / "published.toml"
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "splitbrain-published")
+CACHE = Path("/var/cache/splitbrain-published")
+"""Contains the servers. PostgreSQL runs as the user nobody, who cannot read root's home."""
 
 pytestmark = [
     pytest.mark.deep,
@@ -20,7 +21,7 @@ pytestmark = [
 
 
 @pytest.mark.usefixtures("network_namespaces")
-def test_published_findings_and_their_fixes(tool):
+def test_published_findings_and_their_fixes(tool, tmp_path):
     # MongoDB 4.2 needs an older driver, which must not replace the one in this environment.
     drivers = str(CACHE / "drivers")
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
@@ -34,7 +35,8 @@ def test_published_findings_and_their_fixes(tool):
                     scenario["install"], shell=True, cwd=CACHE, env=environment, check=True
                 )
                 stamp.touch()
-    (tool.directory / "servers").symlink_to(CACHE / "servers")
+    tool.directory = CACHE
     arguments = ("drill", DRILL.name, "--missing", "fail", "--jobs", 2)
+    arguments += ("--results-dir", tool.store, "--seeds", tmp_path / "seeds.toml")
     completed = tool.call(*arguments, timeout_s=1200, PYTHONPATH=drivers)
     assert completed.returncode == 0, completed.stdout + completed.stderr

@@ -34,6 +34,7 @@ def check(
     seeds: tuple[int, ...],
     options: dict,
     *faults: str,
+    time_limit_s: float = 60.0,
 ) -> None:
     campaign.check(
         campaign.Request(
@@ -42,6 +43,7 @@ def check(
             seeds=seeds,
             options=options,
             nemesis=faults or ("all",),
+            time_limit_s=time_limit_s,
         )
     )
 
@@ -118,4 +120,4 @@ def test_valid_when_system_specific_and_generic_faults_are_combined(
     names = faults.split(",")
     if workload == "register":  # client faults interrupt transactions, and raw keys have none
         names = [name for name in names if not name.startswith("client-")]
-    check(tmp_path, workload, (1,), options, *names)
+    check(tmp_path, workload, (1,), options, *names, time_limit_s=90)  # enough for every fault
