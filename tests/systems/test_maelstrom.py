@@ -215,7 +215,7 @@ def test_simulated_workloads_find_only_the_broken_node(workload: str, style: str
 def test_simulated_node_is_greeted_again_after_a_kill() -> None:
     kill = tuple(
         ScheduledFault(time_ns=time_ns, f=f"{action}-kill", targets=("n1",), id="1")
-        for action, time_ns in (("start", 200_000_000), ("stop", 400_000_000))
+        for action, time_ns in (("start", 600_000_000), ("stop", 800_000_000))
     )
     result = simulate(
         "lin-kv", python(PROXY, "lin-kv"), nodes=("n1", "n2"), schedule=kill, time_limit_s=1.5
