@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+import splitbrain
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
@@ -149,3 +150,13 @@ def test_real_time_order_matches_brute_force() -> None:
         verdicts[right] += 1
         assert (not kinds(FIFO, history)) == right, "\n".join(map(repr, history))
     assert min(verdicts) > 100
+
+
+def test_stepwise_drains_agree_with_the_linearizability_model() -> None:
+    stream = Random(6).stream("queues")
+    for _ in range(300):
+        history = random_history(stream)
+        # Only a linearizable queue may not appear empty.
+        ops = [msgspec.structs.replace(op, error=None) for op in history]
+        is_wrong = splitbrain.check(ops, model="fifo-queue").verdict == "invalid"
+        assert bool(kinds(checker_of_promise("fifo"), history)) == is_wrong, ops

@@ -150,8 +150,6 @@ def poll(*offsets: int, process: int = 1) -> str:
         ("kafka", f"{SENDS}; {poll(0)}; {poll(2)}; {poll(1, process=2)}", "lost-element", ""),
         ("kafka", f"{SENDS}; {poll(1, 2)}", "lost-element", ""),
         ("kafka", f"{SENDS}; {poll(0, 1)}; {poll(1, 2)}", "out-of-order", ""),
-        ("kafka", f'{SENDS}; {poll(0, 1)}; 1 assign ["k"] => ok; {poll(1, 2)}', "valid", ""),
-        ("kafka", f"{SENDS}; {poll(0, 1)}; 1 poll [[:poll]] => fail; {poll(1, 2)}", "valid", ""),
         ("kafka", f'{SENDS}; 1 subscribe ["k"] => ok; {poll(2)}; {poll(0, 1)}', "valid", "rebalanced"),
         ("kafka", f"{SENDS}; {poll(0, 1)}; 1 crash nil => info", "unobserved", ""),
         ("kafka", f"{poll(0, 1, 2)}; {SENDS}", "future-read", ""),

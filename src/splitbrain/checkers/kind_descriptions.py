@@ -156,6 +156,11 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "One select of a transaction returned a row and another did not, although the row "
             "matches both conditions. This is also called predicate-many-preceders.",
         ),
+        "precommitted-read": _Entry(
+            "poll of an uncommitted message",
+            "A transaction polled a message that it sent itself, or several transactions "
+            "polled each other's messages.",
+        ),
         "predicate-mismatch": _Entry(
             "wrong select result",
             "A select returned a row that does not match its condition, or returned the same "

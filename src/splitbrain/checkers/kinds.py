@@ -36,7 +36,7 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # on it is wrong, and whatever it overwrote looks lost.
     (
         "failed-write-visible", "ghost-commit", "foreign-commit", "aborted-read", "dirty-update",
-        "intermediate-read", "G1a", "G1b", "failed-write-event",
+        "intermediate-read", "G1a", "G1b", "failed-write-event", "precommitted-read",
     ),
     # A write took effect twice, or a value was never written.  A repeated write also hides newer
     # ones, which then look lost.

@@ -15,7 +15,10 @@ The anomalies are:
 - ``phantom-element``: a polled message was never sent.
 - ``failed-write-visible``: the send of a polled message had failed.
 - ``future-read``: the send of a polled message began after the poll.
+- ``precommitted-read``: a transaction polled its own message, or transactions polled each other's.
 - ``wrong-offset``: a consumer resumed beyond the last offset that any consumer had read.
+
+An operation with an unknown outcome counts as acknowledged if one of its messages was polled.
 
 Delivery may be delayed indefinitely.  If some acknowledged messages were never polled, they may or
 may not be lost, so the verdict is unknown with the reason ``unobserved``.
@@ -24,7 +27,7 @@ may not be lost, so the verdict is unknown with the reason ``unobserved``.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,6 +35,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
+    because,
     counted,
     result,
     show,
@@ -44,7 +48,7 @@ from splitbrain.history.op import Op
 
 
 class Send(NamedTuple):
-    """An attempt to send a message.  ``offset`` is None unless an acknowledgment reported it."""
+    """An attempt to send a message.  ``offset`` is None unless the completion reported it."""
 
     invoke: Op
     end: Op | None
@@ -106,8 +110,11 @@ def logs_of_run(history: History) -> dict[Any, Log]:
 
 def check_logs(logs: Mapping[Any, Log]) -> Result:
     """Check the given logs and return one verdict for all of them."""
-    analyses = [_Analysis(key, log) for key, log in logs.items()]
+    deliveries = [each for key, log in logs.items() for each in _deliveries(key, log)]
+    committed = {delivery.send.invoke.index for delivery in deliveries}
+    analyses = [_Analysis(key, log, committed) for key, log in logs.items()]
     anomalies = [problem for analysis in analyses for problem in analysis.anomalies()]
+    anomalies += _precommitted_reads(deliveries)
     stats = {
         "sent": sum(len(log.sent) for log in analyses),
         "polled": sum(len(log.polled) for log in analyses),
@@ -126,16 +133,70 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
     return result("log", anomalies, stats, summary)
 
 
+class _Delivery(NamedTuple):
+    """A poll that returned the message of a send."""
+
+    key: Any
+    send: Send
+    poll: Poll
+
+
+def _deliveries(key: Any, log: Log) -> Iterator[_Delivery]:
+    """Yield the deliveries of the sends that are in transactions or have an unknown outcome."""
+    sends = {
+        send.message: send
+        for send in log.sends
+        if not send.failed and (send.invoke.f == "txn" or not send.end or send.end.type != "ok")
+    }
+    for poll in log.polls if sends else ():
+        for _, message in poll.messages:
+            if message in sends:
+                yield _Delivery(key, sends[message], poll)
+
+
+def _precommitted_reads(deliveries: Sequence[_Delivery]) -> Iterator[Anomaly]:
+    """Report cycles of transactions in which each polled a message of the previous one."""
+    edges = {
+        (each.send.invoke.index, each.poll.invoke.index): each
+        for each in deliveries
+        if each.poll.invoke.f == "txn"
+    }
+    if not edges:
+        return
+    import networkx as nx
+
+    graph = nx.DiGraph(list(edges))
+    for component in nx.strongly_connected_components(graph):
+        first = min(component)
+        if len(component) == 1 and (first, first) not in edges:
+            continue
+        cycle = [edges[edge] for edge in nx.find_cycle(graph.subgraph(component), first)]
+        steps = []
+        for _, send, poll in cycle:
+            sender = f"the transaction of process {send.invoke.process}"
+            sender = "the same transaction" if len(cycle) == 1 else sender
+            text = (
+                f"process {poll.end.process} polled {show(send.message)}, which {sender} sent"
+            )
+            steps.append(step(poll.end, text))
+        steps.append(because("a message must not be visible before its transaction commits"))
+        ends = (delivery.poll.end for delivery in cycle)
+        yield anomaly_from_steps("precommitted-read", steps, *ends, key=cycle[0].key)
+
+
 class _Analysis:
     """Finds the anomalies of one log.
 
+    Args:
+        committed: the indexes of invocations that took effect, even without an acknowledgment.
+
     Attributes:
-        sent: maps each acknowledged message to the completion of its send.
+        sent: maps each acknowledged message to the last event of its send.
         polled: maps each polled message to the offset and the completion of the first poll that
             returned it.
     """
 
-    def __init__(self, key: Any, log: Log) -> None:
+    def __init__(self, key: Any, log: Log, committed: Collection[int]) -> None:
         self._key, self._log = key, log
         self._polls = sorted(log.polls, key=lambda poll: poll.end.index)
         self._messages: dict[int, tuple[Any, Op]] = {}
@@ -143,11 +204,12 @@ class _Analysis:
         self._conflicts: list[Anomaly] = []
         self.sent: dict[Any, Op] = {}
         self.polled: dict[Any, tuple[int, Op]] = {}
-        for _, end, message, offset in log.sends:
-            if end is not None and end.type == "ok":
-                self.sent[message] = end
+        for invoke, end, message, offset in log.sends:
+            last = end or invoke
+            if last.type == "ok" or invoke.index in committed:
+                self.sent[message] = last
                 if offset is not None:
-                    self._record(offset, message, end)
+                    self._record(offset, message, last)
         for poll in self._polls:
             for offset, message in poll.messages:
                 self._record(offset, message, poll.end)
@@ -196,11 +258,14 @@ class _Analysis:
 
     def _unordered_sends(self) -> Iterator[Anomaly]:
         previous: dict[int, tuple[int, Op]] = {}
-        for invoke, end, message, offset in self._log.sends:
-            if end is None or offset is None:
+        for send in self._log.sends:
+            invoke, end, message = send.invoke, send.end or send.invoke, send.message
+            if send.failed or message not in self._offsets:
                 continue
+            offset = self._offsets[message] if send.offset is None else send.offset
             last_offset, last_end = previous.get(invoke.process, (offset, end))
-            if offset < last_offset:
+            # An operation with an unknown outcome may take effect after later ones.
+            if offset < last_offset and (last_end.type == "ok" or last_end is end):
                 earlier = last_end, f"sent a message to offset {last_offset}"
                 later = end, f"sent {show(message)} to the lower offset {offset}"
                 yield self._anomaly("out-of-order", earlier, later)

@@ -2,7 +2,7 @@
 
 Elements are unique.  A successful ``dequeue`` returns its element, and a successful ``drain``
 returns all remaining elements in order.  Both operations are called *takes*.  The ``ext`` of an
-indeterminate take may list the elements that the client received, and the value of an indeterminate
+indeterminate take may list the elements that the client received, and the value of an unsuccessful
 drain may list the elements that it had certainly removed.  The anomalies are:
 
 - ``lost-element``: an element was certainly enqueued but never dequeued, although a later drain
@@ -35,8 +35,8 @@ TAKEN: Final = "taken"
 PROMISES: Final[Mapping[str, Mapping[str, bool]]] = {
     "linearizable": {"once": True, "in_time": True},
     "fifo": {"once": True, "in_time": True},
-    "exactly-once": {"once": True, "in_time": False},
-    "at-least-once": {"once": False, "in_time": False},
+    "exactly-once": {"once": True, "ordered": False},
+    "at-least-once": {"once": False, "ordered": False},
 }
 """The guarantees that a queue can offer, in addition to losing no element.
 
@@ -51,9 +51,21 @@ class QueueChecker:
         once: whether each element may be dequeued only once.
         in_time: whether to order elements by real time if there are no commit timestamps.  Each
             operation then takes effect at one instant between its invocation and its completion.
+        ordered: whether the order of the elements is checked at all.
+        atomic_drains: whether a drain takes all elements at once.  Otherwise, other takes may come
+            between its steps.
     """
 
-    def __init__(self, *, once: bool = True, in_time: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        once: bool = True,
+        in_time: bool = False,
+        ordered: bool = True,
+        atomic_drains: bool = True,
+    ) -> None:
+        self._ordered = ordered
+        self._atomic_drains = atomic_drains
         self._once = once
         self._in_time = in_time
 
@@ -62,7 +74,7 @@ class QueueChecker:
         totals = {"enqueued": 0, "dequeued": 0, "drained": 0, "missing": 0}
         redelivered = 0
         for key, part in history.by_key().items():
-            queue = _Queue(key, part)
+            queue = _Queue(key, part, atomic_drains=self._atomic_drains)
             duplicates = list(queue.duplicates())
             redelivered += len(duplicates)
             anomalies += [
@@ -70,7 +82,8 @@ class QueueChecker:
                 *queue.phantoms(),
                 *queue.lost_elements(in_time=self._in_time),
             ]
-            anomalies += queue.disorder(in_time=self._in_time)
+            if self._ordered:
+                anomalies += queue.disorder(in_time=self._in_time)
             totals["enqueued"] += len(queue.enqueued)
             totals["dequeued"] += sum(take.end.f == "dequeue" for take in queue.takes)
             totals["drained"] += sum(take.end.f == "drain" for take in queue.takes)
@@ -95,7 +108,7 @@ def checker_of_promise(promise: str) -> QueueChecker:
     """
     if promise not in PROMISES:
         raise UnknownName("queue guarantee", promise, PROMISES)
-    return QueueChecker(**PROMISES[promise])
+    return QueueChecker(**PROMISES[promise], atomic_drains=False)
 
 
 class _Take(NamedTuple):
@@ -116,7 +129,7 @@ class _Queue:
         missing: the elements of ``enqueued`` that no client received.
     """
 
-    def __init__(self, key: Any, part: History) -> None:
+    def __init__(self, key: Any, part: History, *, atomic_drains: bool) -> None:
         self.key = key
         self.enqueued: dict[Any, Op] = {}
         self.attempts: dict[Any, Op] = {}
@@ -140,11 +153,13 @@ class _Queue:
                 elements = end.value if invoke.f == "drain" else [end.value]
                 self.takes += [_Take(element, invoke, end) for element in elements]
                 drains += [(invoke.index, end.index)] * (invoke.f == "drain")
-            elif outcome == "info":
-                client_got = None if end is None else (end.ext or {}).get(TAKEN)
-                taken.update(client_got or ())
+            else:
                 if end is not None and end.f == "drain" and isinstance(end.value, list):
                     self.takes += [_Take(element, invoke, end) for element in end.value]
+                if outcome == "fail":
+                    continue
+                client_got = None if end is None else (end.ext or {}).get(TAKEN)
+                taken.update(client_got or ())
                 if client_got is None:  # an indeterminate drain may have taken everything
                     is_drain = invoke.f == "drain" and len(unknown) < enqueue_count
                     unknown += [invoke.index] * (enqueue_count if is_drain else 1)
@@ -161,7 +176,7 @@ class _Queue:
         missing = {
             element: spans[element] for element in self.enqueued if element in self.missing
         }
-        self._traffic = Traffic(passages, missing, drains, unknown)
+        self._traffic = Traffic(passages, missing, drains, unknown, atomic_drains)
 
     def _anomaly(self, kind: str, *lines: tuple[Op, str]) -> Anomaly:
         """Create an anomaly from events, each with a description of what its process did."""
@@ -215,6 +230,15 @@ class _Queue:
             pairs = pairwise(timestamps)
             overtaken = [
                 (first[2], second[2]) for first, second in pairs if second[1] < first[1]
+            ]
+            drained = [
+                t for t in self.takes if t.end.f == "drain" and t.element in self.enqueued
+            ]
+            enqueue_ts = {t.element: _commit_ts(self.enqueued[t.element]) for t in drained}
+            overtaken += [
+                (a, b)
+                for a, b in pairwise(drained)
+                if a.end is b.end and 0 < enqueue_ts[b.element] < enqueue_ts[a.element]
             ]
         elif in_time:
             overtaken = [
@@ -279,14 +303,15 @@ class Traffic(NamedTuple):
     missing: Mapping[Any, Span]
     drains: Sequence[Span]
     unknown: Sequence[int]
+    atomic_drains: bool = True
 
     def lost_elements(self, *, in_time: bool) -> list[Any]:
         """Return the elements that drains missed and that no indeterminate take can have removed.
 
-        In a FIFO queue, an element cannot have been taken while an earlier one, which a drain
-        returned later, was still in the queue.
+        In a FIFO queue, an element cannot have been taken while an earlier one, which an atomic
+        drain returned later, was still in the queue.
         """
-        skipped = list(self._skipped_elements()) if in_time else []
+        skipped = list(self._skipped_elements()) if in_time and self.atomic_drains else []
         other_missing = dict(self.missing)
         for element in skipped:
             del other_missing[element]

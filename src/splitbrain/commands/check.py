@@ -153,7 +153,9 @@ TALLY_ABOVE = 10
     cls=RenamedOption,
     old_flag="--promise",
     type=click.Choice(get_args(Guarantee)),
-    help="For the total-queue model, the delivery guarantee to check. Default: at-least-once.",
+    metavar="NAME",
+    help="Guarantee to check. For the total-queue model: at-least-once (the default), "
+    "exactly-once or fifo. For the watch model: ordered (the default), linearizable or atomic.",
 )
 @click.option(
     "--initial",

@@ -21,7 +21,9 @@ from splitbrain.errors import RequestError, UnknownName
 
 TxnModel = Literal["list-append", "rw-register", "predicate"]
 NilReads = Literal["value", "wildcard"]
-Guarantee = Literal["at-least-once", "exactly-once", "fifo"]
+Guarantee = Literal[
+    "at-least-once", "exactly-once", "fifo", "ordered", "linearizable", "atomic"
+]
 _Positive = Annotated[float, Meta(gt=0)]
 
 _MODEL_OPTIONS: Final = (

@@ -6,9 +6,12 @@ from random import Random
 
 import pytest
 
+import splitbrain
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.watch.checker import GUARANTEES, WatchChecker
 from splitbrain.errors import BadOperation, RequestError
+from splitbrain.history.edn import write_edn
+from splitbrain.history.jsonl import write_history
 from tests.checkers.watch.model import WATCHERS, Model, history_of
 from tests.checkers.watch.oracle import is_possible
 
@@ -184,6 +187,41 @@ def test_watch_that_is_behind_gives_an_unknown_verdict(ops, reason):
 def test_malformed_history_is_rejected(ops, message):
     with pytest.raises(BadOperation, match=message):
         check(ops)
+
+
+@pytest.mark.parametrize("guarantee", GUARANTEES)
+@pytest.mark.parametrize("unwatched", [[1], [1, 2], [1, None], [1, None, 2]])
+def test_previous_value_is_that_of_the_last_unwatched_write(unwatched, guarantee):
+    for previous in (None, 1, 2):
+        ops = [
+            op for v in unwatched for op in (write(v) if v else completed(9, "delete", key=0))
+        ]
+        ops += [*poll({"start": {}}, {"progress": 4}), *write(3)]
+        ops += poll({"events": [[5, 0, 3, previous]]})
+        expected = "valid" if previous == unwatched[-1] else "invalid"
+        assert check(ops, guarantee).verdict == expected
+
+
+@pytest.mark.parametrize("guarantee", GUARANTEES)
+@pytest.mark.parametrize(
+    ("progress", "expected"), [(0, "valid"), (1, "invalid"), (9, "invalid")]
+)
+def test_first_progress_must_not_cover_a_later_write(progress, expected, guarantee):
+    ops = [*completed(1, "poll", [{"start": {}}, {"progress": progress}]), *FIRST]
+    assert check(ops, guarantee).verdict == expected
+
+
+@pytest.mark.parametrize("save", [write_history, write_edn])
+def test_history_file_has_the_same_verdict(save, tmp_path):
+    verdicts = set()
+    for seed, defect in enumerate([None, *DEFECTS]):
+        ops = Model(seed, "atomic").run(10)
+        plant(defect, ops, Random(seed))
+        save(tmp_path / "h", history_of(ops))
+        result = splitbrain.check(tmp_path / "h", model="watch", guarantee="atomic")
+        assert result.verdict == check(ops, "atomic").verdict
+        verdicts.add(result.verdict)
+    assert verdicts >= {"valid", "invalid"}
 
 
 def test_unknown_guarantee_is_rejected():

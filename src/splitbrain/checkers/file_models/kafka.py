@@ -7,9 +7,8 @@ Jepsen and Maelstrom record lists of micro-operations, and one poll may cover se
     {:type :ok, :f :poll, :value [[:poll {"a" [[3 16] [4 17]]}]]}
 
 They do not record the offset at which a poll started, so it is inferred: a consumer continues after
-the last message that it polled. The offset becomes unknown when the consumer is reassigned,
-subscribes or crashes, or when a poll does not succeed. ``checkers.log`` describes the format that a
-run records.
+the last message that it polled, for as long as the log is assigned to it. ``checkers.log`` describes
+the format that a run records.
 """
 
 from __future__ import annotations
@@ -40,6 +39,7 @@ from splitbrain.history.op import Op
 _DATA_FUNCTIONS: Final = ("send", "poll", "txn")
 _CONSUMER_FUNCTIONS: Final = ("assign", "subscribe")
 _DEBUG: Final = "debug-topic-partitions"
+_REBALANCES: Final = "rebalance-log"
 _KINDS: Final = {"send": ("send",), "poll": ("poll",), "txn": ("send", "poll")}
 """The micro-operations that each function may contain."""
 
@@ -53,7 +53,7 @@ class Kafka(FileModel):
     handles_keys = True
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
-        if invoke.key is not None:
+        if _is_run_form(invoke):
             _validate_run_form(invoke, ok)
         elif invoke.f in _DATA_FUNCTIONS:
             _validate_micros(invoke, ok)
@@ -66,7 +66,8 @@ class Kafka(FileModel):
             raise bad_value(invoke, "the name of a log", "key")
 
     def _check(self, history: History, context: Context) -> Result:
-        invocations = [invoke for invoke, _ in history.invocations()]
+        invocations = [op for op, _ in history.invocations() if op.f not in ("crash", _DEBUG)]
+        is_run = bool(invocations) and _is_run_form(invocations[0])
         for invoke in invocations:
             if (invoke.key is None) != (invocations[0].key is None):
                 raise bad_value(
@@ -75,12 +76,22 @@ class Kafka(FileModel):
                     "history have one",
                     "key",
                 )
-        has_keys = bool(invocations) and invocations[0].key is not None
-        logs = logs_of_run(history) if has_keys else _logs_of_jepsen(history, context)
+        for invoke, _ in history.invocations():
+            if _is_run_form(invoke) != is_run:
+                form = "a run of splitbrain" if is_run else "Jepsen"
+                raise bad_value(invoke, f"the format of {form}, as in the first operation")
+        logs = logs_of_run(history) if is_run else _logs_of_jepsen(history, context)
         for log in logs.values():
             _require_distinct_messages(log)
         result = check_logs(logs)
         return unless_unobserved(result, result.stats["polled"], "no poll returned a message")
+
+
+def _is_run_form(invoke: Op) -> bool:
+    """Return whether the key names a log, and not an independent set of logs."""
+    if invoke.key is None or invoke.f not in ("send", "poll", "read"):
+        return False
+    return invoke.f == "read" or not (invoke.value and _are_requests(invoke))
 
 
 def _is_record(value: Any) -> bool:
@@ -96,31 +107,39 @@ def _validate_run_form(invoke: Op, ok: Op | None) -> None:
     if invoke.f == "send":
         if ok and not (_is_record(ok.value) and freeze(ok.value[1]) == freeze(invoke.value)):
             raise bad_value(ok, f"[offset {excerpt(invoke.value)}]")
-    elif invoke.f in ("poll", "read"):
+    else:
         require_no_argument(invoke, ok)
         if ok and not (_is_record(ok.value) and _are_records(ok.value[1])):
             raise bad_value(
                 ok,
                 "a start offset and a list of records, in the form [start [[offset message] ...]]",
             )
-    else:
-        raise bad_value(invoke, "nil", "key")
 
 
 def _validate_micros(invoke: Op, ok: Op | None) -> None:
-    requests = invoke.value
-    if not isinstance(requests, list) or not all(_is_request(m, invoke.f) for m in requests):
+    if not _are_requests(invoke):
         forms = {"send": "[:send key message]", "poll": "[:poll]"}
         raise bad_value(
             invoke, f"a list of {' or '.join(map(forms.__getitem__, _KINDS[invoke.f]))}"
         )
-    if ok is not None and not _are_results(requests, ok.value):
+    if ok is not None and not _are_results(invoke.value, ok.value):
+        if ok.value == [["poll"]]:
+            raise BadOperation(
+                ok,
+                "this poll succeeded, but has no result. Maelstrom records the results of the "
+                "final polls in history.txt, so put that file next to history.edn",
+            )
         raise bad_value(
             ok,
             "one result for each send or poll in the invocation. The result of a send is "
             "[:send key [offset message]], and the result of a poll is "
             "[:poll {key [[offset message] ...]}]",
         )
+
+
+def _are_requests(invoke: Op) -> bool:
+    micros = invoke.value
+    return isinstance(micros, list) and all(_is_request(micro, invoke.f) for micro in micros)
 
 
 def _is_request(micro: Any, f: str) -> bool:
@@ -144,6 +163,8 @@ def _is_result(request: list[Any], result: Any) -> bool:
         return False
     if request[0] == "poll":
         return len(result) == 2 and _are_polled_logs(result[1] or {})
+    if freeze(result) == freeze(request):
+        return True
     if len(result) != 3 or result[1] != request[1] or not is_pair(result[2]):
         return False
     offset, message = result[2]
@@ -156,59 +177,99 @@ def _are_polled_logs(value: Any) -> bool:
 
 def _logs_of_jepsen(history: History, context: Context) -> dict[Any, Log]:
     logs: dict[Any, Log] = defaultdict(Log)
-    positions: dict[int, dict[str, int]] = defaultdict(dict)
-    """The offset at which the next poll starts, by process and log, where it is known."""
-    subscribers: set[int] = set()
+    clients: dict[int, dict[Any, _Client]] = defaultdict(dict)
     for invoke, end in history.invocations():
-        process, is_ok = invoke.process, end is not None and end.type == "ok"
-        position = positions[process]
+        key, by_key = freeze(invoke.key), clients[invoke.process]
+        client = by_key.get(key) or by_key.setdefault(key, _Client(key, logs))
         if invoke.f in _DATA_FUNCTIONS:
-            is_rebalanced = end is not None and bool((end.ext or {}).get("rebalance-log"))
-            has_polls = any(micro[0] == "poll" for micro in invoke.value)
-            if is_rebalanced or (has_polls and not is_ok):
-                position.clear()
-            continues = is_ok and not is_rebalanced and process not in subscribers
-            _add_micros(invoke, end, logs, position if continues else None)
-        elif invoke.f != _DEBUG:
-            position.clear()
-            if invoke.f == "subscribe":
-                subscribers.add(process)
-            elif invoke.f == "assign" and is_ok:
-                subscribers.discard(process)
-                if has_flag("seek-to-beginning?", invoke, end):
-                    position |= dict.fromkeys(map(str, invoke.value or ()), 0)
+            client.transact(invoke, end)
+        elif invoke.f in _CONSUMER_FUNCTIONS:
+            client.choose_logs(invoke, end)
+        elif invoke.f == "crash":
+            for each in by_key.values():
+                each.positions.clear()
     functions = {op.f for op in history}
     if "subscribe" in functions:
         context.notes.append(
-            "subscribed consumers are allowed to skip or repeat messages between polls, "
+            "subscribed consumers are allowed to skip or repeat messages between operations, "
             "because they can be rebalanced"
         )
     if "txn" in functions:
-        context.notes.append("dependency cycles between transactions are not checked")
+        context.notes.append(
+            "dependency cycles that involve the order of sends are allowed, because Kafka "
+            "interleaves the sends of transactions"
+        )
     return logs
 
 
-def _add_micros(
-    invoke: Op, end: Op | None, logs: Mapping[Any, Log], position: dict[str, int] | None
-) -> None:
-    """Add the sends and polls of an operation to ``logs``.
+class _Client:
+    """Adds the operations of one process on one independent key to ``logs``.
 
-    All keys are converted to strings, because polls return them as the string keys of a map.
+    The names of logs are converted to strings, because polls return them as the keys of a map.
+
+    Attributes:
+        positions: the offset at which the next poll of each log starts, where it is known.
     """
-    results = end.value if end is not None and isinstance(end.value, list) else []
-    for number, request in enumerate(invoke.value):
-        result = results[number] if number < len(results) else None
-        if request[0] == "send":
-            is_ok = end is not None and end.type == "ok"
-            offset = results[number][2][0] if is_ok else None
-            logs[str(request[1])].sends.append(Send(invoke, end, freeze(request[2]), offset))
-        elif end is not None and result is not None and _is_result(request, result):
-            for key, records in (result[1] or {}).items():
-                messages = [(offset, freeze(message)) for offset, message in records or ()]
-                start = None if position is None else position.get(key)
-                logs[key].polls.append(Poll(invoke, end, start, messages))
-                if messages and position is not None:
-                    position[key] = messages[-1][0] + 1
+
+    def __init__(self, key: Any, logs: Mapping[Any, Log]) -> None:
+        self._key, self._logs = key, logs
+        self._is_subscribed = False
+        self.positions: dict[str, int] = {}
+
+    def _log(self, name: str) -> Log:
+        return self._logs[name if self._key is None else (self._key, name)]
+
+    def choose_logs(self, invoke: Op, end: Op | None) -> None:
+        outcome = "info" if end is None else end.type
+        if outcome == "fail":
+            return
+        names = set(map(str, invoke.value or ()))
+        if invoke.f == "subscribe" or outcome == "info":
+            self._is_subscribed |= invoke.f == "subscribe"
+            self.positions = {}
+            return
+        self._is_subscribed = False
+        if has_flag("seek-to-beginning?", invoke, end):
+            self.positions = dict.fromkeys(names, 0)
+        else:
+            self.positions = {name: at for name, at in self.positions.items() if name in names}
+
+    def transact(self, invoke: Op, end: Op | None) -> None:
+        last = end or invoke
+        if (last.ext or {}).get(_REBALANCES):
+            positions = self.positions.items()
+            self.positions = {name: at for name, at in positions if not _rebalances(last, name)}
+        results = end.value if end is not None and isinstance(end.value, list) else []
+        reached: dict[str, int] = {}
+        for number, request in enumerate(invoke.value):
+            result = results[number] if number < len(results) else request
+            has_result = result != request and _is_result(request, result)
+            if request[0] == "send":
+                send = Send(
+                    invoke, end, freeze(request[2]), result[2][0] if has_result else None
+                )
+                self._log(str(request[1])).sends.append(send)
+            elif has_result:
+                for name, records in (result[1] or {}).items():
+                    messages = [(offset, freeze(message)) for offset, message in records or ()]
+                    start = reached.get(name, self.positions.get(name))
+                    self._log(name).polls.append(Poll(invoke, last, start, messages))
+                    if messages and not _rebalances(last, name):
+                        reached[name] = messages[-1][0] + 1
+        if last.type == "ok" and not self._is_subscribed:
+            self.positions |= reached
+        elif last.type == "info" and invoke.f != "send":
+            self.positions = {}
+
+
+def _rebalances(end: Op, name: str) -> bool:
+    """Return whether an operation reports a rebalance of a log, or one that names no logs."""
+    entries = (end.ext or {}).get(_REBALANCES) or []
+    for entry in entries if isinstance(entries, list) else [entries]:
+        names = entry.get("keys") if isinstance(entry, Mapping) else None
+        if not isinstance(names, list) or name in map(str, names):
+            return True
+    return False
 
 
 def _require_distinct_messages(log: Log) -> None:

@@ -30,11 +30,12 @@ from splitbrain.checkers.file_models.base import (
 from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
 from splitbrain.checkers.result_text import excerpt, show, unknown
 from splitbrain.checkers.verdict import VALID, Result
-from splitbrain.errors import BadOperation
+from splitbrain.errors import BadOperation, UnknownName
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
+_GUARANTEES: Final = ("at-least-once", "exactly-once", "fifo")
 _EMPTY: Final = ("empty", "exhausted")
 """The errors or values that Jepsen's clients record when a queue is empty."""
 
@@ -64,6 +65,8 @@ class TotalQueue(FileModel):
     handles_keys = True
 
     def __init__(self, promise: str | None = None) -> None:
+        if promise is not None and promise not in _GUARANTEES:
+            raise UnknownName("queue guarantee", promise, _GUARANTEES)
         self._promise = promise
         self._checker = checker_of_promise(promise or "at-least-once")
 
@@ -114,7 +117,7 @@ class TotalQueue(FileModel):
 
 def _received(end: Op | None) -> list[Any]:
     """Return the elements that a dequeue or drain received, even if the drain was interrupted."""
-    if end is None or end.f == "enqueue" or end.type == "fail":
+    if end is None or end.f == "enqueue":
         return []
     if end.f == "drain":
         return end.value if isinstance(end.value, list) else []
@@ -133,7 +136,7 @@ def _with_distinct_elements(
 ) -> dict[int, Op]:
     """Rewrite the events of one queue so that its elements are hashable and distinct.
 
-    Dequeues that returned nothing become failures.
+    Dequeues that returned nothing become failures, and drains that found the queue empty succeed.
     """
     changed: dict[int, Op] = {}
     copies = Counter[Any]()
@@ -166,7 +169,8 @@ def _with_distinct_elements(
             taken = [take(value) for value in _possibly_received(op)]
             changed[op.index] = msgspec.structs.replace(op, value=elements, ext={TAKEN: taken})
         elif op.f == "drain":
-            changed[op.index] = msgspec.structs.replace(op, value=elements)
+            outcome = "ok" if _found_nothing(op) else op.type
+            changed[op.index] = msgspec.structs.replace(op, type=outcome, value=elements)
         elif elements:
             changed[op.index] = msgspec.structs.replace(op, value=elements[0])
         elif op.type == "ok":

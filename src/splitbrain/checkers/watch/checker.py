@@ -56,6 +56,7 @@ class WatchChecker:
         spans = [span for watch in feed.watches if (span := span_of(watch, atomic=atomic))]
         check_spans(spans, revisions, findings, atomic=atomic)
         excused, undecided = check_unseen(feed, spans, revisions, findings)
+        revisions.check_passed_over([*excused, *undecided], findings)
 
         batches = [batch for watch in feed.watches for batch in watch.batches]
         events = sum(len(batch.events) for batch in batches)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from splitbrain.checkers.watch.delivery import resumption_since
 from splitbrain.checkers.watch.feed import Change, Feed, Watch, Write, describe
 from splitbrain.checkers.watch.findings import Findings
-from splitbrain.checkers.watch.revisions import Revisions, evidence
+from splitbrain.checkers.watch.revisions import Revisions, Timeline, evidence
 
 _SINCE: Final = attrgetter("since")
 
@@ -62,10 +62,12 @@ def check_spans(
     ]
     changes.sort(key=lambda entry: entry[0])
     numbers = [revision for revision, _, _ in changes]
+    timeline = Timeline(revisions.known)
     for low, high, since, watch in spans:
         delivered = {event.change for event in watch.events()}
-        # A watch that began within a revision must deliver those of its writes that began later.
-        first = low - 1 if watch.start is None else low
+        # A watch that began now must deliver all writes that began later, whatever their revisions.
+        oldest = timeline.since(since) if watch.start is None else None
+        first = low if oldest is None else min(low, oldest.revision or 0)
         # The loop ends at the first gap, so it is no longer than the watch.
         for position in range(bisect_left(numbers, first), bisect_right(numbers, high)):
             revision, change, write = changes[position]

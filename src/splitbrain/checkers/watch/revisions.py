@@ -89,7 +89,11 @@ class Timeline:
 
     def after(self, write: Write) -> Write | None:
         """Return the oldest write that began after ``write`` had taken effect."""
-        position = bisect_right(self._invoked, write.applied_by)
+        return self.since(write.applied_by)
+
+    def since(self, index: float) -> Write | None:
+        """Return the oldest write that began after an event of the history."""
+        position = bisect_right(self._invoked, index)
         return self._lowest[position] if position < len(self._lowest) else None
 
 
@@ -109,6 +113,8 @@ class Revisions:
                 writes_of[key].append(write)
         self._of_key = {key: Timeline(writes) for key, writes in writes_of.items()}
         self._of_all = Timeline(self.known) if linearizable else None
+        self._with_previous: dict[Change, Event] = {}
+        """The first event of each change that has a plausible previous value."""
         self.overwritten: dict[Write, tuple[Write | None, Event]] = {}
         """For each write that appears only as a previous value, the last known write of its key
         and the event that overwrote it."""
@@ -141,7 +147,7 @@ class Revisions:
     def check_previous_values(self, findings: Findings) -> None:
         """Report events whose previous value is not that of the key's preceding write."""
         checked = set()
-        first_of: dict[Change, Event] = {}
+        first_of = self._with_previous
         successor_of: dict[Change, Event] = {}
         for event in (event for watch in self._feed.watches for event in watch.events()):
             if not event.previous or (event.change, event.previous) in checked:
@@ -187,6 +193,49 @@ class Revisions:
             return False
         self.overwritten.setdefault(source, (preceding, event))
         return True
+
+    def check_passed_over(self, writes: Sequence[Write], findings: Findings) -> None:
+        """Report applied writes without a revision for which previous values leave no room."""
+        for write in writes:
+            if write.revision is not None:
+                continue
+            low, high, _ = self.bounds(write)
+            for change in write.changes:
+                if events := self._excluding_events(write, change[0], low, high):
+                    reason = f"the previous values leave no room for {describe(change)}"
+                    steps = write.step(), *map(_previous_step, events)
+                    findings.add(
+                        "wrong-previous-value", events[-1].op, change[0], reason, *steps
+                    )
+
+    def _excluding_events(self, write: Write, key: Any, low: float, high: float) -> list[Event]:
+        """Return the events of a key that could be the next after a write, if none of them is."""
+        known = self._of_key[key].by_revision if key in self._of_key else []
+        first, last = (
+            bisect_left(known, low, key=_REVISION),
+            bisect_right(known, high, key=_REVISION),
+        )
+        if last == len(known):
+            return []
+        events = []
+        for position in range(first, last + 1):
+            following = known[position]
+            event = self._with_previous.get((key, dict(following.changes)[key]))
+            if event is None or self._may_intervene((key, event.previous[0]), write, following):
+                return []
+            events.append(event)
+        return events
+
+    def _may_intervene(self, change: Change, write: Write, following: Write) -> bool:
+        """Whether a change outside the timeline may belong to ``write``, or come between the two."""
+        source = self._feed.write_of.get(change)
+        return (
+            source is not None
+            and source.last.type != "fail"
+            and (source.revision is None or change not in source.changes)
+            and write.invoke.index < source.applied_by
+            and source.invoke.index < following.applied_by
+        )
 
     def bounds(self, write: Write) -> tuple[float, float, list[Step]]:
         """Return the lowest and highest possible revision of a write, with the evidence."""
