@@ -1,14 +1,18 @@
 """Compares the predicate checker with brute force, which executes transactions in every order."""
 
+import math
 from collections import Counter
-from itertools import combinations, permutations, product
+from itertools import combinations, compress, pairwise, permutations, product
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.checker import PredicateChecker
+from splitbrain.checkers.isolation.rows_missing import count_missing_rows
+from splitbrain.checkers.isolation.rows_views import RULES
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -187,6 +191,128 @@ def test_real_time_and_weak_levels_agree_with_brute_force(level, count):
     assert verdicts["unknown"] < count / 50
 
 
+def version_orders(txns):
+    """Return the (writer, value) pairs of each row if the writes can commit in some order."""
+    for order in permutations(range(len(txns))):
+        state, versions = {}, {}
+        for n in order:
+            if (run := execute(txns[n][1], state)) is None:
+                break
+            state |= run[1]
+            for row, value in run[1].items():
+                versions.setdefault(row, [(None, None)]).append((n, value))
+        else:
+            return versions
+    return None
+
+
+def possible_reads(txns, versions):
+    """Yield the (reader, step, row, version, is_returned) that can explain each row of a select."""
+    for n, (outcome, steps) in enumerate(txns):
+        for end, (f, condition, result) in enumerate(steps):
+            if f != "select" or outcome != "ok":
+                continue
+            own, got = {key[1] for g, key, _ in steps[:end] if g != "select"}, dict(result)
+            matching = range(condition[2], condition[3] + 1)
+            for row in (versions.keys() | got.keys()) - own:
+                yield [
+                    (n, end, row, position, row in got)
+                    for position, (_, value) in enumerate(versions.get(row, ()))
+                    if got.get(row) == (value if value in matching else None)
+                ]
+
+
+def closure(pairs):
+    while more := {(a, d) for a, b in pairs for c, d in pairs if b == c} - pairs:
+        pairs = pairs | more
+    return pairs
+
+
+def has_views(txns, level, sessions):
+    """Return whether the selects can have read versions that are no older than a level allows.
+
+    Return None if there are too many cases.
+    """
+    versions = version_orders(txns)
+    if versions is None:
+        return False
+    ww = {(a, b) for line in versions.values() for (a, _), (b, _) in pairwise(line[1:])}
+    choices = list(possible_reads(txns, versions))
+    if math.prod(map(len, choices)) > 300:
+        return None
+    for reads in product(*choices):
+        saw = {(versions[row][at][0], n, end) for n, end, row, at, _ in reads if at}
+        missed = [
+            (w, n, end, got)
+            for n, end, row, at, got in reads
+            for w, _ in versions[row][at + 1 :]
+            if w != n
+        ]
+        visible = {(w, n) for w, n, _ in saw} | sessions
+        rw = {(n, w) for w, n, _, got in missed if got and level == "repeatable-read"}
+        if any(a == b for a, b in closure(visible | ww | rw)):
+            continue
+        if level.endswith(("causal", "isolation")):
+            visible = closure(visible | ww if level.endswith("isolation") else visible)
+        if level.endswith(("view", "repeatable-read")):
+            if not any((w, n, e) in saw for w, n, end, _ in missed for e in range(end)):
+                return True
+        elif not any((w, n) in visible for w, n, _, _ in missed):
+            return True
+    return False
+
+
+def with_more_selects(txns, random):
+    """Append readers whose selects see arbitrary subsets of the transactions."""
+    readers = []
+    for _ in range(2):
+        steps = []
+        for _ in range(random.randint(1, 2)):
+            state = {
+                key[1]: value if f == "insert" else value[1] if f == "update" else None
+                for outcome, others in txns
+                if outcome != "fail" and random.random() < 0.7
+                for f, key, value in others
+                if f != "select"
+            }
+            low = random.randint(0, 4)
+            steps += execute([["select", [0, "between", low, low + 2], None]], state)[0]
+        readers.append(("ok", steps))
+    return txns + readers
+
+
+@pytest.mark.parametrize("count", [60, pytest.param(400, marks=pytest.mark.deep)])
+@pytest.mark.parametrize("level", RULES)
+def test_visibility_levels_agree_with_brute_force(level, count):
+    verdicts = Counter()
+    for seed in range(count):
+        random = Random(seed)
+        txns = with_more_selects(random_txns(random)[:3], random)
+        clients = [
+            random.randrange(3) if txn[0] == "ok" else 3 + n for n, txn in enumerate(txns)
+        ]
+        ops = [
+            replace(op, process=client)
+            for txn, client in zip(txns, clients, strict=True)
+            for op in events([txn])
+        ]
+        answers = []
+        for kept in product(*({"ok": [1], "fail": [0], "info": [0, 1]}[t[0]] for t in txns)):
+            pairs = combinations(enumerate(compress(clients, kept)), 2)
+            sessions = {(a, b) for (a, c), (b, d) in pairs if c == d and "session" in level}
+            answers.append(has_views(list(compress(txns, kept)), level, sessions))
+        possible = any(answers)
+        if not possible and None in answers:
+            continue
+        result = PredicateChecker(level).check(History(ops), {}, Budget())
+        assert result.verdict in ("valid" if possible else "invalid", "unknown"), seed
+        assert bool(result.anomalies) == (result.verdict == "invalid")
+        verdicts[possible, result.verdict] += 1
+    print(level, verdicts)
+    assert verdicts[False, "invalid"]
+    assert verdicts[False, "unknown"] + verdicts[True, "unknown"] <= count / 30
+
+
 def select(*rows):
     return ["select", [0, "=", 5], [[row, 5] for row in rows]]
 
@@ -205,6 +331,18 @@ def insert(row):
             "serializable",
         ),
         ([[select(), select(1)], [insert(1)]], "PMP", "repeatable-read", "snapshot-isolation"),
+        (
+            [[select(), select(1), select()], [insert(1)], [["delete", [0, 1], 5]]],
+            "internal",
+            "monotonic-atomic-view",
+            "repeatable-read",
+        ),
+        (
+            [[select(2), select(2)], [insert(1), insert(2)]],
+            "G-monotonic",
+            "read-committed",
+            "monotonic-atomic-view",
+        ),
         ([[select(2)], [insert(1), insert(2)]], "G-single-predicate", "repeatable-read", "si"),
     ],
 )
@@ -230,3 +368,24 @@ def test_levels_forbid_the_right_anomalies(txns, kind, allowed, forbidden):
 def test_malformed_histories_are_rejected(steps, message):
     with pytest.raises(RequestError, match=message):
         splitbrain.check(events([("ok", steps)]), txn="predicate")
+
+
+DELETE = ["delete", [0, 1], 5]
+
+
+@pytest.mark.parametrize(
+    ("txns", "count"),
+    [
+        ([("ok", [select(1, 2)])], 0),
+        ([("ok", [select(1, 2)]), ("ok", [select()])], 2),
+        ([("ok", [["select", [0, "=", 6], []]])], 0),
+        ([("ok", [DELETE]), ("ok", [select(1, 2)])], 1),
+        ([("ok", [DELETE]), ("ok", [select(1, 2)]), ("ok", [select(2)])], 0),
+        ([("info", [DELETE]), ("ok", [select(2)])], 0),
+        ([("fail", [DELETE]), ("ok", [select(2)])], 1),
+    ],
+)
+def test_writes_that_the_last_selects_miss_are_counted(txns, count):
+    txns = [("ok", [insert(1), insert(2)]), *txns]
+    ops = [replace(op, process=n) for n, txn in enumerate(txns) for op in events([txn])]
+    assert count_missing_rows(History(ops)) == count

@@ -95,10 +95,12 @@ class Rows(Appends, kw_only=True):
     Attributes:
         uncertain: the writes of each transaction whose outcome is unknown, and whose writes were
             never observed.
+        vanished: the PMP findings in which the select that missed the row came later.
     """
 
     rows: dict[int, Row] = msgspec.field(default_factory=dict)
     selects: list[Select] = msgspec.field(default_factory=list)
+    vanished: list[Violation] = msgspec.field(default_factory=list)
     uncertain: dict[int, list[Write]] = msgspec.field(default_factory=dict)
 
 
@@ -146,7 +148,7 @@ def gather_rows(history: History) -> Rows:
         data.findings += _wrong_rows(data, select)
         data.findings += _wrong_result(data, select)
         if end == len(data.selects) or data.selects[end].txn != select.txn:
-            data.findings += _disagreements(data.selects[first:end])
+            data.findings += _disagreements(data, data.selects[first:end])
             first = end
     return data
 
@@ -302,7 +304,7 @@ def _got(select: Select, row: int, value: int) -> str:
     return f"{{0}} selected WHERE {select.condition} and got row {row} with v = {value}"
 
 
-def _disagreements(selects: Sequence[Select]) -> Iterator[Violation]:
+def _disagreements(data: Rows, selects: Sequence[Select]) -> Iterator[Violation]:
     """Yield each row on which the selects of one transaction disagree, apart from its own rows."""
     seen: dict[int, tuple[int, Select]] = {}
     reported: set[int] = set()
@@ -318,7 +320,7 @@ def _disagreements(selects: Sequence[Select]) -> Iterator[Violation]:
                     f"v = {first_value}"
                 )
                 yield Violation("internal", row, (select.txn,), text)
-    for select in selects if len(selects) > 1 else ():
+    for select in reversed(selects) if len(selects) > 1 else ():
         condition, returned = select.condition, {row for row, _ in select.result}
         for row, (value, other) in seen.items():
             if row in returned or row in select.own or row in reported:
@@ -330,7 +332,9 @@ def _disagreements(selects: Sequence[Select]) -> Iterator[Violation]:
                     f"{_got(other, row, value)}, but its {when} select WHERE {condition} did "
                     "not return that row, although the row matches"
                 )
-                yield Violation("PMP", row, (select.txn,), text)
+                finding = Violation("PMP", row, (select.txn,), text)
+                data.vanished += [finding] * (when == "later")
+                yield finding
 
 
 # --- version order --------------------------------------------------------------------------------

@@ -1,9 +1,8 @@
 """Decides the isolation levels of a history of row transactions.
 
-Repeatable read and the levels below it ignore predicate anti-dependencies, so the item edges decide
-them. Snapshot isolation and serializability also need an explanation for every absent row, which
-``rows_search`` finds or refutes. The levels between read atomic and snapshot isolation can be
-violated by an anomaly, but they are proven only by proving snapshot isolation.
+The item edges decide read committed and cursor stability. Snapshot isolation and serializability
+also need an explanation for every absent row, which ``rows_search`` finds or refutes. ``rows_views``
+decides most levels in between. The others are proven only by proving a stronger level.
 
 A transaction with an unknown outcome may have deleted a row without leaving any other trace. A
 violation is reported only if it exists whether or not such transactions committed. A level is
@@ -13,8 +12,11 @@ proven only by one definite set of them that committed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import combinations
 from typing import Final
+
+import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles, graph_of
@@ -23,21 +25,22 @@ from splitbrain.checkers.isolation.explain import kind_of
 from splitbrain.checkers.isolation.graph import RW, WR
 from splitbrain.checkers.isolation.levels import (
     CYCLES,
-    DECIDED,
     predicate_kind,
     ruled_out,
     stronger,
     weaker,
 )
 from splitbrain.checkers.isolation.registers import OutOfBudget
-from splitbrain.checkers.isolation.rows import Select, gather_rows, order_versions
+from splitbrain.checkers.isolation.rows import Chains, Select, gather_rows, order_versions
 from splitbrain.checkers.isolation.rows_explain import RowExplainer
 from splitbrain.checkers.isolation.rows_graph import RowGraph, item_versions, row_graph
 from splitbrain.checkers.isolation.rows_search import contradiction
+from splitbrain.checkers.isolation.rows_views import RULES, Visibility
+from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History
 
-_ITEM_VIEWS: Final = ("monotonic-atomic-view", "cursor-stability")
-"""The levels of ``views`` that repeatable read implies, and that therefore ignore absent rows."""
+_ITEM_VIEWS: Final = ("cursor-stability",)
+"""The levels of ``views`` that ignore absent rows."""
 _SUBSETS_OF_MAX: Final = 4
 """The maximum number of uncertain transactions for which every combination is tried."""
 
@@ -46,7 +49,7 @@ class RowDecider(LevelDecider):
     """Decides the levels that need a search one at a time."""
 
     def __init__(self, history: History, budget: Budget) -> None:
-        self._budget = budget
+        self._history, self._budget = history, budget
         self._data = data = gather_rows(history)
         self._chains = chains = order_versions(data, data.uncertain)
         data.findings += chains.findings
@@ -55,10 +58,16 @@ class RowDecider(LevelDecider):
         self._searched: set[str] = set()
         super().__init__(data, graph.items, self._explainer)
         self._add_predicate_cycles()
-        if chains.is_complete:
-            self._prove(DECIDED.difference(SEARCHES))
-        else:
-            self._prove([level for (kind, _), level in CYCLES.items() if kind < SNAPSHOT])
+        self._prove([level for (kind, _), level in CYCLES.items() if kind < SNAPSHOT])
+        if chains.is_complete and "repeatable-read" not in self.evidence.ruled_out:
+            self._prove(_ITEM_VIEWS)
+        if data.vanished:
+            anomaly = self._explainer.finding(self._explainer.shortest(data.vanished)[0])
+            self._rule_out("repeatable-read", msgspec.structs.replace(anomaly, kind="internal"))
+
+    def _rule_out(self, level: str, anomaly: Anomaly) -> None:
+        self.evidence.by_level.setdefault(level, anomaly)
+        self.evidence.ruled_out |= stronger([level])
 
     def _add_predicate_cycles(self) -> None:
         graph, explainer, evidence = self._graph, self._explainer, self.evidence
@@ -72,8 +81,7 @@ class RowDecider(LevelDecider):
                 anomaly = explainer.cycle(kind, cycle)
                 self._add_anomalies(kind, 1, [anomaly])
                 if _is_fractured(cycle):
-                    evidence.by_level.setdefault("read-atomic", anomaly)
-                    evidence.ruled_out |= stronger(["read-atomic"])
+                    self._rule_out("read-atomic", anomaly)
             if len(cycles) == len(group.cycles):  # otherwise the rest may be item cycles
                 evidence.counts[kind] += group.count - len(cycles)
         evidence.ruled_out |= stronger(
@@ -90,10 +98,16 @@ class RowDecider(LevelDecider):
             for other in self._sufficient(level):
                 if not self.evidence.decides([level]):
                     self._search(other)
+            if not self.evidence.decides([level]):
+                self._decide_item_views(level)
+            for other in (level, *RULES):
+                is_related = other in weaker(level) or level in weaker(other)
+                if other in RULES and is_related and not self.evidence.decides([level]):
+                    self._decide_rule(other)
         except OutOfBudget:
             return False
-        if not self.evidence.decides([level]):
-            self._decide_item_views(level)
+        with suppress(OutOfBudget, BudgetExhausted):  # only for the list of levels that hold
+            self._decide_rule("repeatable-read")
         return True
 
     def decide_weaker(self, level: str) -> None:
@@ -105,6 +119,9 @@ class RowDecider(LevelDecider):
                 if other in weaker(level):
                     self._search(other)
             self._decide_item_views(level)
+            for other in RULES:
+                if other in weaker(level):
+                    self._decide_rule(other)
         except (OutOfBudget, BudgetExhausted):
             return  # the verdict does not depend on this
 
@@ -118,6 +135,27 @@ class RowDecider(LevelDecider):
         if self._chains.is_complete and "read-committed" in self.evidence.proven:
             versions = item_versions(self._data, self._chains)
             self._decide_views(self._graph.items, versions, self._explainer, level, _ITEM_VIEWS)
+
+    def _decide_rule(self, level: str) -> None:
+        data, evidence, rule = self._data, self.evidence, RULES[level]
+        if evidence.decides([level]) or level in self._searched:
+            return
+        if not self._chains.is_complete or "read-committed" not in evidence.proven:
+            return
+        self._searched.add(level)
+        view = Visibility(data, self._chains, self._graph, rule, assumes=False)
+        proof = view.violation(self._budget)
+        if proof is not None:
+            dependencies = SNAPSHOT if any(step.kind == RW for step in proof[0]) else 1
+            kind = rule.kind if view.misses_write else kind_of(proof[:1], dependencies)
+            explainer = RowExplainer(data, self._chains, view.graph, self._history)
+            self._rule_out(level, explainer.proof(kind, proof, proof[0]))
+        elif not (view.is_ambiguous or self._graph.excused) or any(
+            Visibility(data, chains, graph, rule, assumes=True).violation(self._budget) is None
+            for chains, graph in self._outcomes()
+            if chains.is_complete
+        ):
+            self._prove([level])
 
     def _search(self, level: str) -> None:
         evidence, txns = self.evidence, self._data.transactions
@@ -133,11 +171,11 @@ class RowDecider(LevelDecider):
         elif not self._graph.excused or any(
             graph_of(graph.certain, SNAPSHOT if snapshot else 3, time).components().max() < 0
             and contradiction(graph, txns, snapshot, time, self._budget) is None
-            for graph in self._outcomes()
+            for _, graph in self._outcomes()
         ):
             evidence.proven |= weaker(level)
 
-    def _outcomes(self) -> Iterator[RowGraph]:
+    def _outcomes(self) -> Iterator[tuple[Chains, RowGraph]]:
         """Yield the graphs for some sets of uncertain transactions that may have committed."""
         data = self._data
         likely = self._likely_commits()
@@ -150,7 +188,7 @@ class RowDecider(LevelDecider):
                 raise OutOfBudget
             chains = order_versions(data, data.uncertain.keys() - committed)
             if not chains.findings:
-                yield row_graph(data, chains)
+                yield chains, row_graph(data, chains)
 
     def _likely_commits(self) -> list[int]:
         """Return the uncertain transactions that agree with the last selects of their rows."""

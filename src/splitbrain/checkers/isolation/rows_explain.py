@@ -60,9 +60,12 @@ class RowExplainer(Explainer):
         versions = self._chains.versions.get(row, [])
         if seen not in versions:
             return super().finding(finding)
+        own_write = next(
+            (w.micro for w in self._data.rows[row].writes if w.txn == reader.number), None
+        )
         missed, condition = next(
             (index, condition)
-            for index, (f, form, result) in enumerate(reader.micros)
+            for index, (f, form, result) in reversed(list(enumerate(reader.micros[:own_write])))
             if f == "select" and row not in dict(result)
             for condition in [Condition.parse(form)]
             if condition.group == self._data.rows[row].group and condition.matches(seen.new)
@@ -105,9 +108,9 @@ class RowExplainer(Explainer):
         evidence = self._evidence(txns, [row], lines, steps)
         return self._anomaly("PMP", "; ".join(lines), txns, evidence, [row], steps, key=row)
 
-    def proof(self, kind: str, proof: Proof) -> Anomaly:
-        """Explain one cycle of a proof, and why the other orders are no better."""
-        main = next(cycle for cycle in proof if any(map(self.is_predicate_rw, cycle)))
+    def proof(self, kind: str, proof: Proof, main: Sequence[Edge] = ()) -> Anomaly:
+        """Explain the ``main`` cycle of a proof, and why the other orders are no better."""
+        main = main or next(cycle for cycle in proof if any(map(self.is_predicate_rw, cycle)))
         txns: list[Participant] = []
         edges = rotate(main)
         steps = self._steps(edges, txns)
