@@ -206,6 +206,8 @@ CUT = {"cut": [["n1", "n2"], ["n2", "n1"]]}
             fault_at(1, "start-admin", parameters={"action": "transfer-leader", "to": "n7"}),
             "unknown node 'n7'",
         ),
+        (fault_at(10, "stop-partition", id="pl"), "no earlier start-partition has the id 'pl'"),
+        (fault_at(10, "stop-partition"), "this stop-partition has no id"),
         (fault_at(1, "heal-partition"), "unknown scheduled fault 'heal-partition'"),
         (fault_at(1, "stop-fire"), "unknown scheduled fault 'stop-fire'"),
     ],

@@ -40,6 +40,7 @@ from splitbrain.errors import (
     UnknownName,
     Unsupported,
 )
+from splitbrain.harness.phases import scheduled_id
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8
@@ -442,6 +443,7 @@ class _Checker:
             if entry.fault.f != "heal-all"
             for problem in self._problems(entry.fault)
         ]
+        problems += _unmatched_stops(self._schedule)
         if not problems:
             return
         position, problem = min(problems, key=itemgetter(0))
@@ -523,6 +525,25 @@ class _Checker:
                 )
                 return f"{name} {target}", why
         return None
+
+
+def _unmatched_stops(schedule: Schedule) -> Iterator[tuple[int, str]]:
+    """Yield the stops that would end no fault. The schedule of a saved run may have them."""
+    if schedule.is_stored or schedule.ready_ns is not None:
+        return
+    started: dict[str, list[str]] = {}
+    for entry in schedule.entries:
+        fault, name = entry.fault, fault_name(entry.fault)
+        ids = started.setdefault(name, [])
+        if fault.f.startswith("start-"):
+            ids.append(scheduled_id(fault))
+        elif fault.f.startswith("stop-") and fault.id not in ids:
+            problem = (
+                f"no earlier start-{name} has the id {fault.id!r} of this {fault.f}"
+                if fault.id
+                else f"this {fault.f} has no id"
+            )
+            yield entry.position, f"{problem}. Give each start and its stop the same id"
 
 
 def _kinds_of_parameters(fault: ScheduledFault, nodes: tuple[str, ...]) -> set[Fault]:

@@ -281,3 +281,13 @@ def test_every_key_is_found_at_its_line(data: st.DataObject) -> None:
     tomllib.loads(text)
     lines_by_key = line_index(text)
     assert {path: lines_by_key.get(path) for path in expected} == expected
+
+
+def test_name_may_have_any_space_or_emoji_but_no_control_character(tmp_path: Path) -> None:
+    path = tmp_path / "drill.toml"
+    for name in ("10\u00a0s", "\U0001f469\u200d\U0001f4bb", "a\u3000b\u00adc"):
+        path.write_text(HEAD.replace('"a"', f'"{name}"'), encoding="utf-8")
+        assert read(path).scenarios[0].name == name
+    for name in ("a\nb", "a\u2028b", "a\u202eb", "a\uffff"):
+        path.write_text(HEAD.replace('"a"', json.dumps(name)))
+        assert "invalid name" in str(parse_error(path))

@@ -39,6 +39,7 @@ from __future__ import annotations
 import os
 import re
 import tomllib
+import unicodedata
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -329,7 +330,7 @@ class _Reader:
     ) -> ScenarioForm | None:
         table_path: TomlPath = (self.noun, number)
         name = raw.pop("name", None)
-        if not isinstance(name, str) or not 0 < len(name) <= 100 or not name.isprintable():
+        if not isinstance(name, str) or not 0 < len(name) <= 100 or not _is_printable(name):
             problem = (
                 "the key 'name' is missing"
                 if name is None
@@ -440,6 +441,16 @@ class _Reader:
     def _add_problem(self, path: TomlPath, text: str, scenario: str = "") -> None:
         line = line_of(self.lines, path)
         self.problems.append(Problem(line=line, scenario=scenario, text=text))
+
+
+def _is_printable(name: str) -> bool:
+    """Allow any space, joiner or emoji, but nothing that breaks or reorders a line of a report."""
+    return not any(
+        unicodedata.category(char) in ("Cc", "Cs", "Zl", "Zp")
+        or unicodedata.bidirectional(char) in ("LRE", "RLE", "LRO", "RLO", "LRI", "RLI", "FSI")
+        or char in "\ufffe\uffff"  # not allowed in XML
+        for char in name
+    )
 
 
 def _inherited_options(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
