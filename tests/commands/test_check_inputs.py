@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import tarfile
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -85,6 +86,23 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
             2,
             "specify --model",
         ),
+        *(
+            ({"history.txt": WRITE_SKEW, name: content}, code, message)
+            for text in [log(":expected-consistency-model :read-committed")]
+            for name, content, code, message in [
+                ("jepsen.log", text.encode("utf-16"), 0, "using --level read-committed"),
+                (
+                    "jepsen.log.gz",
+                    gzip.compress(text.encode()),
+                    0,
+                    "using --level read-committed",
+                ),
+                ("jepsen.log.gz", gzip.compress(text.encode())[:30], 2, "truncated"),
+                ("jepsen.log.bz2", b"BZh9", 2, "compressed with bzip2"),
+            ]
+        ),
+        ({"history.txt": WRITE_SKEW + "ERROR 1213: deadlock\n"}, 1, "reading history.txt"),
+        ({"history.txt": "WARN slow start\n" + WRITE_SKEW}, 1, "reading history.txt"),
         ({"jepsen.log": log()}, 2, "only in test.jepsen, Jepsen's binary format"),
     ],
 )
@@ -95,6 +113,78 @@ def test_store_directory_variants(
     result = invoke("check", "store/latest")
     assert message in result.stderr
     assert result.exit_code == code
+
+
+@pytest.mark.parametrize(
+    ("last_line", "code", "message"),
+    [
+        ('1 :ok :poll [[:poll {"a" [[0 7]]}]]', 0, "were read from history.txt.gz"),
+        ('1 :ok :poll [[:poll {"a" [[0 8]]}]]', 1, "never sent"),
+        ('2 :ok :poll [[:poll {"a" [[0 7]]}]]', 2, "history.txt.gz:4: the operations differ"),
+        ("", 2, "the operations differ"),
+        ("1 :ok :poll [[:poll]]", 2, "history.edn:4: this poll succeeded, but has no result"),
+    ],
+)
+def test_results_of_final_polls_come_from_history_txt(
+    last_line: str, code: int, message: str, invoke: Invoke
+) -> None:
+    lines = [
+        '0 :invoke :send [[:send "a" 7]]',
+        '0 :ok :send [[:send "a" [0 7]]]',
+        "1 :invoke :poll [[:poll]]",
+    ]
+    edn = "".join(
+        "{{:process {}, :type {}, :f {}, :value {}}}\n".format(*line.split(" ", 3))
+        for line in [*lines, "1 :ok :poll [[:poll]]"]
+    )
+    text = "\n".join([*lines, last_line])
+    store("kafka", {"history.edn": edn, "history.txt.gz": gzip.compress(text.encode())})
+    result = invoke("check", "store")
+    assert message in result.output
+    assert result.exit_code == code
+
+
+@pytest.mark.parametrize(
+    ("workload", "write", "request_", "response"),
+    [
+        ("broadcast", ":broadcast 0", ":read nil", ':read ["0"]'),
+        ("g-set", ":add 0", ":read nil", ':read ["0" 0 1]'),
+        ("set-full", ":add 0", ":read nil", ':read ["0" 1]'),
+        ("total-queue", ":enqueue 0", ":drain nil", ':drain ["0" 1]'),
+        ("lin-kv", ":write [1 0]", ":read [1 nil]", ':read [1 "0"]'),
+        ("txn-list-append", ":txn [[:append 1 0]]", ":txn [[:r 1 nil]]", ':txn [[:r 1 ["0"]]]'),
+        ("txn-rw-register", ":txn [[:w 1 0]]", ":txn [[:r 1 nil]]", ':txn [[:r 1 "0"]]'),
+    ],
+)
+def test_node_that_returns_a_string_for_a_number_is_invalid(
+    workload: str, write: str, request_: str, response: str, invoke: Invoke
+) -> None:
+    text = f"0 :invoke {write}\n0 :ok {write}\n0 :invoke {request_}\n0 :ok {response}\n"
+    store(workload, {"history.txt": text})
+    result = invoke("check", "store", "--report", "r.html")
+    assert "INVALID" in result.stdout
+    assert "mix numbers and strings" in result.stderr
+
+
+def test_archive_of_a_store_is_rejected(invoke: Invoke) -> None:
+    with tarfile.open("store.tgz", "w:gz") as archive:
+        archive.add(store("bank", {"history.edn": BANK, "jepsen.log": log()}))
+    result = invoke("check", "store.tgz", "--model", "bank")
+    assert "tar archive" in result.stderr
+    assert result.exit_code == 2
+
+
+def test_extra_json_fields_are_kept(invoke: Invoke) -> None:
+    first = {"process": 0, "type": "invoke", "f": "read", "time_ms": 1}
+    rows = [first, {**first, "type": "ok", "time_ms": 2, "final": True, "ext": {"a": 1}}]
+    lines = "\n".join(map(json.dumps, rows))
+    for text in (lines, f"# comment\n{lines}", json.dumps(rows), json.dumps({"history": rows})):
+        Path("h.json").write_text(text)
+        exported = invoke("export", "h.json", "--format", "jsonl").stdout.splitlines()
+        assert [json.loads(line).get("ext") for line in exported] == [
+            None,
+            {"final": True, "a": 1},
+        ]
 
 
 # --- gzip -----------------------------------------------------------------------------------------
@@ -152,7 +242,14 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
     [
         ("w(1,1,0,0) r(1,0,1,1)", "", 0, "holds: strong-session-serializable\n"),
         ("w(1,1,0,0) r(1,0,0,1)", "", 1, "INVALID"),
-        ("w(1,1,0,0) r(1,0,0,1)", "--level serializable", 0, "VALID"),
+        ("w(1,1,0,0) r(1,0,0,1)", "--level serializable", 1, "includes the session order"),
+        ("w(1,1,0,0) r(1,1,1,1) r(1,0,1,2)", "--level causal", 1, "INVALID"),
+        ("w(1,1,0,0) r(1,1,1,1) r(1,0,1,2)", "--level read-atomic", 0, "VALID"),
+        ("w(1,1,0,0) r(1,1,1,1) r(1,0,1,2)", "--level prefix", 1, "INVALID"),
+        ("w(1,1,0,0) r(1,1,1,1) r(1,0,1,2)", "--level repeatable-read", 3, "neither proven"),
+        ("w(1,1,0,0) r(1,1,1,1)", "--level prefix", 0, "VALID"),
+        ("w(1,1,0,0) w(2,1,0,0) r(1,1,1,1) r(2,0,1,1)", "--level read-committed", 1, "INVALID"),
+        ("w(1,0,0,2) w(1,5,1,1) r(1,0,1,3)", "", 2, "h.txt:3: this read of 0 is ambiguous"),
         ("r(1,0,0,1) r(2,0,1,1) w(2,1,0,1) w(1,1,1,1)", "", 1, "write skew"),
         ("w(1,0,0,0) w(2,0,0,0) r(1,0,0,1) w(1,1,0,1)", "", 0, "treated as the initial state"),
         ("w(1,5,0,-1) r(1,5,1,1)", "--level read-committed", 1, "G1a"),

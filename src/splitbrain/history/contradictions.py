@@ -10,7 +10,8 @@ completes as ok with the result ``false`` is treated as failed, because it did n
 value.
 
 **A key or value that occurs both as a number and as a string**, such as 1 and "1". These are equal
-in some databases and different in others.
+in some databases and different in others. Jepsen records results exactly, so in its formats, a
+result of another type is an error of the system, which the model reports.
 """
 
 from __future__ import annotations
@@ -37,23 +38,41 @@ class Contradiction(ValueError):
         self.problem = problem
 
 
-def find_contradictions(history: History, *, transactions: bool) -> tuple[str, ...]:
-    """Reject a history that contradicts itself. Return notes, of which there are currently none.
+def find_contradictions(
+    history: History, *, transactions: bool, exact_results: bool = False
+) -> tuple[str, ...]:
+    """Reject a history that contradicts itself. Return notes about results of another type.
 
     Args:
         transactions: whether the values are lists of micro-operations.
+        exact_results: whether results have the types that the system returned.
 
     Raises:
         Contradiction: the history is inconsistent.
     """
-    _reject_mixed_types(history, transactions=transactions)
+    if _TYPE_NAMES.keys() <= set(map(type, map(attrgetter("key"), history))):
+        _reject_number_as_text(history, "key", lambda op: (op.key,))
+    notes: tuple[str, ...] = ()
+    try:
+        _reject_mixed_types(history, transactions=transactions)
+    except Contradiction as error:
+        if not exact_results:
+            raise
+        _reject_mixed_types(
+            history.filter(lambda op: op.type == "invoke"), transactions=transactions
+        )
+        note = (
+            f"some results mix numbers and strings, first in event {error.op.index}; as in "
+            'Jepsen, 1 and "1" are different values'
+        )
+        notes = (note,)
     for invoke, completion in history.invocations() if transactions else ():
         if completion is None or completion.type != "ok" or completion.value == invoke.value:
             continue
         problem = _mismatch(invoke.value, completion.value)
         if problem is not None:
             raise Contradiction(completion, problem)
-    return ()
+    return notes
 
 
 def with_failed_cas(history: History) -> History:
@@ -116,8 +135,6 @@ def _completes(micro: Any, result: Any) -> bool:
 
 
 def _reject_mixed_types(history: History, *, transactions: bool) -> None:
-    if _TYPE_NAMES.keys() <= set(map(type, map(attrgetter("key"), history))):
-        _reject_number_as_text(history, "key", lambda op: (op.key,))
     if transactions:
         if _TYPE_NAMES.keys() <= {type(element) for op in history for element in _elements(op)}:
             _reject_number_as_text(history, "element", _elements)

@@ -44,7 +44,7 @@ _BLANK: Final = re.compile(r"(?:[\s,\ufeff]+|(?:#|//|;|```)[^\n]*)*")
 _LEADING_BLANK: Final = re.compile(rb"(?:\s+|(?:#|//|;|```)[^\n]*)*")
 _HISTORY_FIELDS: Final = ("history", "operations", "ops", "events")
 _TYPES: Final = ("invoke", "ok", "fail", "info")
-_OWN_FIELDS: Final = frozenset({*Op.__struct_fields__, "time"})
+OWN_FIELDS: Final = frozenset({*Op.__struct_fields__, "time"})
 """The standard fields. Any other field goes into the op's ``ext``, as in EDN."""
 
 
@@ -194,7 +194,7 @@ def _op(value: Any, names: ProcessNames) -> Op:
     ext = value.get("ext")
     if ext is not None and not isinstance(ext, dict):
         raise ValueError(f"invalid value {ext!r} for field ext: expected an object")
-    extra = {key: item for key, item in value.items() if key not in _OWN_FIELDS}
+    extra = {key: item for key, item in value.items() if key not in OWN_FIELDS}
     if extra:
         ext = {**extra, **(ext or {})}
     return Op(

@@ -21,6 +21,7 @@ from splitbrain.history.file_events import FileEvents, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.independent import detect_tuples, split_tuples
+from splitbrain.history.jepsen_store import with_poll_results
 from splitbrain.history.jepsen_text import (
     COMMENT,
     ETCD_LINE,
@@ -35,6 +36,7 @@ from splitbrain.history.plume import START, gather_plume, without_real_time
 from splitbrain.history.text import head_of, plain_file
 
 PLUME: Final = "plume"
+JEPSEN: Final = ("edn", "jepsen-log", "etcd-log")
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")
 _KEYED_READ: Final = re.compile(r":invoke\s+:read\s+\[")
 _JSON: Final = re.compile(r'[\[\s]*\{\s*["\']|\[\s*\]')
@@ -184,7 +186,7 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
             f"{path}: --independent is not supported for the {format_} format. Remove the "
             "option"
         )
-    source = _with_times(gather_events(path))
+    source = _with_times(with_poll_results(gather_events(path)))
     if model is not None or independent is False:
         return source
     if independent is None:

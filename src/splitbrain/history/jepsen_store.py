@@ -20,17 +20,25 @@ import msgspec
 from splitbrain.errors import RequestError
 from splitbrain.history.edn import parse_all
 from splitbrain.history.edn_data import EdnError
+from splitbrain.history.edn_ops import unmarked
+from splitbrain.history.file_events import FileEvents
+from splitbrain.history.jepsen_text import client_values
+from splitbrain.history.text import head_of, plain_file
 
 _LOG: Final = "jepsen.log"
 _BINARY_FILES: Final = ("test.jepsen", "test.fressian")
-_HISTORIES: Final = tuple(
-    name + suffix for name in ("history.edn", "history.txt") for suffix in ("", ".gz")
+_SUFFIXES: Final = ("", ".gz", ".bz2", ".xz", ".zst", ".zip")
+"""Includes unsupported compressions, so that such files are rejected instead of overlooked."""
+_LEVEL_SETTINGS: Final = (
+    "expected-consistency-model",
+    "consistency-model",
+    "consistency-models",
 )
 _LOG_HEAD_BYTES: Final = 1 << 20
 _TEST_MAP: Final = re.compile(r"Running test:\s*(\{.*(?:\n[ \t].*)*)")
 _LOGGED_OPERATION: Final = re.compile(r"\s:invoke\s+:")
 _SETTING: Final = re.compile(
-    r"^[{ ]:(workload|accounts|total-amount|negative-balances\?|consistency-models)\s+"
+    rf"^[{{ ]:(workload|accounts|total-amount|negative-balances\?|{'|'.join(_LEVEL_SETTINGS)})\s+"
     r"([\[(][^\[\]()]*[\])]|\#\{[^{}]*\}|[^\s,}]+)",
     re.MULTILINE,
 )
@@ -70,11 +78,11 @@ class StoredTest(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, Any]
 
     def options(self, model: str) -> dict[str, Any]:
-        """Return the model options that the test map specifies. ``level`` is a list of levels."""
+        """Return the model options that the test map specifies. ``level`` may be a list."""
         if model == "bank":
             names = _BANK_OPTIONS
         elif model in ("list-append", "rw-register"):
-            names = {"consistency-models": "level"}
+            names = dict.fromkeys(_LEVEL_SETTINGS, "level")  # the last one that is set wins
         else:
             return {}
         return {
@@ -96,12 +104,11 @@ def find_test(directory: Path) -> StoredTest:
     Raises:
         RequestError: the directory contains no history in a text format.
     """
-    log = _log_head(directory / _LOG)
-    history = next(
-        (directory / name for name in _HISTORIES if (directory / name).is_file()), None
-    )
+    log_file = _find(directory, _LOG)
+    log = "" if log_file is None else head_of(log_file, _LOG_HEAD_BYTES, gunzip=True)
+    history = _find(directory, "history.edn", "history.txt")
     if history is None and _LOGGED_OPERATION.search(log):
-        history = directory / _LOG
+        history = log_file
     if history is None:
         raise _no_history(directory)
     settings = _settings(log)
@@ -115,7 +122,7 @@ def find_test(directory: Path) -> StoredTest:
 
 def _no_history(directory: Path) -> RequestError:
     for name in _BINARY_FILES:
-        if (directory / name).is_file():
+        if _find(directory, name):
             return RequestError(
                 f"{directory}: the history is stored only in {name}, Jepsen's binary format, "
                 "which splitbrain cannot read. To create history.edn, run this in the "
@@ -132,12 +139,34 @@ def _no_history(directory: Path) -> RequestError:
     )
 
 
-def _log_head(path: Path) -> str:
-    try:
-        with path.open("rb") as file:
-            return file.read(_LOG_HEAD_BYTES).decode(errors="replace").replace("\r\n", "\n")
-    except OSError:
-        return ""
+def _find(directory: Path, *names: str) -> Path | None:
+    paths = (directory / (name + suffix) for name in names for suffix in _SUFFIXES)
+    return next(filter(Path.is_file, paths), None)
+
+
+def with_poll_results(source: FileEvents) -> FileEvents:
+    """Complete a history.edn from history.txt, where Maelstrom has the results of final polls.
+
+    Raises:
+        MalformedFile: history.txt is malformed, or belongs to another test.
+    """
+    path = Path(str(source.path))
+    if not path.name.startswith("history.edn"):
+        return source
+    ops = list(source.ops)
+    bare = {
+        i
+        for i, op in enumerate(ops)
+        if op.f == "poll" and op.type == "ok" and op.value == [["poll"]]
+    }
+    text_file = _find(path.parent, "history.txt") if bare else None
+    if text_file is None:
+        return source
+    with plain_file(text_file) as file:
+        for position, value in client_values(file, ops, bare).items():
+            ops[position] = msgspec.structs.replace(unmarked(ops[position]), value=value)
+    note = f"{path}: polls without a result ({len(bare):,}) were read from {text_file.name}"
+    return msgspec.structs.replace(source, ops=ops, notes=(*source.notes, note))
 
 
 def _settings(log: str) -> dict[str, Any]:

@@ -22,7 +22,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
+from itertools import zip_longest
 from typing import Any, Final, cast
 
 import msgspec
@@ -31,7 +32,7 @@ from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_data import EdnError, EdnMap, Keyword, Reader
 from splitbrain.history.edn_ops import op_of_value, quick_op, value_text
 from splitbrain.history.file_events import FileEvents, ProcessNames
-from splitbrain.history.op import Op
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.text import read_text
 
 COMMENT: Final = re.compile(r"\s*(?:;|//|```|#(?![A-Za-z{_]))")
@@ -79,6 +80,32 @@ def gather_jepsen_text(path: str | os.PathLike[str]) -> FileEvents:
     return FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes)
 
 
+def client_values(
+    path: str | os.PathLike[str], ops: Sequence[Op], positions: Collection[int]
+) -> dict[int, Any]:
+    """Return the values that a history.txt has for some client events of the same history.
+
+    Raises:
+        MalformedFile: the file is malformed, or records other events than ``ops``.
+    """
+    clients = (position for position, op in enumerate(ops) if op.process != NEMESIS)
+    events = (event for event in _events(read_text(path), path) if event[1][0] != ":nemesis")
+    problem = "the operations differ from those in history.edn. Use the files of one test"
+    values = {}
+    for position, event in zip_longest(clients, events):
+        if position is None or event is None:
+            raise MalformedFile(path, None, problem)
+        op, (line, fields) = ops[position], event
+        if fields[:3] != (str(op.process), f":{op.type}", f":{op.f}"):
+            raise MalformedFile(path, line, problem)
+        if position in positions:
+            try:
+                values[position] = _op(fields, position, line, ProcessNames()).value
+            except EdnError as error:
+                raise MalformedFile(path, line, f"not an operation: {error.problem}") from None
+    return values
+
+
 def gather_etcd_log(path: str | os.PathLike[str]) -> FileEvents:
     """Read the operations in an etcd log, as described in the module docstring.
 
@@ -110,9 +137,10 @@ def _events(
     """Yield the line number and fields of each operation: process, type, function and the rest."""
     if "\x1b" in text:
         text = _COLOR.sub("", text)
-    is_log = any(map(is_log_line, text[:_HEAD].split("\n")))
+    all_lines = text.split("\n")
+    is_log = any(map(is_log_line, text[:_HEAD].split("\n"))) and _is_log(all_lines)
     has_events = False
-    for number, line in enumerate(text.split("\n"), start=1):
+    for number, line in enumerate(all_lines, start=1):
         logged_event = _LOGGED_EVENT.search(line) if is_log else None
         if is_log and logged_event is None:
             continue
@@ -121,11 +149,21 @@ def _events(
         if match is not None:
             has_events = True
             yield number, cast(tuple[str, str, str, str], match.groups())
-        elif _EVENT_START.match(event) or not (has_events or is_log or _is_blank(event)):
+        elif _EVENT_START.match(event) or not (
+            has_events or is_log or _is_blank(event) or is_log_line(event)
+        ):
             problem = (
                 "not an operation: expected PROCESS, :type, :f and VALUE, separated by tabs"
             )
             raise MalformedFile(path, number, problem)
+
+
+def _is_log(lines: Sequence[str]) -> bool:
+    """Distinguish a log from a history.txt whose errors look like log lines."""
+    logged = (_LOGGED_EVENT.search(line) for line in lines)
+    return any(match and is_event(match[1]) for match in logged) or not any(
+        map(is_event, lines)
+    )
 
 
 def _is_blank(line: str) -> bool:

@@ -16,7 +16,6 @@ from __future__ import annotations
 import contextlib
 import io
 import os
-import re
 from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -29,6 +28,7 @@ from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.event_order import order_events
 from splitbrain.history.file_events import FileEvents, LineAt
 from splitbrain.history.foreign_json import (
+    OWN_FIELDS,
     find_time_field,
     gather_foreign,
     set_times,
@@ -56,8 +56,15 @@ _OBJECT_DECODER: Final = msgspec.json.Decoder(_HistoryObject)
 _BLOCK: Final = 1 << 22
 _DEPTH_MAX: Final = DEPTH_MAX + 20
 """Allows for the extra levels in which a run wraps its clients' values."""
-_JEPSEN_FLAG: Final = re.compile(rb'\?"\s*:')
-"""Matches a field such as ``"final?"``, which the fast decoder would drop."""
+_OwnFields: Any = msgspec.defstruct(
+    "_OwnFields",
+    [(name, msgspec.Raw, msgspec.Raw()) for name in sorted(OWN_FIELDS)],
+    forbid_unknown_fields=True,
+    gc=False,
+)
+_OWN_DECODER: Final = msgspec.json.Decoder(_OwnFields)
+"""Detects the extra fields that ``_DECODER`` drops."""
+_OWN_ARRAY_DECODER: Final = msgspec.json.Decoder(list[_OwnFields])
 
 encode_op = _ENCODER.encode
 """Encode an op or other record as JSON, without a newline. Equal records give identical bytes."""
@@ -286,10 +293,14 @@ def _torn_length(data: bytes) -> int:
 
 def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
     """Decode the ops in an array, or in ``{"history": array}``."""
-    _require_own_form(data)
+    check_json_depth(data, _DEPTH_MAX)
     if not data.startswith(b"["):
         data = bytes(_OBJECT_DECODER.decode(data).history)
     ops, notes = _ARRAY_DECODER.decode(data), tuple[str, ...]()
+    try:
+        _OWN_ARRAY_DECODER.decode(data)
+    except msgspec.ValidationError:
+        _add_extra_fields(ops, msgspec.json.decode(data))
     if ops and ops[0].time_ns == -1 and b'"time"' in data:
         _set_times(ops, _TIME_ARRAY_DECODER.decode(data))
     if ops and ops[0].time_ns == -1:
@@ -301,21 +312,24 @@ def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
 
 
 def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
-    _require_own_form(lines)
+    check_json_depth(lines, _DEPTH_MAX)
     ops = _DECODER.decode_lines(lines)
+    try:
+        _OWN_DECODER.decode_lines(lines)
+    except msgspec.ValidationError:
+        _add_extra_fields(ops, msgspec.json.Decoder().decode_lines(lines))
     if ops and ops[0].time_ns == -1 and b'"time"' in lines:
         _set_times(ops, _TIME_DECODER.decode_lines(lines))
     return _with_shared_strings(ops, strings)
 
 
-def _require_own_form(data: bytes) -> None:
-    """Fall back to the slower reader if the file has Jepsen flags or is nested too deeply."""
-    check_json_depth(data, _DEPTH_MAX)
-    if _JEPSEN_FLAG.search(data):
-        raise msgspec.DecodeError(
-            "the file contains a Jepsen-specific field, so a slower JSON Lines reader will "
-            "be used"
-        )
+def _add_extra_fields(ops: list[Op], events: list[dict[str, Any]]) -> None:
+    """Put the nonstandard fields of the events, except their times, into the ``ext`` of the ops."""
+    own = {*OWN_FIELDS, find_time_field(events[0])}
+    for op, event in zip(ops, events, strict=True):
+        if not own.issuperset(event):
+            extra = {name: value for name, value in event.items() if name not in own}
+            msgspec.structs.force_setattr(op, "ext", {**extra, **(op.ext or {})})
 
 
 def _set_times(ops: list[Op], times: list[_TimeField]) -> None:

@@ -9,7 +9,7 @@ transactions in different sessions are unordered.
 
 Every key is initially 0, and reads of 0 are converted to reads of nil. Some files make this state
 explicit, with a first transaction in a session that writes only zeros. Such a transaction is
-treated as the initial state rather than as a concurrent transaction.
+treated as the initial state unless a transaction with a lower number wrote one of its keys.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from splitbrain.errors import MalformedFile
@@ -131,15 +132,23 @@ def _parse(path: str | os.PathLike[str]) -> _Transactions:
 
 
 def _initial_transactions(transactions: _Transactions) -> Iterator[tuple[int, int]]:
-    """Yield the transactions at the start of a session that write only the initial value."""
+    """Yield the transactions that begin a session and write the initial value to unwritten keys."""
+    first_writers: dict[int, tuple[int, int]] = {}
+    for name in sorted(transactions, key=itemgetter(1)):
+        for access in transactions[name]:
+            if access.f == "w":
+                first_writers.setdefault(access.key, name)
     started_sessions = set()
-    for (session, number), accesses in transactions.items():
-        if session in started_sessions:
-            continue
-        if all(access.f == "w" and access.value == _INITIAL_VALUE for access in accesses):
-            yield session, number
+    for name, accesses in transactions.items():
+        if name[0] not in started_sessions and all(
+            access.f == "w"
+            and access.value == _INITIAL_VALUE
+            and first_writers[access.key] == name
+            for access in accesses
+        ):
+            yield name
         else:
-            started_sessions.add(session)
+            started_sessions.add(name[0])
 
 
 def _value(
@@ -155,6 +164,6 @@ def _value(
             f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen either the "
             f"initial value of key {access.key} or the write of the same value on line "
             f"{write_line}. Give that write a different, unique value, and update the reads "
-            "that saw it",
+            "that saw it. If it only sets up the initial state, remove it",
         )
     return None

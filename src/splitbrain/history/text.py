@@ -106,14 +106,15 @@ def text_of(data: bytes, path: str | os.PathLike[str]) -> str:
     return _with_plain_ends(text)
 
 
-def head_of(path: str | os.PathLike[str]) -> str:
-    """Return the first complete lines of a file, for format detection.
+def head_of(path: str | os.PathLike[str], size: int = _HEAD, *, gunzip: bool = False) -> str:
+    """Return the complete lines among the first ``size`` bytes of a file.
 
     Raises:
-        MalformedFile: the file cannot be read, or is compressed.
+        MalformedFile: the file cannot be read, or is compressed. ``gunzip`` allows gzip.
     """
-    with _reporting_errors(path), Path(path).open("rb") as file:
-        head = file.read(_HEAD)
+    is_gzip = gunzip and _has_mark(path, (_GZIP,))
+    with _reporting_errors(path), _reporting_gzip_errors(path), Path(path).open("rb") as file:
+        head = (gzip.GzipFile(fileobj=file) if is_gzip else file).read(size)
     if head.startswith(b"JEPSEN"):
         raise MalformedFile(
             path,
@@ -129,7 +130,7 @@ def head_of(path: str | os.PathLike[str]) -> str:
             path, None, f"the file is compressed with {compression}. Decompress it first"
         )
     text = _with_plain_ends(head.decode(_encoding(head), errors="replace"))
-    complete_length = text.rfind("\n") + 1 if len(head) == _HEAD else 0
+    complete_length = text.rfind("\n") + 1 if len(head) == size else 0
     return text[:complete_length] if complete_length else text
 
 
@@ -191,6 +192,8 @@ _ANY_EXPANSION_BYTES: Final = 32 << 20
 """The compression ratio is not limited up to this decompressed size."""
 _BLOCK: Final = 1 << 20
 _GZIP: Final = b"\x1f\x8b"
+_TAR: Final = (b"ustar\0", b"ustar  \0")
+_TAR_OFFSET: Final = 257
 
 
 class _Copy(msgspec.Struct, frozen=True):
@@ -225,7 +228,7 @@ def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]
                     shutil.copyfileobj(pipe, copy)
                 copy.flush()
                 path = _Copy(str(path), copy.name)
-            if not isinstance(path, _Decompressed) and _is_gzip(path):
+            if not isinstance(path, _Decompressed) and _has_mark(path, (_GZIP,)):
                 copy = stack.enter_context(tempfile.NamedTemporaryFile())
                 _decompress(path, copy)
                 path = _Decompressed(str(path), copy.name)
@@ -234,6 +237,9 @@ def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]
                 f"{path}: cannot create a temporary copy: {error.strerror}. Set TMPDIR to a "
                 "directory with enough space"
             ) from error
+        if _has_mark(path, _TAR, _TAR_OFFSET):
+            problem = "the file is a tar archive. Extract it, and specify the test's directory"
+            raise MalformedFile(path, None, problem)
         yield path
 
 
@@ -241,28 +247,37 @@ class _Decompressed(_Copy, frozen=True):
     """A decompressed copy. It is never decompressed again, so nesting cannot multiply the limits."""
 
 
-def _is_gzip(path: str | os.PathLike[str]) -> bool:
+def _has_mark(path: str | os.PathLike[str], marks: tuple[bytes, ...], offset: int = 0) -> bool:
     try:
         with Path(path).open("rb") as file:
-            return file.read(len(_GZIP)) == _GZIP
+            return file.read(offset + max(map(len, marks))).startswith(marks, offset)
     except OSError:
         return False  # the reader reports the error
 
 
 def _decompress(path: str | os.PathLike[str], copy: IO[bytes]) -> None:
     size = 0
+    with (
+        _reporting_gzip_errors(path),
+        Path(path).open("rb") as file,
+        gzip.GzipFile(fileobj=file) as stream,
+    ):
+        while block := stream.read(_BLOCK):
+            size += len(block)
+            _check_expansion(path, size, file.tell())
+            copy.write(block)
+    copy.flush()
+
+
+@contextlib.contextmanager
+def _reporting_gzip_errors(path: str | os.PathLike[str]) -> Iterator[None]:
     try:
-        with Path(path).open("rb") as file, gzip.GzipFile(fileobj=file) as stream:
-            while block := stream.read(_BLOCK):
-                size += len(block)
-                _check_expansion(path, size, file.tell())
-                copy.write(block)
+        yield
     except EOFError:
         problem = "the gzip data is truncated. Copy or download the file again"
         raise MalformedFile(path, None, problem) from None
     except (gzip.BadGzipFile, zlib.error) as error:
         raise MalformedFile(path, None, f"the gzip data is corrupt ({error})") from None
-    copy.flush()
 
 
 def _check_expansion(path: str | os.PathLike[str], size: int, compressed_size: int) -> None:

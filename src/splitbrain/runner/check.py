@@ -22,7 +22,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
-from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
+from splitbrain.checkers.isolation.levels import level_of, strongest
 from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
 from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.verdict import UNKNOWN, Result
@@ -61,6 +61,7 @@ from splitbrain.runner.ambiguity import (
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, flag_of, parse_arguments
 from splitbrain.runner.evaluation import enforced, evaluate_run, over_budget
+from splitbrain.runner.plume_levels import check_with_sessions
 
 T = TypeVar("T")
 
@@ -508,17 +509,24 @@ def _check_recorded_file(
             f"{file}: cannot infer the model of this {recorded.format} history; specify "
             f"{needed}"
         )
-    if recorded.format == formats.PLUME:
-        _reject_real_time(file, options)
     notes: tuple[str, ...] = ()
     if not _has_structured_values(model, catalog):
         with enforced(budget):
-            notes = find_contradictions(recorded.history, transactions=model in TRANSACTIONS)
-    outcome = check_recorded(recorded, model, options, catalog, budget)
-    result = outcome.result
-    if recorded.format == formats.PLUME and "holds" in result.stats:
-        result = _without_real_time_levels(result)
-    return CheckedHistory(result, outcome.history, (*notes, *outcome.notes))
+            notes = find_contradictions(
+                recorded.history,
+                transactions=model in TRANSACTIONS,
+                exact_results=recorded.format in formats.JEPSEN,
+            )
+
+    def check_level(level: str | None) -> CheckedHistory:
+        at_level = msgspec.structs.replace(options, level=level)
+        return check_recorded(recorded, model, at_level, catalog, budget)
+
+    if recorded.format == formats.PLUME:
+        outcome = check_with_sessions(file, options, check_level)
+    else:
+        outcome = check_level(options.level)
+    return msgspec.structs.replace(outcome, notes=(*notes, *outcome.notes))
 
 
 def _conclude(
@@ -565,37 +573,6 @@ def _file_model(model: str | None, catalog: Catalog) -> type[FileModel] | None:
 def _has_structured_values(model: str | None, catalog: Catalog) -> bool:
     file_model = _file_model(model, catalog)
     return file_model is not None and file_model.has_structured_values
-
-
-def _needs_real_time(level: str) -> bool:
-    return "strong-read-uncommitted" in weaker(level)
-
-
-def _without_real_time_levels(result: Result) -> Result:
-    """Remove the real-time levels from a result. They hold trivially if no times were recorded."""
-    holding = set[str]().union(*map(weaker, result.stats["holds"]))
-    stats = {
-        **result.stats,
-        "holds": strongest([level for level in holding if not _needs_real_time(level)]),
-        "ruled_out": [
-            level for level in result.stats["ruled_out"] if not _needs_real_time(level)
-        ],
-    }
-    return msgspec.structs.replace(result, stats=stats)
-
-
-def _reject_real_time(file: str | os.PathLike[str], options: CheckOptions) -> None:
-    """Reject options that need the real-time order of transactions, which the format omits."""
-    if options.level and _needs_real_time(level_of(options.level)):
-        given, remedy = f"--level {options.level}", "choose a strong-session-* level instead"
-    elif "realtime" in (options.versions or ""):
-        given, remedy = "--versions realtime", "remove it"
-    else:
-        return
-    raise RequestError(
-        f"{file}: {given} needs the start and end times of transactions, which this file "
-        f"format does not record; {remedy}"
-    )
 
 
 def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[str, ...]:
