@@ -24,6 +24,7 @@ END_TO_END = (
     "campaigns/drill/test_parallel.py",
     "campaigns/drill/test_process.py",
     "cluster/store/test_under_faults.py",
+    "workloads/test_sabotage.py",
 )
 """Integration tests that start no server: full-length simulations, and documented commands."""
 SHARDS = (

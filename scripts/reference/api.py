@@ -28,7 +28,7 @@ TOPICS = {
     "Assertions in simulated programs": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
-    "Checkers": "Checker History Op Result Anomaly Step Budget",
+    "Checkers": "Checker History Op Result Anomaly Step Observation Budget",
     "Models": "SequentialObject ANY LinearizableChecker",
     "Faults": "fault FaultInjector Injection Proof Shape Harm Stream",
     "Simulation": "CoveragePoint Agreement",

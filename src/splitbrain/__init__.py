@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
-    from splitbrain.checkers.verdict import Anomaly, Checker, Result, Step
+    from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result, Step
     from splitbrain.contracts.clients import DriverOptions, proxied
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
@@ -87,6 +87,7 @@ __all__ = [
     "Limit",
     "LinearizableChecker",
     "NamespacedSystem",
+    "Observation",
     "Op",
     "Options",
     "Program",
@@ -151,6 +152,7 @@ _HOMES = {
     "Limit": "splitbrain.contracts.fault",
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
     "NamespacedSystem": "splitbrain.systems.namespaced",
+    "Observation": "splitbrain.checkers.verdict",
     "Op": "splitbrain.history.op",
     "Options": "splitbrain.contracts.option",
     "CoveragePoint": "splitbrain.env.coverage",

@@ -43,7 +43,9 @@ def test_verdict_matches_a_comparison_of_all_pairs() -> None:
         acknowledged = [i for i, kind in zip(ids, kinds, strict=True) if kind == "ok"]
         duplicates = {a for a, b in combinations(acknowledged, 2) if a == b}
         result = check(history)
-        assert result.verdict == (INVALID if duplicates else VALID)
+        assert result.verdict == (
+            INVALID if duplicates else VALID if acknowledged else "unknown"
+        )
         assert {value for value, _ in result.stats["duplicated"]} == duplicates
         assert dict(map(tuple, result.stats["duplicated"])) == {
             i: acknowledged.count(i) for i in duplicates
@@ -76,7 +78,7 @@ def test_ids_may_have_any_type() -> None:
     ]
     assert check(History(generated("b", "a"))).stats["range"] == ["a", "b"]
     assert check(History(generated(True, 1))).verdict == VALID
-    assert check(History()).summary == "all IDs were unique; 0 IDs"
+    assert check(History()).reason == "vacuous"
 
 
 def test_other_functions_are_rejected() -> None:

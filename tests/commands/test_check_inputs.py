@@ -196,7 +196,7 @@ PACKED = gzip.compress(BANK.encode())
     ("data", "message"),
     [
         (PACKED + PACKED, "\n2 operations\n"),
-        (gzip.compress(BANK.encode("utf-16")), "VALID"),
+        (gzip.compress((BANK * 2).encode("utf-16")), "VALID"),
         (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: invalid value"),
         (
             gzip.compress(b'\n{"process":0,"type":"invoke","f":"x"}\n'),

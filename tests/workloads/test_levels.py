@@ -6,11 +6,15 @@ from typing import Any
 
 import pytest
 
+import splitbrain
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.isolation.levels import LEVELS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.check import check
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 
@@ -82,3 +86,82 @@ def test_a_disagreement_between_clients_and_timestamps_is_reported() -> None:
     assert "timestamps show no anomaly" in result.summary
     parts = catalogs.parts_of(resolve_spec("append", level="strong-serializable"), CATALOG)
     assert "timestamps show no anomaly" not in evaluate_run(parts, history).summary
+
+
+def concurrently(*calls):
+    """Return a history in which all (f, argument, result) calls overlap."""
+    return [
+        Op(process=process, type=kind, f=f, value=values[kind == "ok"])
+        for kind in ("invoke", "ok")
+        for process, (f, *values) in enumerate(calls)
+    ]
+
+
+def list_history(*transactions):
+    """Parse transactions such as ``x+1 y=12``, which appends to x and reads [1, 2] from y."""
+
+    def micro(text, ok):
+        if text[1] == "+":
+            return ["append", text[0], int(text[2:])]
+        return ["r", text[0], list(map(int, text[2:])) if ok else None]
+
+    return concurrently(
+        *(
+            ("txn", *([micro(m, ok) for m in txn.split()] for ok in (0, 1)))
+            for txn in transactions
+        )
+    )
+
+
+LOST_UPDATE = ("x= x+1", "x= x+2")
+READ_SKEW = ("x+1 y+1", "x= y=1", "x=1 y=1")
+SYMPTOMS = [
+    ("bank", [("read", None, {"0": 20, "1": 25})], [LOST_UPDATE, READ_SKEW]),
+    ("bank", [("read", None, {"0": -5, "1": 45})], [LOST_UPDATE]),
+    ("monotonic", [("inc", None, 1), ("inc", None, 1)], [LOST_UPDATE]),
+    ("snapshot-reads", [("read", None, [[None, 1], [1, 1]])], [READ_SKEW]),
+    (
+        "snapshot-reads",
+        [("read", None, [[1, None], [1, 1]])],
+        [("x+1 y+1", "x=1 y=", "x=1 y=1")],
+    ),
+    ("write-skew", [("read", None, [False, False])], [("y= x+1", "x= y+1", "x=1 y=1")]),
+    (
+        "long-fork",
+        [("read", None, [[0, 1], [1, None]]), ("read", None, [[0, None], [1, 1]])],
+        [("x+1", "y+1", "x=1 y=", "y=1 x=")],
+    ),
+]
+
+
+@pytest.mark.parametrize(("workload", "calls", "causes"), SYMPTOMS)
+def test_every_level_allows_a_symptom_only_if_the_list_checker_allows_a_cause(
+    workload, calls, causes
+):
+    history = concurrently(*calls)
+    options, flags = ({"accounts": 2}, {"total": 40}) if workload == "bank" else ({}, {})
+    for level in LEVELS:
+        verdicts = {
+            check(list_history(*c), txn="list-append", level=level).verdict for c in causes
+        }
+        expected = "invalid" if verdicts == {"invalid"} else "valid"
+        assert check(history, model=workload, level=level, **flags).verdict == expected, level
+        try:
+            made = CATALOG.workloads[workload](
+                TestSpec(workload=workload, level=level, options=options)
+            )
+        except RequestError:
+            assert workload == "long-fork"  # it does not run where updates may be lost
+            continue
+        checker = next(iter(made.checkers.values()))
+        assert checker.check(History(history), {}, Budget()).verdict == expected, level
+
+
+def test_a_level_that_a_workload_cannot_decide_is_unknown():
+    skewed = concurrently(("read", None, [20, 25, 20]))
+    assert check(skewed, model="bank", total=60, level="update-atomic").reason == "undecided"
+    for level, reason in [("serializable", "undecided"), ("snapshot-isolation", None)]:
+        result = splitbrain.run(
+            "txn-kv", on="sim", time_limit=1, seed=1, level=level, store=None
+        )
+        assert result.reason == reason

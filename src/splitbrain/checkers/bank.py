@@ -2,22 +2,28 @@
 
 A successful ``read`` returns a map from account to balance.  It must contain every account
 (``wrong-accounts``), sum to the total (``wrong-total``) and, unless that is allowed, contain no
-negative balance (``negative-balance``).  If the isolation level allows lost updates, a wrong total
-is not an anomaly and is only counted in ``stats.lawful``.
+negative balance (``negative-balance``).  A wrong total implies a lost update or read skew, so it is
+only counted in ``stats.lawful`` if the isolation level allows either.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Self
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.isolation.levels import allows
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
     result,
     step,
+    unknown,
 )
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
@@ -32,22 +38,36 @@ class BankChecker:
         opening: the initial balance of each account.
         negative: whether a balance may be negative.
         lawful: whether the isolation level allows lost updates, which change the total.
+        level: the isolation level, as an alternative to ``lawful``.
     """
 
     def __init__(
-        self, accounts: int, opening: int, *, negative: bool = False, lawful: bool = False
+        self,
+        accounts: int,
+        opening: int,
+        *,
+        negative: bool = False,
+        lawful: bool = False,
+        level: str | None = None,
     ) -> None:
         self.accounts, self.total = accounts, accounts * opening
-        self.negative, self.lawful = negative, lawful
+        self.negative, self.lawful = negative, lawful or allows(level, "lost-update")
+        self._level = level
         self._names = frozenset(map(str, range(accounts)))
         self._requires_all = True
 
     @classmethod
     def of_accounts(
-        cls, names: Collection[str], total: int, *, negative: bool = False, lawful: bool = False
+        cls,
+        names: Collection[str],
+        total: int,
+        *,
+        negative: bool = False,
+        lawful: bool = False,
+        level: str | None = None,
     ) -> Self:
         """Create a checker for named accounts.  A read may omit accounts that are empty."""
-        checker = cls(0, 0, negative=negative, lawful=lawful)
+        checker = cls(0, 0, negative=negative, lawful=lawful, level=level)
         checker.accounts, checker.total = len(names), total
         checker._names, checker._requires_all = frozenset(names), False
         return checker
@@ -55,25 +75,39 @@ class BankChecker:
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         reads = [end for _, end in acknowledged(history, "read")]
         anomalies = [problem for end in reads for problem in self._problems(end)]
-        wrong = sum(problem.kind == "wrong-total" for problem in anomalies)
-        if self.lawful:
-            anomalies = [problem for problem in anomalies if problem.kind == "wrong-accounts"]
+        kinds = Counter(problem.kind for problem in anomalies)
+        wrong, cause = kinds["wrong-total"], "lost-update" if self.lawful else "read-skew"
+        is_atomic = not (self.lawful or allows(self._level, "fractured-read"))
+        # With two accounts, every transfer writes both, so any read skew is a fractured read.
+        allows_skew = allows(self._level, "read-skew") and not (
+            is_atomic and self.accounts <= 2
+        )
+        allowed = {"wrong-total": self.lawful or allows_skew, "negative-balance": self.lawful}
+        anomalies = [problem for problem in anomalies if not allowed.get(problem.kind)]
         stats = {
             "reads": len(reads),
             "total": self.total,
             "wrong_totals": wrong,
-            "lawful": {"lost-update": wrong} if self.lawful and wrong else {},
+            "lawful": {cause: wrong} if allowed["wrong-total"] and wrong else {},
         }
         summary = (
             f"every read had the correct total balance of {self.total}; "
             f"{counted(len(reads), 'read')} of {counted(self.accounts, 'account')}"
         )
-        if self.lawful and wrong:
-            summary = (
-                f"updates were lost, which the isolation level allows; {wrong:,} of "
-                f"{counted(len(reads), 'read')} had a total other than {self.total}"
-            )
-        return result("bank", anomalies, stats, summary)
+        if wrong:
+            counts = f"{wrong:,} of {counted(len(reads), 'read')} had a total other than {self.total}"
+            if is_atomic and not anomalies:
+                text = f"{counts}, and {self._level} forbids only some of the possible causes"
+                return unknown("undecided", text, stats=stats, kernel="bank")
+            what = "updates were lost" if self.lawful else "reads were skewed"
+            summary = f"{what}, which the isolation level allows; {counts}"
+        if negative := kinds["negative-balance"]:
+            summary += f"; {counted(negative, 'read')} had a negative balance"
+        with_balances = sum(bool(end.value) for end in reads)
+        observed = at_least_one(
+            "reads of balances", with_balances, "no read returned any balance"
+        )
+        return result("bank", anomalies, stats, summary, observations=[observed])
 
     def _problems(self, end: Op) -> Iterator[Anomaly]:
         def problem(kind: str, text: str, key: str | None = None) -> Anomaly:

@@ -22,6 +22,10 @@ from contextlib import suppress
 from typing import Any
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
+from splitbrain.checkers.observations import (
+    observed_too_little,
+    require_observed,
+)
 from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.verdict import (
     INVALID,
@@ -29,6 +33,7 @@ from splitbrain.checkers.verdict import (
     VALID,
     Anomaly,
     Checker,
+    Observation,
     Result,
     Step,
     sort_anomalies,
@@ -79,6 +84,7 @@ class Composed:
                 )
                 contract_errors.append(prefix + "; ".join(problems))
                 results[name] = unknown("broken-contract", contract_errors[-1])
+            results[name] = require_observed(results[name])
         merged = merge({name: results[name] for name in self.checkers})
         if request_errors and merged.verdict != INVALID:
             raise request_errors[0]
@@ -101,6 +107,7 @@ def merge(results: Mapping[str, Result]) -> Result:
     worst_parts = [result for result in results.values() if result.verdict == verdict]
     if not worst_parts:
         return Result(verdict=VALID, summary="nothing to check")
+    worst_parts.sort(key=observed_too_little)  # another checker may report why
     anomalies = sort_anomalies(
         (anomaly for result in results.values() for anomaly in result.anomalies), results
     )
@@ -217,11 +224,21 @@ def _problems(result: Result, history: History) -> Iterator[str]:
             is_whole = history.whole is history
             indexes = range(len(history)) if is_whole else {op.index for op in history}
         yield from _anomaly_problems(number, anomaly, indexes)
+    if not isinstance(result.observations, tuple | list) or not all(
+        map(_is_observation, result.observations)
+    ):
+        yield "observations must be a tuple of Observation objects with integer counts"
     problem = unwritable("stats", result.stats)
     if problem is not None:
         yield problem
     for name, part in result.checkers.items():
         yield from (f"part {name}: {problem}" for problem in result_problems(part, history))
+
+
+def _is_observation(entry: Any) -> bool:
+    return (
+        isinstance(entry, Observation) and type(entry.expected) is type(entry.observed) is int
+    )
 
 
 def _is_step(line: Any) -> bool:

@@ -24,13 +24,17 @@ from the key's final read.  It is 0 if all reads agreed immediately.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    all_of,
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     anomaly_from_steps,
@@ -40,9 +44,8 @@ from splitbrain.checkers.result_text import (
     seconds,
     show,
     step,
-    unknown,
 )
-from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result, Step
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Observation, Result, Step
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -139,27 +142,70 @@ class ConvergenceChecker:
             "settle_s": settle_s,
             "slowest_s": seconds(slowest_ns),
         }
-        if not compared:
-            text = "no key was read from two nodes after it had settled"
-            return unknown("vacuous", text, stats=stats, kernel="convergence")
+        observed = [
+            at_least_one(
+                "compared keys", compared, "no key was read from two nodes after it had settled"
+            ),
+            all_of(
+                "keys", len(keys), len(keys) - compared, "could not be compared across nodes"
+            ),
+        ]
         text = f"{compared:,} of {counted(len(keys), 'key')} could be compared across nodes"
         more = f"; {counted(len(anomalies), 'key')} diverged; {text}"
         return result(
-            "convergence", anomalies, stats, f"all nodes agreed at the end; {text}", more=more
+            "convergence",
+            anomalies,
+            stats,
+            f"the nodes agreed at the end; {text}",
+            more=more,
+            observations=observed,
         )
 
 
 class FinalReads(msgspec.Struct, frozen=True):
-    """The final reads of a history that, unlike a run, does not record nodes and times.
+    """The last reads of a history that, unlike a run, does not record nodes and faults.
 
     Attributes:
         invocations: the indexes of their invocations.
         settled: whether the replicas had time to catch up, so that these reads must include every
             acknowledged write.
+        early: those of ``invocations`` that nevertheless came too early for that.
+        wait_ns: how long before a read an element must have been seen, if it was not acknowledged.
     """
 
     invocations: frozenset[int]
     settled: bool
+    early: frozenset[int] = frozenset()
+    wait_ns: int = 0
+
+    def is_settled(self, read: Op) -> bool:
+        return self.settled and read.index not in self.early
+
+
+def readers_of(history: History) -> set[Any]:
+    """Return the nodes that clients used, or the processes if the history names no nodes.
+
+    A process that crashed before the last acknowledged write has been replaced by another.
+    """
+    last_calls = {op.node or op.process: (op, end) for op, end in history.invocations()}
+    last_write = next(
+        (op.index for op in reversed(history) if op.type == "ok" and op.f != "read"), -1
+    )
+    return {
+        reader
+        for reader, (op, end) in last_calls.items()
+        if op.node or (end and end.type != "info") or (op.f == "read" and op.index > last_write)
+    }
+
+
+def nodes_read(history: History, reads: Iterable[Op]) -> tuple[Observation, str]:
+    """Count the nodes that served one of the final reads, and name them for a summary."""
+    read = {op.node or op.process for op in reads}
+    readers = readers_of(history) | read
+    noun = "node" if any(isinstance(reader, str) for reader in readers) else "client"
+    observation = all_of(f"{noun}s", len(readers), len(readers - read), "had no final read")
+    some = f"{len(read):,} of {counted(len(readers), noun)}"
+    return observation, counted(len(read), noun) if read == readers else some
 
 
 def healed_ns(history: History) -> int:

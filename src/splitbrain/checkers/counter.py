@@ -21,7 +21,10 @@ from itertools import pairwise
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import FinalReads, healed_ns
+from splitbrain.checkers.convergence import FinalReads, healed_ns, nodes_read
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -139,6 +142,7 @@ class CounterChecker:
         anomalies = [
             *_impossible_sums(adds, reads),
             *(_wrong_sum(r, total, unknown_sums) for r in wrong_reads if r[0].index in settled),
+            *self._overlapping_reads(reads, acknowledged_adds, unknown_adds),
             *_divergence(right_reads if self.final is None else (), unknown_sums),
         ]
         agree = len({read[1].value for read in last_reads}) <= 1
@@ -146,9 +150,12 @@ class CounterChecker:
             read = (wrong_reads or last_reads)[0]
             text = f"{_read_text(read)} at {when(read[1])}, when some adds may not have reached it yet"
             return unknown("too-early", text, stats=stats, kernel="counter")
-        if not anomalies and not (last_reads and acknowledged_adds):
-            text = "no node was read at the end" if acknowledged_adds else "no add succeeded"
-            return unknown("vacuous", text, stats=stats, kernel="counter")
+        nodes, nodes_text = nodes_read(history, (invoke for invoke, _ in last_reads))
+        observed = [
+            at_least_one("acknowledged adds", len(acknowledged_adds), "no add succeeded"),
+            at_least_one("final reads", len(last_reads), "no node was read at the end"),
+            nodes,
+        ]
         if (
             not anomalies
             and not unknown_sums.is_exact
@@ -159,10 +166,28 @@ class CounterChecker:
                 "enumerate"
             )
             return unknown("budget", text, stats=stats, kernel="counter")
-        summary = f"every node had the correct sum at the end; {counted(len(last_reads), 'final read')}"
+        reads_text = counted(len(last_reads), "final read")
+        summary = f"{nodes_text} had the correct sum at the end; {reads_text}"
         if not agree:
             summary = "the final reads differ only by adds whose outcome is unknown"
-        return result("counter", anomalies, stats, summary)
+        return result("counter", anomalies, stats, summary, observations=observed)
+
+    def _overlapping_reads(
+        self, reads: Sequence[Read], adds: Sequence[tuple[Op, Op]], unknown_adds: Sequence[int]
+    ) -> Iterator[Anomaly]:
+        """Check the final reads that began before the last add was acknowledged."""
+        final, last_add = self.final, max((end.index for _, end in adds), default=-1)
+        for invoke, end in reads:
+            if final and invoke.index in final.invocations and invoke.index < last_add:
+                total = sum(add.value for add, ok in adds if ok.index < invoke.index)
+                concurrent = (
+                    add.value
+                    for add, ok in adds
+                    if ok.index > invoke.index and add.index < end.index
+                )
+                sums = Sums([*unknown_adds, *concurrent])
+                if final.is_settled(invoke) and end.value - total not in sums:
+                    yield _wrong_sum((invoke, end), total, sums)
 
     def _last_reads(
         self, history: History, reads: Sequence[Read], add_ends: Sequence[Op], settle_s: float
@@ -172,7 +197,7 @@ class CounterChecker:
             last_add = max((end.index for end in add_ends), default=-1)
             indexes = {index for index in self.final.invocations if index > last_add}
             final_reads = [read for read in reads if read[0].index in indexes]
-            return final_reads, final_reads if self.final.settled else []
+            return final_reads, [r for r in final_reads if self.final.is_settled(r[0])]
         quiet_ns = max([healed_ns(history), *(end.time_ns for end in add_ends)])
         quiet_reads = [read for read in reads if read[0].time_ns >= quiet_ns]
         last_reads = {read[0].node or read[0].process: read for read in quiet_reads}

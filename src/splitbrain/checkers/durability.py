@@ -21,12 +21,16 @@ from __future__ import annotations
 
 import collections
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    all_of,
+    require_observed,
+)
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     anomaly_from_steps,
@@ -37,7 +41,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.transactions.transactions import OTHER
-from splitbrain.checkers.verdict import Anomaly, Checker, Result
+from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
 
@@ -429,15 +433,18 @@ class DurabilityChecker:
                 f"{self._durability.catch_up_s:g} s"
             )
             return unknown("unread", text, stats=stats)
-        if not lost and unread:
-            text = (
-                f"no final read of {self._durability.name_key(unread[0])} succeeded, so its writes "
-                f"may be lost ({len(unread):,} of {len(ledger.keys):,} keys were not read)"
-            )
-            return unknown("unread", text, stats=stats)
+        example = f" (such as {self._durability.name_key(unread[0])})" if unread else ""
+        observed = [
+            all_of(
+                "keys",
+                len(ledger.keys),
+                len(unread),
+                f"had no successful final read{example}, so their writes may be lost",
+                "unread",
+            ),
+            *_node_observations(ledger, lagging),
+        ]
         summary = f"none of the {acknowledged:,} acknowledged writes was lost"
-        if lagging:
-            summary += f" (still lagging: {', '.join(sorted(lagging))})"
         lost.sort(key=lambda entry: entry.write.acknowledged_at)
         return result(
             DURABILITY,
@@ -446,6 +453,7 @@ class DurabilityChecker:
             summary,
             more=f"; at least {len(lost):,} of {acknowledged:,} acknowledged writes are lost",
             count=len(lost),
+            observations=observed,
         )
 
 
@@ -458,6 +466,7 @@ class WithoutLaggingNodes:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         ledger = _ledger_of(history, self._durability)
+        lagging = set()
         if {entry.status for entry in _missing_writes(ledger)} == {"lagging"}:
             lagging = {
                 (node, key)
@@ -470,7 +479,20 @@ class WithoutLaggingNodes:
                     op.process == NEMESIS or op.f != "read" or (op.node, op.key) not in lagging
                 )
             )
-        return self.inner.check(history, options, budget)
+        observed = _node_observations(ledger, {str(node) for node, _ in lagging})
+        return require_observed(self.inner.check(history, options, budget), *observed)
+
+
+def _node_observations(ledger: Ledger, lagging: Collection[str]) -> Iterator[Observation]:
+    nodes = set(ledger.nodes)
+    problem = (
+        f"never returned some acknowledged writes (still lagging: {', '.join(sorted(lagging))})"
+    )
+    yield all_of("nodes", len(nodes), len(lagging), problem)
+    if ledger.durability.every_node:
+        unread = nodes - nodes.intersection(*ledger.reads.values())
+        problem = "did not serve a final read of every key"
+        yield all_of("nodes with clients", len(nodes), len(unread), problem)
 
 
 def _ledger_of(history: History, durability: Durability) -> Ledger:

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -39,7 +42,10 @@ class EchoChecker:
         summary = (
             f"every reply matched its request; {counted(len(replies), 'reply', 'replies')}"
         )
-        return result("echo", anomalies, {"answers": len(replies)}, summary)
+        observed = [at_least_one("replies", len(replies), "no request got a reply")]
+        return result(
+            "echo", anomalies, {"answers": len(replies)}, summary, observations=observed
+        )
 
 
 CHECKERS = {"echo": EchoChecker}

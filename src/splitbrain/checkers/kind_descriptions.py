@@ -444,9 +444,9 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "the adds with an unknown outcome cannot explain the difference.",
         ),
         "impossible-sum": _Entry(
-            "impossible counter value",
-            "A read returned a counter value outside the range that the adds invoked so far "
-            "can produce.",
+            "impossible sum",
+            "A read returned a counter value or a balance that the writes invoked so far cannot "
+            "produce, or that omits a write which the read must reflect.",
         ),
         "duplicate-value": _Entry(
             "duplicate increment result",

@@ -12,6 +12,9 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -62,7 +65,8 @@ class HoldersChecker:
         count = sum(map(len, spans.values()))
         stats = {"locks": len(spans), "acquired": count}
         summary = f"no lock had two holders at the same time; {counted(count, 'acquisition')}"
-        return result("holders", anomalies, stats, summary)
+        observed = [at_least_one("acquisitions", count, "no lock was ever acquired")]
+        return result("holders", anomalies, stats, summary, observations=observed)
 
 
 def _acquisition_text(completion: Op) -> str:

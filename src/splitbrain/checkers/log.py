@@ -33,6 +33,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -40,7 +41,6 @@ from splitbrain.checkers.result_text import (
     result,
     show,
     step,
-    unknown,
 )
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
@@ -120,17 +120,35 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
         "polled": sum(len(log.polled) for log in analyses),
         "unobserved": sum(len(log.sent.keys() - log.polled) for log in analyses),
     }
-    if not anomalies and stats["unobserved"]:
-        text = (
-            f"{stats['unobserved']:,} of {stats['sent']:,} acknowledged messages were never "
-            "polled"
+    # A ``read`` returns a whole log, so it should reach every message that was sent before it.
+    is_short = [
+        any(
+            send.end.index < poll.invoke.index and send.offset > last
+            for last in [max((offset for offset, _ in poll.messages), default=-1)]
+            for send in log.sends
+            if send.end is not None and send.offset is not None
         )
-        return unknown("unobserved", text, stats=stats, kernel="log")
+        for log in logs.values()
+        for poll in log.polls
+        if poll.invoke.f == "read"
+    ]
+    observed = [
+        all_of(
+            "acknowledged messages",
+            stats["sent"],
+            stats["unobserved"],
+            "were never polled",
+            "unobserved",
+        ),
+        all_of(
+            "final reads", len(is_short), sum(is_short), "stopped before the log's last message"
+        ),
+    ]
     summary = (
         "every message had a unique offset, and no poll skipped one; "
         f"{counted(stats['sent'], 'acknowledged message')}"
     )
-    return result("log", anomalies, stats, summary)
+    return result("log", anomalies, stats, summary, observations=observed)
 
 
 class _Delivery(NamedTuple):

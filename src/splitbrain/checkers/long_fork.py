@@ -17,6 +17,10 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    at_least_one,
+    successful_reads,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -89,7 +93,21 @@ class LongForkChecker:
                 f"{counted(count, 'read')} disagreed with another read on the order of two writes"
             )
             forks = []
-        return result("long-fork", [*_unwritten_values(history), *forks], stats, summary)
+        observed = [
+            successful_reads(count),
+            at_least_one(
+                "reads of a write",
+                sum(bool(keys) for reads in groups.values() for keys, _ in reads),
+                "no read saw any write",
+            ),
+        ]
+        return result(
+            "long-fork",
+            [*_unwritten_values(history), *forks],
+            stats,
+            summary,
+            observations=observed,
+        )
 
 
 def written(value: Any) -> tuple[Any, Any]:

@@ -17,6 +17,9 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -63,7 +66,8 @@ class MonotonicChecker:
                 f"{counted(count, 'increment')} were out of order"
             )
             anomalies = []
-        return result("monotonic", anomalies, stats, summary)
+        observed = [at_least_one("increments", count, "no inc operation succeeded")]
+        return result("monotonic", anomalies, stats, summary, observations=observed)
 
 
 def _violations(key: Any, increments: list[Increment]) -> Iterator[Anomaly]:

@@ -23,6 +23,7 @@ from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly_from_steps, counted, result, show, step
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.errors import UnknownName
@@ -97,7 +98,13 @@ class QueueChecker:
             totals["redelivered"] = redelivered
             outcome, counts = "no element was lost", f"{counts}, {redelivered:,} redelivered"
         summary = f"{outcome}; {counts}"
-        return result("queue", anomalies, totals, summary)
+        problem = (
+            "were never returned, but operations with an unknown outcome may have removed them"
+        )
+        observed = all_of(
+            "acknowledged elements", totals["enqueued"], totals["missing"], problem
+        )
+        return result("queue", anomalies, totals, summary, observations=[observed])
 
 
 def checker_of_promise(promise: str) -> QueueChecker:

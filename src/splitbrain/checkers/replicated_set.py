@@ -29,7 +29,10 @@ from itertools import islice
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import FinalReads, healed_ns
+from splitbrain.checkers.convergence import FinalReads, healed_ns, nodes_read
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     anomaly_from_steps,
@@ -70,11 +73,12 @@ class ReplicatedSetChecker:
                 f"the checker ran out of {budget.why() or 'time'}",
                 kernel="everywhere",
             )
-        last_reads = {
-            read.invoke.node or read.invoke.process: read
-            for read in observations.reads
-            if self.final is None or read.invoke.index in self.final.invocations
-        }
+        reads = observations.reads
+        if self.final is None:
+            reads = list({r.invoke.node or r.invoke.process: r for r in reads}.values())
+        else:
+            reads = [read for read in reads if read.invoke.index in self.final.invocations]
+        last_reads = {read.invoke.node or read.invoke.process: read for read in reads}
         is_due = self._due_test(history, settle_s)
         # For each known element, its number and the event at which it became known.
         known = {
@@ -83,18 +87,19 @@ class ReplicatedSetChecker:
             if i < NEVER
         }
         absent_counts: dict[Any, int] = {}
-        nodes_without: dict[int, list[Any]] = {}
+        nodes_without: dict[int, dict[Any, Read]] = {}
         missing: dict[str, int] = {}
-        for node, read in last_reads.items():
+        for read in reads:
+            node = read.invoke.node or read.invoke.process
             read_elements = {freeze(element) for element in read.completion.value or ()}
             absent = [entry for element, entry in known.items() if element not in read_elements]
             overdue = [number for number, since in absent if is_due(since, read.invoke)]
-            if absent:
+            if absent and read is last_reads[node]:
                 absent_counts[node] = len(absent)
             if overdue:
                 missing[str(node)] = len(overdue)
             for number in overdue:
-                nodes_without.setdefault(number, []).append(node)
+                nodes_without.setdefault(number, {})[node] = read
         set_result = SetFullChecker().check(history, options, budget)
         # An element that the ``set`` checker considers lost may still arrive before the deadline.
         anomalies = [bad for bad in set_result.anomalies if bad.kind != "lost-element"]
@@ -115,23 +120,29 @@ class ReplicatedSetChecker:
                 f"{counted(len(known), 'element')}, but they may still have been in transit"
             )
             return unknown("too-early", text, stats=stats, kernel="everywhere")
-        if not count and not (known and last_reads):
-            text = "no element was acknowledged or read" if not known else "no node was read"
-            return unknown("vacuous", text, stats=stats, kernel="everywhere")
-        anomalies += islice(_anomalies(observations, last_reads, nodes_without), LISTED_MAX)
+        nodes, nodes_text = nodes_read(history, (read.invoke for read in reads))
+        observed = [
+            at_least_one("elements", len(known), "no element was acknowledged or read"),
+            at_least_one("final reads", len(reads), "no node was read"),
+            nodes,
+        ]
+        anomalies += islice(_anomalies(observations, nodes_without), LISTED_MAX)
         more = f"; missing: {', '.join(f'{n} at {node}' for node, n in missing.items())}"
         latencies = set_result.stats["stable_latencies_s"] or {}
-        summary = (
-            f"every node had every element at the end; {counted(len(known), 'element')} on "
-            f"{counted(len(last_reads), 'node')}"
-        )
-        if history[-1].time_ns >= 0:
+        summary = f"{nodes_text} had every element at the end; {counted(len(known), 'element')}"
+        if known and history[-1].time_ns >= 0:
             summary += (
-                f"; elements reached all nodes in {latencies.get('0.5', 0):.3f} s (median) and at "
+                f"; elements arrived in {latencies.get('0.5', 0):.3f} s (median) and at "
                 f"most {latencies.get('1', 0):.3f} s"
             )
         return result(
-            "everywhere", anomalies, stats, summary, more=more if missing else None, count=count
+            "everywhere",
+            anomalies,
+            stats,
+            summary,
+            more=more if missing else None,
+            count=count,
+            observations=observed,
         )
 
     def _due_test(self, history: History, settle_s: float) -> Callable[[Op, Op], bool]:
@@ -140,21 +151,23 @@ class ReplicatedSetChecker:
         Its arguments are the event at which the element became known, and the invocation of the
         read.
         """
-        if self.final is not None:
-            first_read = min(self.final.invocations, default=-1) if self.final.settled else -1
-            return lambda since, _read: since.index < first_read
+        if (final := self.final) is not None:
+            first_read = min(final.invocations - final.early, default=-1)
+            return lambda since, read: (
+                final.is_settled(read)
+                and since.index < (first_read if since.f == "read" else read.index)
+                and (not final.wait_ns or read.time_ns >= since.time_ns + final.wait_ns)
+            )
         last_heal_ns, settle_ns = healed_ns(history), round(settle_s * 1e9)
         return lambda since, read: read.time_ns >= max(last_heal_ns, since.time_ns) + settle_ns
 
 
 def _anomalies(
-    observations: SetObservations,
-    last_reads: Mapping[Any, Read],
-    nodes_without: Mapping[int, list[Any]],
+    observations: SetObservations, nodes_without: Mapping[int, Mapping[Any, Read]]
 ) -> Iterator[Anomaly]:
     """Yield an anomaly for each overdue element, naming all nodes that are missing it."""
     for number, nodes in sorted(nodes_without.items()):
-        reads = [last_reads[node] for node in nodes]
+        reads = list(nodes.values())
         attempt = observations.attempts[number][0]
         ops: list[Op] = [attempt.invoke, *(op for read in reads for op in read)]
         element = show(observations.elements[number])

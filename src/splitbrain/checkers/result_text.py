@@ -5,8 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.checkers.observations import (
+    require_observed,
+)
 from splitbrain.checkers.time_text import time_or_event
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
+from splitbrain.checkers.verdict import (
+    INVALID,
+    UNKNOWN,
+    VALID,
+    Anomaly,
+    Observation,
+    Result,
+    Step,
+)
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
@@ -119,18 +130,20 @@ def result(
     more: str | None = None,
     count: int = 0,
     assumed: tuple[str, ...] = (),
+    observations: Iterable[Observation] = (),
 ) -> Result:
     """Return a valid result with ``summary``, or an invalid one if there are anomalies.
 
     The summary of an invalid result is the first anomaly's explanation, followed by ``more``.
     ``count`` is the total number of anomalies, if ``anomalies`` does not contain all of them.
+    A shortfall in ``observations`` can change valid to unknown.
     """
     count = max(count, len(anomalies))
     listed = tuple(anomalies[:LISTED_MAX])
     if listed:
         more = (f"; {count} anomalies" if count > 1 else "") if more is None else more
         summary = f"{listed[0].explanation}{more}"
-    return Result(
+    outcome = Result(
         verdict=INVALID if listed else VALID,
         summary=summary,
         anomalies=listed,
@@ -138,6 +151,7 @@ def result(
         kernel=kernel,
         assumed=assumed,
     )
+    return require_observed(outcome, *observations)
 
 
 def unknown(reason: str, summary: str, **more: Any) -> Result:

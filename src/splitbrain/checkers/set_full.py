@@ -40,6 +40,11 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    all_of,
+    at_least_one,
+    require_observed,
+)
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     counted,
@@ -318,6 +323,20 @@ class SetFullChecker:
         anomalies = tuple(chain(*parts))
         verdict, reason = VALID, None
         summary = _counts_text(stats)
+        unread = sum(outcomes.unread for outcomes in sets)
+        observed = [
+            at_least_one(
+                "kept elements",
+                stats["stable_count"],
+                f"no read shows whether any added element was kept; {summary}",
+            ),
+            all_of(
+                "acknowledged elements",
+                stats["acknowledged_count"],
+                unread,
+                "had no later read, and may be lost",
+            ),
+        ]
         if anomaly_count:
             verdict, summary = INVALID, f"{anomalies[0].explanation}; {summary}"
         elif undecided:
@@ -326,12 +345,9 @@ class SetFullChecker:
                 f"the checker ran out of {budget.why() or 'time'}; undecided: "
                 f"{', '.join(undecided[:5])}"
             )
-        elif not stats["stable_count"]:
-            verdict, reason = UNKNOWN, "vacuous"
-            summary = f"no read shows whether any added element was kept; {summary}"
         else:
-            summary = f"no element was lost; {summary}"
-        return Result(
+            summary = f"no {'element that was read back' if unread else 'element'} was lost; {summary}"
+        result = Result(
             verdict=verdict,
             summary=summary,
             reason=reason,
@@ -343,6 +359,7 @@ class SetFullChecker:
             else (),
             undecided=tuple(undecided),
         )
+        return require_observed(result, *observed)
 
 
 class _Outcomes:
@@ -358,6 +375,7 @@ class _Outcomes:
         self.stable: Bools = (present >= 0) & (absent < present)
         self.lost: Bools = missed_later & (present < absent)
         self.stale: Bools = self.stable & missed_later
+        self.unread = int(((known < NEVER) & ~self.stable & ~self.lost).sum())
         known_ns = ints([history.at(int(i)).time_ns if i < NEVER else 0 for i in known])
         begun_ns = ints([read.invoke.time_ns for read in observations.reads] + [0])
         until_stable = np.where(absent >= 0, begun_ns[absent] + 1, 0) - known_ns

@@ -11,10 +11,16 @@ reads at the same version differ, the anomaly is ``version-changed``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.isolation.levels import allows
+from splitbrain.checkers.observations import (
+    at_least_one,
+    successful_reads,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -33,10 +39,12 @@ class SnapshotChecker:
 
     Args:
         lawful: whether the isolation level allows one transaction to read several snapshots.
+        level: the isolation level, as an alternative to ``lawful``.
     """
 
-    def __init__(self, *, lawful: bool = False) -> None:
-        self.lawful = lawful
+    def __init__(self, *, lawful: bool = False, level: str | None = None) -> None:
+        self.lawful = lawful or allows(level, "mixed-snapshots")
+        self._is_monotonic = not (lawful or allows(level, "G-monotonic"))
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         reads = list(acknowledged(history, "read"))
@@ -49,8 +57,27 @@ class SnapshotChecker:
                 "some reads mixed several snapshots, which the isolation level allows; "
                 f"{len(anomalies):,} of {counted(len(reads), 'read')} did so"
             )
-            anomalies = []
-        return result("snapshots", anomalies, stats, summary)
+            anomalies = [
+                problem
+                for invoke, end in reads
+                if self._is_monotonic and _goes_back(end.value)
+                for problem in _fractures(invoke, end)
+            ]
+        observed = [successful_reads(len(reads))]
+        return result("snapshots", anomalies, stats, summary, observations=observed)
+
+
+def _goes_back(passes: Sequence[Sequence[Any]]) -> bool:
+    """Whether a transaction read a value that it had already seen replaced.
+
+    Only the first pass reads the keys in a known order.
+
+    >>> _goes_back([[1, 2], [2, 3]]), _goes_back([[1, 2], [1, 2]]), _goes_back([[1, None]])
+    (False, True, True)
+    """
+    *replaced, latest = (value for value, _ in groupby([None, *freeze(passes[0])]))
+    later = {latest}.union(*map(freeze, passes[1:]))
+    return len(set(replaced)) < len(replaced) or not later.isdisjoint(replaced)
 
 
 def _fractures(invoke: Op, end: Op) -> Iterator[Anomaly]:
@@ -98,7 +125,8 @@ class VersionedChecker:
         )
         stats = {"reads": reads, "versions": len(first), "collected": collected}
         summary = f"reads at the same past timestamp always agreed; {counted(reads, 'historical read')}"
-        return result("versioned", anomalies, stats, summary)
+        observed = at_least_one("historical reads", reads, "no read-at operation succeeded")
+        return result("versioned", anomalies, stats, summary, observations=[observed])
 
 
 CHECKERS = {"snapshots": SnapshotChecker, "versioned": VersionedChecker}

@@ -36,6 +36,9 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    successful_reads,
+)
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -149,6 +152,7 @@ class StalenessChecker:
             more=f"; {summary}",
             count=len(all_reads.phantoms) + len(beyond_bound),
             assumed=("all writes to a key have distinct values",),
+            observations=[successful_reads(reads + all_reads.ambiguous)],
         )
 
 

@@ -21,6 +21,9 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    at_least_one,
+)
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     counted,
@@ -76,7 +79,16 @@ class UniqueIdsChecker:
             else ""
         )
         summary = f"all IDs were unique; {counted(acknowledged, 'ID')}"
-        return result("unique-ids", anomalies, stats, summary, more=more, count=len(duplicates))
+        observed = [at_least_one("IDs", acknowledged, "no ID was generated")]
+        return result(
+            "unique-ids",
+            anomalies,
+            stats,
+            summary,
+            more=more,
+            count=len(duplicates),
+            observations=observed,
+        )
 
 
 def _duplicate(pairs: Sequence[Generated]) -> Anomaly:

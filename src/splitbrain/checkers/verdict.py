@@ -108,6 +108,25 @@ def sort_anomalies(
     return tuple(ordered)
 
 
+class Observation(msgspec.Struct, frozen=True, kw_only=True):
+    """How much a checker had to observe, and how much it did observe.
+
+    Attributes:
+        subject: what is counted, in the plural, such as ``written keys`` or ``nodes``.
+        expected: the number that a complete check needs.
+        observed: the number that the history let the checker observe.
+        problem: a description of the shortfall.  By default, it is made from the counts.
+        reason: the reason for the unknown verdict that a shortfall causes.  If it is None, the
+            verdict stays valid and states the shortfall.
+    """
+
+    subject: str
+    expected: int
+    observed: int
+    problem: str = ""
+    reason: str | None = "unread"
+
+
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one checker.
 
@@ -123,6 +142,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         assumed: the assumptions on which the verdict depends.
         undecided: the parts that could not be decided, such as keys that exceeded their budget.
         checkers: the results of the individual checkers by name, if this result combines several.
+        observations: what the checker had to observe, and what it did observe.
     """
 
     verdict: Verdict
@@ -134,6 +154,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     assumed: tuple[str, ...] = ()
     undecided: tuple[str, ...] = ()
     checkers: Mapping[str, Result] = {}
+    observations: tuple[Observation, ...] = ()
 
     def __post_init__(self) -> None:
         _shorten_times(self, "summary")

@@ -30,6 +30,9 @@ import msgspec
 
 from splitbrain.checkers.bands import fault_bands, inside, merge
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    all_of,
+)
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -112,7 +115,15 @@ class VersionAgeChecker:
         if len(unhindered) < len(reads) and ages_s:
             summary += f" (up to {ages_s['1']:.3f} s old while no fault was active)"
         anomalies = [_beyond_bound(read, self.bound_s) for read in beyond_bound]
-        return result("version-age", anomalies, stats, summary)
+        observed = [
+            all_of(
+                "stale reads",
+                len(reads),
+                0 if bound_ns is None else len(reads) - len(unhindered),
+                "overlapped a fault, so their age was not limited",
+            )
+        ]
+        return result("version-age", anomalies, stats, summary, observations=observed)
 
 
 def stale_versions(history: History) -> Sequence[StaleVersion]:

@@ -14,6 +14,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import (
+    successful_reads,
+)
 from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
@@ -69,12 +72,13 @@ class WriteSkewChecker:
         summary = f"no write skew occurred; {counted(len(reads), 'read')} of pairs"
         if self.lawful and anomalies:
             summary = (
-                f"write skew occurred, which snapshot isolation allows; {len(anomalies):,} of "
+                f"write skew occurred, which the isolation level allows; {len(anomalies):,} of "
                 f"{counted(len(reads), 'read')} observed it"
             )
             stats["lawful"] = {"write-skew": len(anomalies)}
             anomalies = []
-        return result("write-skew", anomalies, stats, summary)
+        observed = [successful_reads(len(reads))]
+        return result("write-skew", anomalies, stats, summary, observations=observed)
 
 
 CHECKERS = {"write-skew": WriteSkewChecker}

@@ -308,6 +308,7 @@ def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterato
 
 
 def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
+    from splitbrain.checkers.observations import unchecked
     from splitbrain.runner.check import check_path
     from splitbrain.runner.evaluation import EXIT_CODES
 
@@ -322,6 +323,8 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
             notes = tuple(
                 n for n in notes if n not in assumed and not n.startswith("assumed: ")
             )
+    elif lines and (skipped := unchecked(checked.result)):
+        lines[0] += f" (skipped: {skipped[0]})"
     if request.options.witness and is_valid and not request.as_json:
         from splitbrain.results.verdict_text import witness_lines
 
@@ -352,6 +355,7 @@ def checked_row(checked: Checked) -> dict[str, Any]:
     stats = checked.result.stats
     # These are top-level statistics only for files. For a run, they belong to its checkers.
     checks |= {name: stats[name] for name in ("witness", "missing_writes") if name in stats}
+    checks["observations"] = msgspec.to_builtins(list(checked.result.observations))
     return {"path": str(checked.path), **row, **checks}
 
 

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, Protocol, TypeVar
 import msgspec
 
 from splitbrain.checkers.durability import Durability
+from splitbrain.checkers.final_reads import FinalReadScope
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator
@@ -266,8 +267,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             the time limit.
         final_generator: produces the operations that end the test, such as final reads. After the
             faults are healed, ``generator`` continues until every worker has completed an operation
-            successfully. ``final_generator`` then runs to completion. Its ``update`` method
-            receives all client events from the start of the test.
+            successfully. ``final_generator`` then runs for as long as it makes progress. Its
+            ``update`` method receives all client events from the start of the test.
         client: creates the client, given a function that opens a session of the vocabulary.
         functions: the ``f`` values of the client operations. Each must succeed at least once.
         answers: the ``Definite`` codes that are normal results rather than errors, such as
@@ -281,6 +282,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             harness adds this to its timeout for an operation.
         extension: an optional part of the vocabulary, such as ``predicate``, that the system must
             also list in its ``vocabularies``.
+        final_reads: ``any-node`` if ``final_generator`` must read every written key, or
+            ``every-node`` if it must do so on each node. Otherwise the verdict is unknown. The
+            reads must be named ``read``, ``get`` or ``drain``, or be ``r`` steps of a ``txn``. If
+            this is empty, each distinct final operation must succeed once.
     """
 
     name: str
@@ -296,3 +301,4 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     durability: Durability | None = None
     wait_s: float = 0.0
     extension: str = ""
+    final_reads: FinalReadScope = ""

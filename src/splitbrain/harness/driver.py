@@ -24,6 +24,7 @@ import msgspec
 from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
+from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.node_crash import NODE_PANIC
 from splitbrain.contracts.generator import Generator
@@ -32,6 +33,7 @@ from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
+from splitbrain.harness.final_operations import FinalProgress, Tracked
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, concat, lift
 from splitbrain.harness.generator.limits import cycle, until_ok
@@ -219,6 +221,7 @@ class _Driver:
         """Recorded crashes, by node and incarnation."""
         self._silent_node_logs: Mapping[str, Any] = {}
         self._stuck_node_logs: Mapping[str, Any] = {}
+        self._final_shortfall: Mapping[str, Any] = {}
         self._recorded_violations = 0
         """The number of invariant violations that have been recorded."""
         self._watcher: asyncio.Task[None] | None = None
@@ -349,19 +352,23 @@ class _Driver:
                 self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
         if self.interrupted or workload.final_generator is None:
             return
-        await self._final_operations(clients(limit_rate(rate, final_generator)))
+        progress = await self._final_operations(clients(limit_rate(rate, final_generator)))
+        if not workload.final_reads:  # otherwise the operations show what is missing
+            self._final_shortfall = progress.shortfall()
         await self._catch_up(rate, unserved_mask)
 
-    async def _final_operations(self, generator: Generator) -> None:
-        """Run a generator for ``recovery_s``, and extend that while it progresses on unread keys."""
+    async def _final_operations(self, generator: Generator) -> FinalProgress:
+        """Run a generator for periods of ``recovery_s``, until it ends or stops making progress."""
+        limit = self._spec.concurrency * self._interpreter.count
+        progress = FinalProgress(self.setup.test.workload.answers, limit)
+        generator = Tracked(generator, progress)
         while True:
-            began_ns = self._now()
-            await self._execute(Until(generator, began_ns + round(self.setup.recovery_s * 1e9)))
-            ledger, remaining = self._ledger, self._interpreter.generator
-            if self.interrupted or ledger is None or ledger.progress_ns <= began_ns:
-                return
-            if not ledger.unread_keys():
-                return
+            begin_ns = self._now()
+            end_ns = begin_ns + round(self.setup.recovery_s * 1e9)
+            await self._execute(Until(generator, end_ns))
+            if self.interrupted or not progress.continues(begin_ns, end_ns):
+                return progress
+            remaining = self._interpreter.generator
             assert isinstance(remaining, Until)
             generator = remaining.generator
 
@@ -419,6 +426,8 @@ class _Driver:
         value: dict[str, Any] = {"phase": "end"}
         logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
         value |= {state: by_node for state, by_node in logs.items() if by_node}
+        if self._final_shortfall:
+            value[FINAL_READS] = self._final_shortfall
         if self.interrupted:
             value["interrupted"] = True
         if failure is not None:

@@ -25,6 +25,7 @@ from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest
 from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
 from splitbrain.checkers.linearizable.model_contract import with_contract
+from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -587,7 +588,7 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     )
     notes = (levels, f"assumed: {'; '.join(result.assumed)}")
     missing = result.stats.get("missing_writes")
-    if missing is None:
+    if missing is None or (not missing and unchecked(result)):
         return notes
     if not missing:
         return (*notes, "the final reads contain every acknowledged write")

@@ -1,7 +1,7 @@
 """Chooses the checkers for a history, and combines their results into a verdict.
 
-A run is checked by its workload's checkers and by ``undecodable``, ``node-crash`` and ``earned``.
-The last of these changes valid to unknown if the run tested too little. ``availability``,
+A run is checked by its workload's checkers and by ``undecodable``, ``node-crash``, ``earned`` and
+``final-reads``. The last two change valid to unknown if the run tested too little. ``availability``,
 ``unhandled`` and ``stats`` only add statistics. A history file is checked against its model, and
 also by ``undecodable`` if it contains undecodable responses.
 
@@ -24,10 +24,15 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import Except, compose
+from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.node_crash import NodeCrashChecker
+from splitbrain.checkers.observations import (
+    observed_too_little,
+    require_observed,
+)
 from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
@@ -143,6 +148,11 @@ def evaluate_run(
     for name in (REPLICAS, DURABILITY):  # move these last, so that ``earned`` is reported first
         if name in checkers:
             checkers[name] = checkers.pop(name)
+    workload = parts.workload
+    if workload.final_generator is not None:
+        checkers.setdefault(
+            FINAL_READS, FinalReadsChecker(workload.final_reads, parts.spec.nodes)
+        )
     if budget is None:
         budget = Budget(RunOptions.of(parts.spec).check_seconds)
     result = _check_within(budget, compose(checkers), history, checker_options)
@@ -176,7 +186,7 @@ def stored_verdict(run: StoredRun, catalog: Catalog) -> Result:
 
 
 def _note_no_anomaly(result: Result, *, external: bool) -> Result:
-    """Add "no anomaly" to the summary if only ``earned`` or durability makes the verdict unknown.
+    """Add "no anomaly" to the summary if the verdict is unknown only because too little was tested.
 
     ``external`` means that the cluster already existed, so any faults were caused by the user.
     """
@@ -186,7 +196,7 @@ def _note_no_anomaly(result: Result, *, external: bool) -> Result:
     others = (
         part for name, part in result.checkers.items() if name not in ("earned", DURABILITY)
     )
-    if any(part.verdict != VALID for part in others):
+    if any(part.verdict != VALID and not observed_too_little(part) for part in others):
         return result
     summary = f"{result.summary}; no anomaly was found"
     if external and earned.reason == "refused":
@@ -229,7 +239,7 @@ def evaluate_history(
         raise BadOperation(error.op, f"{error.problem}; {_INDEPENDENT_HINT}") from error
     if (result.verdict == INVALID or result.reason == "budget") and may_be_tuples(history):
         return _with_hint(result, _INDEPENDENT_HINT)
-    return _unless_vacuous(result, history)
+    return _unless_vacuous(require_observed(result), history)
 
 
 def _with_hint(result: Result, hint: str) -> Result:

@@ -10,6 +10,7 @@ from typing import Any
 
 from splitbrain.checkers.bank import BankChecker
 from splitbrain.checkers.durability import Access, Balance
+from splitbrain.checkers.read_values import SumValues
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
@@ -17,7 +18,11 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import of_kind
-from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.durability import (
+    with_durability,
+    with_read_values,
+    without_durability,
+)
 from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import (
     Guarantee,
@@ -86,9 +91,7 @@ def bank(spec: TestSpec) -> Workload:
         value = {"from": source, "to": target, "amount": stream.randint(1, 5)}
         return "transfer", None, value, unique
 
-    checker = BankChecker(
-        accounts, opening, negative=overdraft, lawful=guarantee.allows_lost_updates
-    )
+    checker = BankChecker(accounts, opening, negative=overdraft, level=guarantee.level)
     workload = transactional(
         "bank",
         steps(options, transfer=transfer, read=read_all),
@@ -103,6 +106,16 @@ def bank(spec: TestSpec) -> Workload:
         checkers={"bank": checker},
         answers={"overdraft"},
     )
+    return _with_balance_checks(workload, spec, accounts, opening)
+
+
+def _with_balance_checks(
+    workload: Workload, spec: TestSpec, accounts: int, opening: int
+) -> Workload:
+    """Add the checks that compare each account's balance with the transfers."""
+    guarantee = Guarantee.of(spec)
+    if guarantee.allows_lost_updates and not guarantee.timestamps:
+        return without_durability(workload, f"{guarantee.level} allows lost updates")
     if guarantee.allows_lost_updates or not guarantee.needs_durability_check:
         return workload
 
@@ -113,10 +126,18 @@ def bank(spec: TestSpec) -> Workload:
         if op.f != "read" or not op.value:
             return []
         # The bank checker reports a wrong total, which does not prove that a transfer was lost.
-        is_balanced = sum(op.value.values()) == accounts * opening
-        return [("r", int(n), held if is_balanced else None) for n, held in op.value.items()]
+        is_usable = allows_skew or sum(op.value.values()) == accounts * opening
+        return [("r", int(n), held if is_usable else None) for n, held in op.value.items()]
 
-    return with_durability(workload, spec, Balance(opening), accesses, "account {}".format)
+    def known_accesses(op: Op) -> list[Access]:
+        return [access for access in accesses(op) if access[2] is not None]
+
+    name, allows_skew = "account {}".format, guarantee.allows("read-skew")
+    if guarantee.reads_are_current:  # otherwise some transfers explain almost any balance
+        workload = with_read_values(
+            workload, spec, lambda: SumValues(opening), known_accesses, name
+        )
+    return with_durability(workload, spec, Balance(opening), accesses, name)
 
 
 WORKLOADS = {"bank": bank}

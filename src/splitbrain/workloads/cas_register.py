@@ -50,6 +50,7 @@ def cas_register(spec: TestSpec) -> Workload:
         vocabulary="kv",
         generator=sliding_keys(draw, options),
         final_generator=FinalReads(),
+        final_reads="any-node",
         client=KvClient,
         checkers={"linearizable": LinearizableChecker(make_model("cas-register"))},
         functions=("read", "write", "cas"),

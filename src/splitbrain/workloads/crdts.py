@@ -228,6 +228,7 @@ def _workload(
             "messages": MessagesChecker(),
         },
         functions=("add", "read"),
+        final_reads="every-node",
     )
 
 

@@ -16,10 +16,13 @@ from splitbrain.checkers.durability import (
     Elements,
     WithoutLaggingNodes,
 )
+from splitbrain.checkers.final_reads import Skipped
+from splitbrain.checkers.read_values import ReadValuesChecker, Values
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.history.op import Op
+from splitbrain.workloads.txn_client import Guarantee
 from splitbrain.workloads.txn_keys import FINAL
 
 
@@ -50,7 +53,7 @@ def with_durability(
     """Add the durability check to a workload. ``Durability`` describes the arguments."""
     options = DurabilityOptions.of(spec)
     if not options.check_durability:
-        return workload
+        return without_durability(workload, "the option check-durability is false")
     is_transactional = workload.vocabulary == "txn"
     durability = Durability(
         data_type=data_type,
@@ -64,6 +67,27 @@ def with_durability(
     )
     checkers = {**workload.checkers, DURABILITY: DurabilityChecker(durability)}
     return msgspec.structs.replace(workload, durability=durability, checkers=checkers)
+
+
+def without_durability(workload: Workload, why: str) -> Workload:
+    """Make the verdict state that durability was not checked."""
+    checkers = {**workload.checkers, "skipped": Skipped(f"durability, because {why}")}
+    return msgspec.structs.replace(workload, checkers=checkers)
+
+
+def with_read_values(
+    workload: Workload,
+    spec: TestSpec,
+    values: Callable[[], Values],
+    accesses: Callable[[Op], Iterable[Access]],
+    name_key: Callable[[Any], str],
+) -> Workload:
+    """Check a transactional workload's reads against its writes, unless timestamps already do."""
+    guarantee = Guarantee.of(spec)
+    if guarantee.timestamps or guarantee.allows("G1a"):
+        return workload
+    checker = ReadValuesChecker(values, accesses, name_key, current=guarantee.reads_are_current)
+    return msgspec.structs.replace(workload, checkers={**workload.checkers, "reads": checker})
 
 
 def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:

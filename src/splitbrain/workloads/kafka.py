@@ -118,6 +118,7 @@ def kafka(spec: TestSpec) -> Workload:
         vocabulary="rpc",
         generator=sliding_keys(draw, options),
         final_generator=FinalReadsByAll(wait_ns=_WAIT_NS),
+        final_reads="every-node",
         client=LogClient,
         checkers={"log": LogChecker(), "messages": MessagesChecker()},
         functions=("send", "poll"),

@@ -12,7 +12,7 @@ The final reads cover every key that was used, either once or on every node.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -21,6 +21,9 @@ from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
+
+RETRIES_MAX: Final = 100
+"""The budget for retries of final reads. Each successful read restores one retry."""
 
 
 class KeyCount(Options, owner="workloads"):
@@ -203,7 +206,7 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     next_key: int = 0
     failed_keys: tuple[int, ...] = ()
-    retries: int = 100
+    retries: int = RETRIES_MAX
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         if self.next_key >= self.keys and not self.failed_keys:
@@ -228,7 +231,9 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
         keys, failed_keys, retries = max(self.keys, key + 1), self.failed_keys, self.retries
         if self.next_key and retries and event.f == "read" and event.type in ("fail", "info"):
             failed_keys, retries = (*failed_keys, key), retries - 1
-        if (keys, failed_keys) == (self.keys, self.failed_keys):
+        elif event.type == "ok":
+            retries = min(retries + 1, RETRIES_MAX)
+        if (keys, failed_keys, retries) == (self.keys, self.failed_keys, self.retries):
             return self
         return FinalReads(
             keys=keys, next_key=self.next_key, failed_keys=failed_keys, retries=retries
@@ -239,7 +244,7 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
     """Makes every worker read every key. The keys are collected from the events of the test.
 
     Workers are bound to nodes, so this reveals writes that are missing on a single replica. A
-    failed read is retried by the same worker. The total number of retries is limited, so that the
+    failed read is retried by the same worker. The number of retries is limited, so that the
     test ends even if the system is down.
 
     Attributes:
@@ -254,7 +259,7 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     next_keys: tuple[int, ...] = ()
     failed_reads: tuple[tuple[int, int], ...] = ()
-    retries: int = 200
+    retries: int = 2 * RETRIES_MAX
     last_ns: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
@@ -297,6 +302,8 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
                 return self
             keys, last_ns = max(self.keys, key + 1), max(self.last_ns, event.time_ns)
             return msgspec.structs.replace(self, keys=keys, last_ns=last_ns)
+        if event.type == "ok" and self.retries < 2 * RETRIES_MAX:
+            return msgspec.structs.replace(self, retries=self.retries + 1)
         if event.f != "read" or event.type not in ("fail", "info") or not self.retries:
             return self
         failed_reads = (*self.failed_reads, (ctx.thread(event.process), key))

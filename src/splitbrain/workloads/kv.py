@@ -109,6 +109,7 @@ def kv(spec: TestSpec) -> Workload:
         vocabulary="kv",
         generator=expect_last_read(sliding_keys(draw, options)),
         final_generator=FinalReads(),
+        final_reads="any-node",
         client=lambda open_kv: KvTextClient(open_kv, tries),
         checkers={"linearizable": LinearizableChecker(make_model("kv"))},
         functions=("read", "write", "delete", "cas", "append"),

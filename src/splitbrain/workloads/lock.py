@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.locks import Lock
@@ -31,6 +32,9 @@ from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import SessionClient
+from splitbrain.workloads.durability import (
+    with_durability,
+)
 from splitbrain.workloads.txn_client import (
     Guarantee,
     TxnWorkloadOptions,
@@ -54,6 +58,7 @@ class LockOptions(TxnWorkloadOptions, TxnWindow):
 OPTIONS = LockOptions.declarations()
 _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
+_FREE: Final = "free"
 _CONTENTION: Final = 4
 """While a holder is paused, one in this many acquisitions requests its lock."""
 
@@ -208,9 +213,9 @@ def lock(spec: TestSpec) -> Workload:
         return await txn.get(_lock_name(op))
 
     checkers: dict[str, Checker] = {"lock": HoldersChecker()}
-    if guarantee.implies("strong-snapshot-isolation"):
+    if guarantee.reads_are_current:
         checkers["model"] = LinearizableChecker(TransactionalLock())
-    return transactional(
+    workload = transactional(
         "lock",
         steps(options, acquire=acquire, release=release, read=read_holder),
         spec=spec,
@@ -220,6 +225,16 @@ def lock(spec: TestSpec) -> Workload:
         checkers=checkers,
         answers=_ANSWERS,
     )
+    if guarantee.reads_are_current or guarantee.timestamps:
+        return workload
+    return with_durability(workload, spec, Register(_FREE), _accesses, "lock {}".format)
+
+
+def _accesses(op: Op) -> list[Access]:
+    if op.f == "read":
+        return [("r", op.key, _FREE if op.value is None else op.value)]
+    written = {"acquire": op.value, "release": _FREE}
+    return [("w", op.key, written[op.f])] if op.f in written else []
 
 
 WORKLOADS = {"lock": lock}

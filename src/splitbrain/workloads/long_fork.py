@@ -10,12 +10,16 @@ from typing import Any
 
 from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.long_fork import LongForkChecker
+from splitbrain.checkers.read_values import Values
 from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.durability import (
+    with_durability,
+    with_read_values,
+)
 from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions, steps, transactional
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
@@ -75,13 +79,13 @@ def long_fork(spec: TestSpec) -> Workload:
         generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read"),
-        checkers={"long-fork": LongForkChecker(lawful=not guarantee.implies("prefix"))},
+        checkers={"long-fork": LongForkChecker(lawful=guarantee.allows("long-fork"))},
     )
     if not guarantee.needs_durability_check:
         return workload
-    return with_durability(
-        workload, spec, Register(), _accesses, "group {0[0]}: key {0[1]}".format
-    )
+    name = "group {0[0]}: key {0[1]}".format
+    workload = with_read_values(workload, spec, Values, _accesses, name)
+    return with_durability(workload, spec, Register(), _accesses, name)
 
 
 def _accesses(op: Op) -> list[Access]:

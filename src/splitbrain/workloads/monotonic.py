@@ -11,11 +11,15 @@ from typing import Any
 
 from splitbrain.checkers.durability import ANY_VALUE, Access, Counter, Register
 from splitbrain.checkers.monotonic import MonotonicChecker
+from splitbrain.checkers.read_values import SumValues
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.durability import (
+    with_durability,
+    with_read_values,
+)
 from splitbrain.workloads.txn_client import (
     Guarantee,
     TxnWorkloadOptions,
@@ -72,7 +76,15 @@ def monotonic(spec: TestSpec) -> Workload:
         return workload
     lossy = guarantee.allows_lost_updates
     data_type = Register(ordered=guarantee.orders_writes) if lossy else Counter()
-    return with_durability(workload, spec, data_type, _accesses, "counter {}".format)
+    name = "counter {}".format
+    workload = with_read_values(workload, spec, lambda: SumValues(0), _increments, name)
+    return with_durability(workload, spec, data_type, _accesses, name)
+
+
+def _increments(op: Op) -> list[Access]:
+    return [
+        (kind, key, (value or 0) if kind == "r" else 1) for kind, key, value in _accesses(op)
+    ]
 
 
 def _accesses(op: Op) -> list[Access]:

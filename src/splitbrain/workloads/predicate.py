@@ -229,7 +229,7 @@ def predicate(spec: TestSpec) -> Workload:
         txn_opts = replace(txn_options(options, op), reads_only=reads_only)
         return await session.transact(body, txn_opts, foot)
 
-    checks_durability = not guarantee.implies("strong-snapshot-isolation")
+    checks_durability = not guarantee.reads_are_current
     checker = PredicateChecker(guarantee.level).for_run(durability=checks_durability)
     workload = Workload(
         name="predicate",
@@ -244,6 +244,7 @@ def predicate(spec: TestSpec) -> Workload:
         client=lambda opener: TxnClient(opener, act),
         checkers={"isolation": checker},
         functions=("txn",),
+        final_reads="any-node",
         answers=ANSWERS | {ROW_CHANGED},
         methods=("transact_rows",),
     )

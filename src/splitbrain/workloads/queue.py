@@ -193,6 +193,7 @@ def queue(spec: TestSpec) -> Workload:
             vocabulary="queue",
             generator=sliding_txns(_draw, window),
             final_generator=final_by_key("drain", 0),
+            final_reads="any-node",
             client=partial(QueueClient, queues=window.keys),
             checkers=checkers,
             functions=_FUNCTIONS,
@@ -211,7 +212,7 @@ def queue(spec: TestSpec) -> Workload:
     async def drain(txn: Txn, op: Op, locking: bool) -> Any:
         return await _Queue(txn, op.key, locking=locking).drain()
 
-    in_time = guarantee.implies("strong-snapshot-isolation")
+    in_time = guarantee.reads_are_current
     checkers = {"queue": QueueChecker(in_time=in_time)}
     if in_time:
         checkers["model"] = LinearizableChecker(TransactionalQueue())

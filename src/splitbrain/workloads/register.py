@@ -70,6 +70,7 @@ def register(spec: TestSpec) -> Workload:
         vocabulary="kv",
         generator=sliding_keys(draw, options),
         final_generator=FinalReads(),
+        final_reads="any-node",
         client=KvClient,
         checkers={"linearizable": LinearizableChecker(make_model("register"))},
         functions=("read", "write"),
@@ -86,6 +87,7 @@ def register(spec: TestSpec) -> Workload:
     workload = msgspec.structs.replace(
         workload,
         final_generator=FinalReadsByAll(wait_ns=int(settle_s * 1e9)),
+        final_reads="every-node",
         checkers={
             "staleness": StalenessChecker(bound_s=bound_s),
             "convergence": ConvergenceChecker(settle_s=settle_s),

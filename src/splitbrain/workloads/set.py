@@ -83,6 +83,7 @@ def set_workload(spec: TestSpec) -> Workload:
         vocabulary="kv",
         generator=sliding_keys(draw, options),
         final_generator=FinalReadsByAll(),
+        final_reads="every-node",
         client=lambda open_kv: SetClient(open_kv, tries),
         checkers={"set": SetFullChecker(linearizable=linearizable)},
         functions=("add", "read"),

@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.durability import Access, Register
+from splitbrain.checkers.read_values import Values
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
@@ -32,7 +33,10 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.op import Op
-from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.durability import (
+    with_durability,
+    with_read_values,
+)
 from splitbrain.workloads.keys import ReadShare, StalenessOptions
 from splitbrain.workloads.long_fork import GroupOptions
 from splitbrain.workloads.txn_client import (
@@ -109,7 +113,7 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read"),
         checkers={
-            "snapshots": SnapshotChecker(lawful=not guarantee.implies("read-atomic")),
+            "snapshots": SnapshotChecker(level=guarantee.level),
             **_age_checkers(options, bound_s=options.staleness_bound),
         },
         stale=True,
@@ -124,9 +128,9 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         return [("w", (op.key, member), op.value) for member in members]
 
     data_type = Register(ordered=guarantee.orders_writes)
-    return with_durability(
-        workload, spec, data_type, accesses, "group {0[0]}: key {0[1]}".format
-    )
+    name = "group {0[0]}: key {0[1]}".format
+    workload = with_read_values(workload, spec, Values, accesses, name)
+    return with_durability(workload, spec, data_type, accesses, name)
 
 
 def _options(spec: TestSpec) -> SnapshotOptions:

@@ -24,7 +24,8 @@ from typing import Any, Final, Literal, Self
 
 import msgspec
 
-from splitbrain.checkers.isolation.levels import weaker
+from splitbrain.checkers.final_reads import Skipped
+from splitbrain.checkers.isolation.levels import allows, level_of, weaker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.transactions.invariants import InvariantChecker
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
@@ -228,6 +229,11 @@ def transactional(
     stale: bool = False,
 ) -> Workload:
     """Create a transactional workload, adding the timestamp and invariant checkers if supported."""
+    options = TxnWorkloadOptions.of(spec)
+    own_level = _promised_level(options)
+    if not checkers and options.level and level_of(options.level) not in weaker(own_level):
+        problem = f"the {name} workload checks only the transactions' own level, {own_level}"
+        checkers = {"level": Skipped(problem, "undecided")}
     if spec.timestamps:
         checkers = {
             **checkers,
@@ -239,6 +245,7 @@ def transactional(
         vocabulary="txn",
         generator=generator,
         final_generator=final_generator,
+        final_reads="any-node",
         client=lambda opener: TxnClient(opener, act),
         checkers=checkers,
         functions=functions,
@@ -257,22 +264,31 @@ class Guarantee(msgspec.Struct, frozen=True):
     def of(cls, spec: TestSpec) -> Self:
         return cls(spec.level or _promised_level(TxnWorkloadOptions.of(spec)), spec.timestamps)
 
-    def implies(self, level: str) -> bool:
-        return level in weaker(self.level)
+    def allows(self, kind: str) -> bool:
+        return allows(self.level, kind)
+
+    @property
+    def reads_are_current(self) -> bool:
+        return not self.allows("stale-read")
+
+    @property
+    def is_without_locks(self) -> bool:
+        """Whether the level stands for pessimistic transactions that read current snapshots."""
+        return self.timestamps and self.level == WITHOUT_LOCKS
 
     @property
     def allows_lost_updates(self) -> bool:
-        return not self.implies("update-atomic")
+        return self.allows("lost-update")
 
     @property
     def needs_durability_check(self) -> bool:
         """False if the timestamp replay already finds every lost write, which it explains better."""
-        return not (self.timestamps and self.implies("strong-snapshot-isolation"))
+        return not (self.timestamps and self.reads_are_current)
 
     @property
     def orders_writes(self) -> bool:
         """Whether a write must overwrite every value that was acknowledged before it began."""
-        return self.implies("strong-read-uncommitted") or not self.allows_lost_updates
+        return not (self.allows("G0-realtime") and self.allows_lost_updates)
 
     def reject_lost_updates(self, workload: str) -> None:
         """Raise RequestError if the level allows lost updates, which the workload cannot tolerate."""

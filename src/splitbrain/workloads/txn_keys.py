@@ -21,7 +21,7 @@ from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Of
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads.keys import Window, hot_key_count
+from splitbrain.workloads.keys import RETRIES_MAX, Window, hot_key_count
 
 FINAL: Final = {"final": True}
 """The ``ext`` of final reads."""
@@ -126,7 +126,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     readers: frozenset[int] = frozenset()
     pending_dumps: tuple[int, ...] = ()
     dumped_nodes: Mapping[int, int] = {}
-    retries: int = 100
+    retries: int = RETRIES_MAX
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """Offer the next read or, once all reads have completed, the next dump."""
@@ -201,6 +201,8 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         if repeats:
             chunk = tuple(sorted(self.keys_of(event)))
             pending_reads, retries = (*pending_reads, chunk), retries - 1
+        elif event.type == "ok":
+            retries = min(retries + 1, RETRIES_MAX)
         readers = self.readers - {event.process}
         return replace(self, pending_reads=pending_reads, retries=retries, readers=readers)
 

@@ -34,7 +34,6 @@ from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import (
-    WITHOUT_LOCKS,
     Guarantee,
     TxnWorkloadOptions,
     require_timestamps,
@@ -171,7 +170,7 @@ def _checks_durability(name: str, guarantee: Guarantee) -> bool:
     If reads must be current, a missing write already violates the isolation level. If appends may
     overwrite each other, a missing element is not an anomaly.
     """
-    if name == "txn-kv" or guarantee.implies("strong-snapshot-isolation"):
+    if name == "txn-kv" or guarantee.reads_are_current:
         return False
     return name != "append" or not (guarantee.allows_lost_updates and guarantee.timestamps)
 
@@ -195,7 +194,7 @@ def _client_checkers(name: str, guarantee: Guarantee) -> Mapping[str, Checker]:
     """
     if name in ("wr", "mini"):
         # "prefix" constrains the commit order, which registers do not reveal.
-        level = "strong-session-causal" if guarantee.level == WITHOUT_LOCKS else guarantee.level
+        level = "strong-session-causal" if guarantee.is_without_locks else guarantee.level
         checker: IsolationChecker = RwRegisterChecker(level)
     elif name != "append" or (guarantee.allows_lost_updates and guarantee.timestamps):
         return {}

@@ -17,7 +17,6 @@ from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_catch_up
 from splitbrain.workloads.set import SetReads
 from splitbrain.workloads.txn_client import (
-    WITHOUT_LOCKS,
     Guarantee,
     TxnWorkloadOptions,
     steps,
@@ -43,9 +42,7 @@ def txn_set(spec: TestSpec) -> Workload:
     """
     options, guarantee = TxnSetOptions.of(spec), Guarantee.of(spec)
     # A store that ignores locks may temporarily miss acknowledged writes.
-    reads_are_current = (
-        guarantee.implies("strong-read-committed") or guarantee.level == WITHOUT_LOCKS
-    )
+    reads_are_current = guarantee.reads_are_current or guarantee.is_without_locks
     strict = options.linearizable and reads_are_current
 
     async def add(txn: Txn, op: Op, locking: bool) -> Any:

@@ -10,13 +10,17 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.durability import Access, Register
+from splitbrain.checkers.read_values import Values
 from splitbrain.checkers.write_skew import WriteSkewChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
-from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.durability import (
+    with_durability,
+    with_read_values,
+)
 from splitbrain.workloads.txn_client import (
     Guarantee,
     TxnWorkloadOptions,
@@ -83,15 +87,15 @@ def write_skew(spec: TestSpec) -> Workload:
         generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("leave", "return", "read"),
-        checkers={"write-skew": WriteSkewChecker(lawful=not guarantee.implies("serializable"))},
+        checkers={"write-skew": WriteSkewChecker(lawful=guarantee.allows("write-skew"))},
         answers={"alone"},
     )
     if not guarantee.needs_durability_check:
         return workload
     data_type = Register("on", ordered=guarantee.orders_writes)
-    return with_durability(
-        workload, spec, data_type, _accesses, "pair {0[0]}: doctor {0[1]}".format
-    )
+    name = "pair {0[0]}: doctor {0[1]}".format
+    workload = with_read_values(workload, spec, lambda: Values("on"), _accesses, name)
+    return with_durability(workload, spec, data_type, _accesses, name)
 
 
 def _accesses(op: Op) -> list[Access]:

@@ -17,14 +17,17 @@ from splitbrain.checkers.bank import BankChecker, balances_of
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
-    allows,
     bad_value,
     is_integer,
     is_integral,
     is_name,
     require_no_argument,
     require_no_result,
-    unless_unobserved,
+)
+from splitbrain.checkers.isolation.levels import level_of
+from splitbrain.checkers.observations import (
+    at_least_one,
+    require_observed,
 )
 from splitbrain.checkers.result_text import acknowledged, excerpt
 from splitbrain.checkers.verdict import Result
@@ -43,7 +46,7 @@ class Bank(FileModel):
         total: the sum of all balances; inferred if None.
         initial: the initial balances, as an alternative to ``accounts`` and ``total``.
         negative_balances: whether a balance may be negative.
-        level: the isolation level. A level that allows lost updates also allows a wrong total.
+        level: the isolation level. A level that allows lost updates or read skew allows a wrong total.
     """
 
     noun = "a bank"
@@ -79,7 +82,7 @@ class Bank(FileModel):
                 )
             self._accounts, self._total = frozenset(balances), sum(balances.values())
         self._negative = negative_balances
-        self._allows_lost_updates = allows(level, "update-atomic")
+        self._level = level and level_of(level)
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f == "read":
@@ -103,7 +106,8 @@ class Bank(FileModel):
                 invoke,
                 f"'from' and 'to' to name existing accounts (the bank has {len(self._accounts)})",
             )
-        require_no_result(invoke, ok)
+        if ok is not None and not _describes(ok.value, value):
+            require_no_result(invoke, ok)
 
     def _check(self, history: History, context: Context) -> Result:
         reads = [balances_of(end.value) for _, end in acknowledged(history, "read")]
@@ -131,13 +135,28 @@ class Bank(FileModel):
                 "accounts that a read omits are assumed to have a balance of 0"
             )
         result = BankChecker.of_accounts(
-            accounts, total or 0, negative=self._negative, lawful=self._allows_lost_updates
+            accounts, total or 0, negative=self._negative, level=self._level
         ).check(history, {}, context.budget)
         if any(anomaly.kind == "negative-balance" for anomaly in result.anomalies):
             context.notes.append(
                 "negative balances count as anomalies; use --negative-balances to allow them"
             )
-        return unless_unobserved(result, sum(map(bool, reads)), "no read returned any balance")
+        if self._total is not None:
+            return result
+        problem = (
+            "the only read has nothing to be compared with: specify the total with --total"
+        )
+        further = max(0, sum(map(bool, reads)) - 1)
+        return require_observed(result, at_least_one("reads after the first", further, problem))
+
+
+def _describes(details: Any, transfer: Mapping[str, Any]) -> bool:
+    """Whether a result repeats a transfer, with more fields or with [account, balances...]."""
+    return isinstance(details, Mapping) and all(
+        (found[:1] if isinstance(found := details.get(name), list) else [found])
+        == [transfer[name]]
+        for name in ("from", "to", "amount")
+    )
 
 
 def _account_names(accounts: str | Sequence[Any]) -> frozenset[str]:

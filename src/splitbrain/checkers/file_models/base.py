@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import islice
 from typing import Any, ClassVar, Final, TypeGuard
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import healed_ns
-from splitbrain.checkers.isolation.levels import level_of, weaker
+from splitbrain.checkers.observations import (
+    all_of,
+    shortfalls,
+)
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     excerpt,
     key_prefix,
     total_stats,
-    unknown,
     unknown_function,
 )
-from splitbrain.checkers.verdict import VALID, Result, worst
+from splitbrain.checkers.verdict import VALID, Observation, Result, worst
 from splitbrain.errors import BadOperation
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import UNPAIRED_EVENTS, History, freeze
@@ -29,6 +32,13 @@ from splitbrain.history.op import NEMESIS, Op
 _HARNESS_FUNCTIONS: Final = ("dump", "replicas")
 """Operations that a run uses to inspect the stores. Only the checkers of a run can use them."""
 _NOTES_MAX: Final = 10
+_PARTITION_ENDS: Final = ("stop", "heal", "stop-partition")
+_ENDS: Final = {
+    **dict.fromkeys(("start", "partition", "start-partition", "isolate"), _PARTITION_ENDS),
+    "kill": ("start", "restart", "heal"),
+    "pause": ("resume", "heal"),
+}
+"""The nemesis functions that end each of Jepsen's usual faults."""
 
 
 class Context:
@@ -51,6 +61,19 @@ class Context:
         """
         events = (op for op in self._history.nemesis_ops() if op.f not in UNPAIRED_EVENTS)
         return max([healed_ns(self._history), *(op.time_ns for op in events)])
+
+    @cached_property
+    def has_active_fault(self) -> bool:
+        """Whether the history ends during a fault with one of the usual names."""
+        active: set[str] = set()
+        events = list(self._history.nemesis_ops())
+        # In Jepsen's combined nemesis, "start" restarts the nodes instead of starting a fault.
+        restarts = any(op.f == "kill" or (op.f, op.value) == ("start", "all") for op in events)
+        for op in events:
+            active = {fault for fault in active if op.f not in (*_ENDS[fault], "heal-all")}
+            if op.f in _ENDS and not (op.f == "start" and restarts):
+                active.add(op.f)
+        return bool(active)
 
 
 class FileModel:
@@ -128,10 +151,10 @@ class FileModel:
 def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     """Merge the results of all keys, ignoring unobserved keys unless no key was observed."""
     observed = {key: part for key, part in results.items() if part.reason != "vacuous"}
-    if observed and len(observed) < len(results):
-        context.notes.append(
-            f"{len(results) - len(observed)} of {len(results)} keys had no results to check"
-        )
+    observations = (
+        all_of("keys", len(results), len(results) - len(observed), "had no results to check"),
+        *islice(_shortfalls_by_key(observed), _NOTES_MAX),
+    )
     results = observed or results
     verdict = worst(part.verdict for part in results.values())
     key, decider = next(item for item in results.items() if item[1].verdict == verdict)
@@ -148,7 +171,15 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     if verdict == VALID and len(results) > 1:
         summary = f"no anomaly was found on any of the {len(results)} keys"
     stats = {"keys": len(results), **total_stats(count, len(listed))}
-    return msgspec.structs.replace(decider, summary=summary, anomalies=listed, stats=stats)
+    return msgspec.structs.replace(
+        decider, summary=summary, anomalies=listed, stats=stats, observations=observations
+    )
+
+
+def _shortfalls_by_key(results: Mapping[Any, Result]) -> Iterator[Observation]:
+    for key, part in results.items():
+        for entry in shortfalls(part):
+            yield msgspec.structs.replace(entry, problem=key_prefix(key) + entry.problem)
 
 
 def bad_value(op: Op, expected: str, field: str = "value") -> BadOperation:
@@ -223,21 +254,3 @@ def has_flag(name: str, invoke: Op, end: Op | None) -> bool:
         if value:
             return True
     return False
-
-
-def unless_unobserved(result: Result, observations: int, problem: str) -> Result:
-    """Turn a valid result into an unknown one if no operation observed the state."""
-    if observations or result.verdict != VALID:
-        return result
-    return unknown("vacuous", problem, stats=result.stats, kernel=result.kernel)
-
-
-def allows(level: str | None, forbidding_level: str) -> bool:
-    """Return whether ``level`` allows an anomaly that ``forbidding_level`` and above forbid.
-
-    A ``level`` of None allows no anomalies.
-
-    Raises:
-        UnknownName: the level does not exist.
-    """
-    return level is not None and forbidding_level not in weaker(level_of(level))

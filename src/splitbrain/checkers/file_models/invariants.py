@@ -10,15 +10,14 @@ from __future__ import annotations
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
-    allows,
     bad_value,
     is_integer,
     is_name,
     is_pair,
     require_no_argument,
     require_no_result,
-    unless_unobserved,
 )
+from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.verdict import Checker, Result
@@ -42,22 +41,21 @@ class _ReadInvariant(FileModel):
         context.notes.append(
             "reads are checked only against the invariant, not against the writes"
         )
-        result = self._checker.check(history, {}, context.budget)
-        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
+        return self._checker.check(history, {}, context.budget)
 
 
 class WriteSkew(_ReadInvariant):
     """Each key holds two boolean flags, and no read finds both of them false.
 
     Args:
-        level: the isolation level. Levels below serializable allow write skew.
+        level: the isolation level, which may allow write skew.
     """
 
     noun = "write-skew"
     functions = ("leave", "return", "read")
 
     def __init__(self, level: str | None = None) -> None:
-        self._checker = WriteSkewChecker(lawful=allows(level, "serializable"))
+        self._checker = WriteSkewChecker(lawful=allows(level, "write-skew"))
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f != "read":
@@ -77,7 +75,7 @@ class SnapshotReads(_ReadInvariant):
     """Keys that are written together have equal values in every read.
 
     Args:
-        level: the isolation level. Levels below read-atomic allow a read to mix snapshots.
+        level: the isolation level, which may allow a read to mix snapshots.
     """
 
     noun = "snapshot-reads"
@@ -85,7 +83,7 @@ class SnapshotReads(_ReadInvariant):
     has_structured_values = True
 
     def __init__(self, level: str | None = None) -> None:
-        self._checker = SnapshotChecker(lawful=allows(level, "read-atomic"))
+        self._checker = SnapshotChecker(level=level)
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f == "write":
@@ -124,10 +122,7 @@ class Versioned(FileModel):
 
     def _check(self, history: History, context: Context) -> Result:
         context.notes.append("only read-at operations are checked, and only against each other")
-        result = VersionedChecker().check(history, {}, context.budget)
-        return unless_unobserved(
-            result, result.stats["reads"], "no read-at operation succeeded"
-        )
+        return VersionedChecker().check(history, {}, context.budget)
 
 
 class Monotonic(FileModel):
@@ -142,7 +137,7 @@ class Monotonic(FileModel):
     handles_keys = True
 
     def __init__(self, level: str | None = None) -> None:
-        self._checker = MonotonicChecker(lawful=allows(level, "update-atomic"))
+        self._checker = MonotonicChecker(lawful=allows(level, "lost-update"))
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         _require_plain_key(invoke)
@@ -159,10 +154,7 @@ class Monotonic(FileModel):
             context.notes.append(
                 "only inc operations are checked; read and timestamp operations are ignored"
             )
-        result = self._checker.check(history, {}, context.budget)
-        return unless_unobserved(
-            result, result.stats["increments"], "no inc operation succeeded"
-        )
+        return self._checker.check(history, {}, context.budget)
 
 
 FILE_MODELS = {

@@ -27,9 +27,9 @@ from splitbrain.checkers.file_models.base import (
     is_pair,
     require_no_argument,
     require_no_result,
-    unless_unobserved,
 )
 from splitbrain.checkers.log import Log, Poll, Send, check_logs, logs_of_run
+from splitbrain.checkers.observations import at_least_one, require_observed
 from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import BadOperation
@@ -84,7 +84,10 @@ class Kafka(FileModel):
         for log in logs.values():
             _require_distinct_messages(log)
         result = check_logs(logs)
-        return unless_unobserved(result, result.stats["polled"], "no poll returned a message")
+        polled = at_least_one(
+            "polled messages", result.stats["polled"], "no poll returned a message"
+        )
+        return require_observed(result, polled)
 
 
 def _is_run_form(invoke: Op) -> bool:

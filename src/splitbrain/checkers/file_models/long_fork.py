@@ -19,14 +19,13 @@ import msgspec
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
-    allows,
     bad_value,
     is_name,
     is_pair,
     require_no_argument,
     require_no_result,
-    unless_unobserved,
 )
+from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.long_fork import LongForkChecker, written
 from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
@@ -41,7 +40,7 @@ class LongFork(FileModel):
 
     Args:
         group_size: the number of keys in each read; inferred if None.
-        level: the isolation level. Levels that do not imply ``prefix`` allow long forks.
+        level: the isolation level, which may allow long forks.
     """
 
     noun = "long-fork"
@@ -51,7 +50,7 @@ class LongFork(FileModel):
 
     def __init__(self, group_size: int | None = None, level: str | None = None) -> None:
         self._group_size = group_size
-        self._allows_forks = allows(level, "prefix")
+        self._allows_forks = allows(level, "long-fork")
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if _is_transaction(invoke, ok):
@@ -97,8 +96,7 @@ class LongFork(FileModel):
             for op in (invoke, end) if end else (invoke,):
                 changed[op.index] = msgspec.structs.replace(op, f=f, key=key, value=value)
         checker = LongForkChecker(lawful=self._allows_forks)
-        result = checker.check(with_replaced(history, changed), {}, context.budget)
-        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
+        return checker.check(with_replaced(history, changed), {}, context.budget)
 
     def _groups(self, reads: Sequence[tuple[Any, Any, Op]], context: Context) -> dict[Any, Any]:
         """Return the group name of each key that was read."""

@@ -51,14 +51,22 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
         RequestError: ``wait_s`` is given for a history without times.
     """
     operations = list(history.invocations())
+    succeeded = [(invoke, end) for invoke, end in operations if end and end.type == "ok"]
+    add_ends = [end for invoke, end in succeeded if invoke.f != "read"]
+    last_add = max((end.index for end in add_ends), default=-1)
+    reads = [op for op, _ in succeeded if op.f == "read" and op.index > last_add]
+    # A client whose last operation has an unknown outcome was replaced before the final reads.
+    last_ends = {invoke.process: end for invoke, end in operations}
+    active = {process for process, end in last_ends.items() if end and end.type == "ok"}
+    last = _last_of_each(read for read in reads if read.process in active)
     marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
     if marked and wait_s is None:
-        reads = [invoke for invoke, end in marked if end is not None and end.type == "ok"]
+        final = frozenset(op.index for op, end in marked if end and end.type == "ok")
         context.notes.append(
-            f"reads marked :final? are treated as final reads; {len(reads)} of {len(marked)} "
+            f"reads marked :final? are treated as final reads; {len(final)} of {len(marked)} "
             "succeeded"
         )
-        return FinalReads(frozenset(read.index for read in reads), settled=True)
+        return FinalReads(final | last, settled=True, early=last - final)
     has_times = all(op.time_ns >= 0 for op in history)
     if wait_s and not has_times:
         raise RequestError(
@@ -74,33 +82,27 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             f"earlier, not counting time under faults; {remedy}"
         )
         return None
-    succeeded = [(invoke, end) for invoke, end in operations if end and end.type == "ok"]
-    add_ends = [end for invoke, end in succeeded if invoke.f != "read"]
-    last_add = max((end.index for end in add_ends), default=-1)
-    reads = [
-        invoke for invoke, _ in succeeded if invoke.f == "read" and invoke.index > last_add
-    ]
+    if context.has_active_fault:
+        context.notes.append(
+            "a fault was never healed, so an incomplete last read is not an anomaly"
+        )
+        return FinalReads(_last_of_each(reads), settled=False)
     if not has_times:
-        # A client whose last operation has an unknown outcome was replaced before the final reads.
-        last_ends = {invoke.process: end for invoke, end in operations}
-        active = {process for process, end in last_ends.items() if end and end.type == "ok"}
-        final = _last_of_each(read for read in reads if read.process in active)
         context.notes.append(
             "the history has no times and no :final? marks, so each client's last read "
-            f"after the last add is treated as final ({len(final)} reads)"
+            f"after the last add is treated as final ({len(last)} reads)"
         )
-        return FinalReads(final, settled=True)
+        return FinalReads(last, settled=True)
     quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
-    final = _last_of_each(
-        read for read in reads if read.time_ns >= quiet_ns + round(wait * 1e9)
-    )
+    wait_ns = round(wait * 1e9)
+    final = _last_of_each(read for read in reads if read.time_ns >= quiet_ns + wait_ns)
     condition = f"at least {wait:g} s after the last add and the last fault"
     if final:
         context.notes.append(
             f"the last reads of {len(final)} of {len(_last_of_each(reads))} clients are "
             f"treated as final, because they began {condition}; {remedy}"
         )
-        return FinalReads(final, settled=True)
+        return FinalReads(final | last, settled=True, early=last - final, wait_ns=wait_ns)
     context.notes.append(
         f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy} "
         "(0 treats each client's last read as final)"
@@ -217,14 +219,15 @@ class PnCounter(FileModel):
             require_no_result(invoke, ok)
             return
         require_no_argument(invoke, ok)
-        if ok is not None and not is_integral(ok.value):
+        if ok is not None and ok.value is not None and not is_integral(ok.value):
             raise bad_value(ok, "an integer")
 
     def _translate(self, history: History) -> Mapping[int, Op]:
         return {
-            op.index: msgspec.structs.replace(op, value=int(op.value))
+            op.index: msgspec.structs.replace(op, value=int(op.value or 0))
             for op in history
-            if type(op.value) is float and is_integral(op.value)
+            if (type(op.value) is float and is_integral(op.value))
+            or (op.type, op.f, op.value) == ("ok", "read", None)
         }
 
     def _check(self, history: History, context: Context) -> Result:

@@ -25,11 +25,11 @@ from splitbrain.checkers.file_models.base import (
     is_integer,
     require_no_argument,
     require_no_result,
-    unless_unobserved,
 )
+from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
-from splitbrain.checkers.result_text import excerpt, show, unknown
-from splitbrain.checkers.verdict import VALID, Result
+from splitbrain.checkers.result_text import excerpt, show
+from splitbrain.checkers.verdict import Result
 from splitbrain.errors import BadOperation, UnknownName
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
@@ -97,22 +97,21 @@ class TotalQueue(FileModel):
                 "elements are allowed to be dequeued more than once and in any order; use "
                 "--guarantee to check a stronger guarantee"
             )
-        if result.verdict == VALID and stats["missing"]:
-            undrained = sum(map(_count_undrained, history.by_key().values()))
-            if undrained:
-                text = (
-                    f"{undrained} of {stats['enqueued']} acknowledged elements were never "
-                    "dequeued, but they may still be in the queue, or a drain with an "
-                    "unknown outcome may have removed them. End the test with a successful "
-                    "drain"
-                )
-                return unknown("unobserved", text, stats=stats, kernel=result.kernel)
-            context.notes.append(
-                f"{stats['missing']} acknowledged elements were never returned, but "
-                "operations with an unknown outcome may have removed them"
-            )
-        observed = stats["dequeued"] + stats["drained"]
-        return unless_unobserved(result, observed, "no element was dequeued")
+        undrained = (
+            sum(map(_count_undrained, history.by_key().values())) if stats["missing"] else 0
+        )
+        problem = (
+            "were never dequeued, but they may still be in the queue, or a drain with an unknown "
+            "outcome may have removed them. End the test with a successful drain"
+        )
+        taken = stats["dequeued"] + stats["drained"]
+        return require_observed(
+            result,
+            all_of(
+                "acknowledged elements", stats["enqueued"], undrained, problem, "unobserved"
+            ),
+            at_least_one("dequeued elements", taken, "no element was dequeued"),
+        )
 
 
 def _received(end: Op | None) -> list[Any]:

@@ -6,8 +6,11 @@ import copy
 from collections.abc import Mapping
 from typing import Any, Final, Self
 
+import msgspec
+
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability import DataType, Elements, Register, count_missing
+from splitbrain.checkers.final_reads import LastAccesses, keys_read
 from splitbrain.checkers.isolation.decision import (
     LevelDecider,
     ListDecider,
@@ -19,6 +22,10 @@ from splitbrain.checkers.isolation.levels import STRONGEST, level_of
 from splitbrain.checkers.isolation.registers import gather_registers
 from splitbrain.checkers.isolation.registers_versions import ASSUMPTIONS, assuming
 from splitbrain.checkers.isolation.rows_decision import RowDecider
+from splitbrain.checkers.isolation.rows_missing import count_missing_rows
+from splitbrain.checkers.observations import (
+    successful_reads,
+)
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
@@ -75,14 +82,22 @@ class IsolationChecker:
         if not self._reports_lost:
             merged.lost = []
         if self._counts_missing:
-            merged.missing_count = sum(
-                count_missing(database, self.data_type) for database in databases.values()
-            )
+            merged.missing_count = sum(map(self._count_missing, databases.values()))
         advice = self.advice if all(are_decided) else None
-        return result_of(merged, level, self._assumed, advice=advice)
+        accesses = LastAccesses(history, transactions=True)
+        return msgspec.structs.replace(
+            result_of(merged, level, self._assumed, advice=advice),
+            observations=(
+                successful_reads(accesses.reads),
+                keys_read(accesses.final_readers()),
+            ),
+        )
 
     def _decider(self, history: History, budget: Budget) -> LevelDecider:
         raise NotImplementedError
+
+    def _count_missing(self, history: History) -> int:
+        return count_missing(history, self.data_type)
 
 
 class ListAppendChecker(IsolationChecker):
@@ -160,7 +175,9 @@ class PredicateChecker(IsolationChecker):
             "the table is empty at first",
             _UNKNOWN_OUTCOME,
         )
-        self._counts_missing = False
+
+    def _count_missing(self, history: History) -> int:
+        return count_missing_rows(history)
 
     def _decider(self, history: History, budget: Budget) -> LevelDecider:
         return RowDecider(history, budget)

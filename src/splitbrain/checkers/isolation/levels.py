@@ -142,6 +142,28 @@ FORBIDS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 """The weakest levels that forbid each kind of anomaly."""
 
+_SYMPTOMS: Final[Mapping[str, tuple[str, ...]]] = {
+    "read-skew": FORBIDS["G-single"],
+    "mixed-snapshots": (*FORBIDS["fractured-read"], *FORBIDS["G-single"]),
+    "long-fork": (*FORBIDS["G-nonadjacent"], "prefix"),
+    "write-skew": FORBIDS["G2-item"],
+    "stale-read": FORBIDS["G-single-realtime"],
+}
+"""The anomalies that workloads detect by an invariant, in terms of the kinds that they imply."""
+
+
+def allows(level: str | None, kind: str) -> bool:
+    """Return whether a level allows a kind of anomaly. A level of None allows nothing.
+
+    >>> allows("snapshot-isolation", "write-skew"), allows("repeatable-read", "write-skew")
+    (True, False)
+
+    Raises:
+        UnknownName: the level does not exist.
+    """
+    forbidding = _SYMPTOMS.get(kind) or FORBIDS[kind]
+    return level is not None and weaker(level_of(level)).isdisjoint(forbidding)
+
 
 def predicate_kind(kind: str) -> str:
     """Return the kind of a cycle of the same shape that has a predicate anti-dependency.

@@ -33,6 +33,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted, try_in_rounds
+from splitbrain.checkers.final_reads import keys_read_by
 from splitbrain.checkers.linearizable.classify import contradiction
 from splitbrain.checkers.linearizable.explain import explain, unexplained
 from splitbrain.checkers.linearizable.jit import check_jit, jit_applies
@@ -61,8 +62,18 @@ from splitbrain.checkers.linearizable.version_order import (
 )
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
+from splitbrain.checkers.observations import (
+    all_of,
+)
 from splitbrain.checkers.result_text import counted, show, total_stats
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings
+from splitbrain.checkers.verdict import (
+    INVALID,
+    UNKNOWN,
+    VALID,
+    Anomaly,
+    CheckSettings,
+    Observation,
+)
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_failed_cas
 from splitbrain.history.history import History
@@ -220,6 +231,7 @@ class LinearizableChecker:
                 f"{subject} follows the {model.name} model and starts as {initial_state}",
             ),
             undecided=tuple(f"key {name}: {why}" for name, why in undecided),
+            observations=_observations(keys, model) if verdict == VALID else (),
         )
         result.remember(keys.parts, model, partial(decide, engine=engine))
         return result
@@ -234,6 +246,15 @@ class LinearizableChecker:
 
         with _original_events(history):
             return run_with_values(self.model, run)
+
+
+def _observations(keys: _Keys, model: Model) -> tuple[Observation, ...]:
+    """Count the keys with a final read. Objects without reads, such as locks, need none."""
+    reads = getattr(model, "observing", ("read",))
+    decided = all_of(
+        "keys", len(keys.parts), len(keys.undecided()), "were not decided", "budget"
+    )
+    return (decided, keys_read_by(keys.parts, reads)) if reads else (decided,)
 
 
 def _prepared(

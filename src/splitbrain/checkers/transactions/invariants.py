@@ -38,6 +38,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import because, counted, show
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.transactions.evidence import (
@@ -49,7 +50,7 @@ from splitbrain.checkers.transactions.evidence import (
 )
 from splitbrain.checkers.transactions.order import overlap_kind
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction, gather
-from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result, Step
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Observation, Result, Step
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze
 
@@ -120,7 +121,17 @@ class InvariantChecker:
                 "not_seen": [name for name in NAMES if not inspection.checked[name]],
             },
             kernel="invariants",
+            observations=(_dumped_nodes(history),),
         )
+
+
+def _dumped_nodes(history: History) -> Observation:
+    """Count the nodes whose records were read, unless the system cannot dump any."""
+    ends = [op for op in history if op.f == "dump" and op.type != "invoke"]
+    is_supported = any(not (op.error or "").startswith("no-dump") for op in ends)
+    nodes = {op.node for op in ends if is_supported}
+    missed = nodes - {op.node for op in ends if op.type == "ok"}
+    return all_of("nodes", len(nodes), len(missed), "did not return their stored records")
 
 
 class Replica(msgspec.Struct, frozen=True):

@@ -31,6 +31,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import at_least_one, require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, because
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import (
@@ -126,11 +127,9 @@ class TimestampChecker:
         if anomalies:
             verdict, summary = INVALID, anomalies[0].explanation
             summary += f"; {count} anomalies in total" if count > 1 else ""
-        elif not gathered.transactions and not gathered.bare:
-            verdict, reason, summary = UNKNOWN, "vacuous", "no transaction has a timestamp"
         elif undecided:
             verdict, reason, summary = UNKNOWN, "no-evidence", "; ".join(undecided)
-        return Result(
+        result = Result(
             verdict=verdict,
             summary=summary,
             reason=reason,
@@ -139,6 +138,10 @@ class TimestampChecker:
             kernel="timestamps",
             assumed=(*_ASSUMED, _SUPPOSED) if supposed else _ASSUMED,
             undecided=undecided,
+        )
+        problem = "no transaction has a timestamp"
+        return require_observed(
+            result, at_least_one("transactions", stats["transactions"], problem)
         )
 
 

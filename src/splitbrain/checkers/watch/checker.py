@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.budget import Budget, rare_garbage_collection
+from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, result, unknown
-from splitbrain.checkers.verdict import Result, sort_anomalies
+from splitbrain.checkers.verdict import Observation, Result, sort_anomalies
 from splitbrain.checkers.watch.delivery import check_delivery
 from splitbrain.checkers.watch.feed import Feed, name_of
 from splitbrain.checkers.watch.findings import Findings
@@ -41,7 +43,7 @@ class WatchChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         with rare_garbage_collection():
-            return self._check(Feed(history), budget)
+            return require_observed(self._check(Feed(history), budget), _catch_ups(history))
 
     def _check(self, feed: Feed, budget: Budget) -> Result:
         atomic, findings = self.guarantee == "atomic", Findings()
@@ -70,27 +72,36 @@ class WatchChecker:
             "undecided_writes": len(undecided),
             "kinds": dict(findings.counts),
         }
-        if not findings.anomalies:
-            if not events:
-                return unknown("vacuous", "no watch delivered an event", stats=stats)
-            if undecided:
-                text = (
-                    f"no watch delivered {counted(len(undecided), 'write')}, whose events may "
-                    f"be lost or only late; for example, {undecided[0].step().text}"
-                )
-                return unknown("watch-behind", text, stats=stats)
-            if feed.behind:
-                text = f"the watch of {name_of(feed.behind[0])} never reached the last write"
-                return unknown("watch-behind", text, stats=stats)
+        writes, behind = len(feed.writes), len(feed.behind)
+        lost = f"; for example, {undecided[0].step().text}" if undecided else ""
+        late = f", such as that of {name_of(feed.behind[0])}" if behind else ""
+        observed = [
+            at_least_one("events", events, "no watch delivered an event"),
+            all_of(
+                "writes",
+                writes,
+                len(undecided),
+                f"reached no watch, and their events may be lost or only late{lost}",
+                "watch-behind",
+            ),
+            all_of(
+                "watches",
+                max(behind, len(feed.watches)),
+                behind,
+                f"never reached the last write{late}",
+                "watch-behind",
+            ),
+            all_of(
+                "writes",
+                writes,
+                len(excused),
+                "preceded the first watches or a reported compaction, and had no event",
+            ),
+        ]
         summary = (
             "every watch delivered its events once and in order; "
             f"{counted(events, 'event')} in {counted(len(feed.watches), 'watch', 'watches')}"
         )
-        if excused:
-            summary += (
-                f"; {counted(len(excused), 'write')} preceded the first watches or a reported "
-                "compaction, and had no event"
-            )
         return result(
             "watch",
             sort_anomalies(findings.anomalies),
@@ -98,7 +109,24 @@ class WatchChecker:
             summary,
             count=findings.counts.total(),
             assumed=(GUARANTEES[self.guarantee],),
+            observations=observed,
         )
+
+
+def _catch_ups(history: History) -> Observation:
+    """Count the operations that read each watch to its end. A run needs at least one."""
+    ends = [op.type for op in history if op.f == "catch-up" and op.type != "invoke"]
+    if "ok" in ends:
+        return all_of(
+            "watches", len(ends), len(ends) - ends.count("ok"), "were not read to the end"
+        )
+    return Observation(
+        subject="finished watches",
+        expected=1,
+        observed=0,
+        problem="no watch was read to the end",
+        reason="watch-behind" if "final" in phase_marks(history) else None,
+    )
 
 
 CHECKERS = {"watch": WatchChecker}

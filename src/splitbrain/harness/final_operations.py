@@ -1,0 +1,80 @@
+"""Lets a workload's final operations run for as long as they make progress."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+from typing import Any
+
+from splitbrain.contracts.generator import Context, Emit, Generator, Offer
+from splitbrain.harness.generator.lift import Wrapper
+from splitbrain.history.history import freeze
+from splitbrain.history.op import Op
+
+
+class FinalProgress:
+    """Tracks the final operations. It is progress when a worker first succeeds with a request.
+
+    Args:
+        answers: the error codes that count as success.
+        limit: the number of successes that count as progress, which stops an endless generator.
+
+    Attributes:
+        is_exhausted: whether the generator had no operation left when it was last polled.
+    """
+
+    def __init__(self, answers: Container[str], limit: int) -> None:
+        self.is_exhausted = False
+        self._answers, self._limit = answers, limit
+        self._requests: dict[int, Any] = {}
+        self._succeeded: dict[Any, int] = {}
+        """For each attempted request, a bit for each worker that has succeeded with it."""
+        self._progress_ns = -1
+        self._is_advancing = False
+
+    def observe(self, event: Op, thread: int) -> None:
+        if event.index < 0:  # a sleep or a log message
+            return
+        if event.type == "invoke":
+            request = self._requests[thread] = freeze([event.f, event.key, event.value])
+            self._succeeded.setdefault(request, 0)
+        elif (request := self._requests.pop(thread, None)) is not None:
+            code = (event.error or "").partition(":")[0]
+            workers = self._succeeded[request]
+            if event.type == "ok" or code in self._answers or code == "no-dump":
+                self._succeeded[request] |= 1 << thread
+            self._is_advancing = self._succeeded[request] != workers and self._limit > 0
+            if self._is_advancing:
+                self._progress_ns, self._limit = event.time_ns, self._limit - 1
+
+    def continues(self, begin_ns: int, end_ns: int) -> bool:
+        """Whether operations remain, and were still making progress late in the given period."""
+        since_ns = begin_ns if self._is_advancing else (begin_ns + end_ns) // 2
+        return not self.is_exhausted and self._progress_ns > since_ns
+
+    def shortfall(self) -> Mapping[str, Any]:
+        """Return the counts for the history's end marker, or nothing if all requests succeeded."""
+        failed = sum(not workers for workers in self._succeeded.values())
+        if self.is_exhausted and not failed:
+            return {}
+        stopped = not self.is_exhausted
+        return {"attempted": len(self._succeeded), "failed": failed, "stopped": stopped}
+
+
+class Tracked(Wrapper, frozen=True):
+    """Reports a generator's events, and its exhaustion, to ``progress``."""
+
+    progress: FinalProgress
+
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
+        offer = super().op(test, ctx)
+        self.progress.is_exhausted = offer is None
+        return offer
+
+    def _transform(self, offer: Emit, ctx: Context) -> Offer:
+        return Emit(offer.op, Tracked(offer.next, self.progress))
+
+    def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
+        if event.process >= 0:
+            self.progress.is_exhausted = False  # the generator may retry a failed operation
+            self.progress.observe(event, ctx.thread(event.process))
+        return super().update(test, ctx, event)
