@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gzip
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from pathlib import Path
 
 import pytest
 
+from splitbrain.cluster.edge import core as core_module
 from splitbrain.cluster.edge import queue as queue_module
 from splitbrain.cluster.edge.core import Answer, Batch, deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
@@ -229,8 +232,10 @@ def test_queue_from_the_previous_release_is_fully_delivered(device: Device) -> N
 
     device.run(use)
     device.run(use)
-    del device.cluster.keys["splitbrain-edge/old"]
-    assert device.cluster.keys == {"log": b"1 2 7 8 ", "größe": b"\xff"}
+    data = {
+        k: v for k, v in device.cluster.keys.items() if not k.startswith("splitbrain-edge/")
+    }
+    assert data == {"log": b"1 2 7 8 ", "größe": b"\xff"}
 
 
 def test_full_queue_rejects_writes_and_keeps_existing_ones(device: Device) -> None:
@@ -320,11 +325,48 @@ def test_proxies_with_copies_of_one_queue_each_deliver_their_own_writes(
     other.run(use)
     device.run(use)
     assert device.cluster.keys["log"] == b"1 2 3 4 "
-    message = (
-        "another proxy is sending writes from a copy of this queue, so this queue now uses a "
-        "new id to keep its writes separate"
-    )
-    assert other.log == [message]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("fixture", ["", "queue_without_receipts", "queue_without_origins"])
+def test_restored_and_cloned_queues_deliver_each_write_once(
+    fixture: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In the files of earlier releases, append 1 was delivered, and 2 and 7 are pending."""
+    monkeypatch.setattr(core_module, "BATCH_WRITES_MAX", 2)
+    stream, cluster, values = Random(seed).stream("copies"), Cluster(), count(10)
+    first = Device(tmp_path / "first.db", cluster)
+    acknowledged: dict[Device, list[int]] = {first: []}
+    if fixture:
+        packed = Path(__file__).with_name(f"{fixture}.db.gz").read_bytes()
+        first.path.write_bytes(gzip.decompress(packed))
+        cluster.keys = {"log": b"1 ", "splitbrain-edge/old": b"1 writer"}
+        acknowledged[first] = [1, 2, 7]
+
+    def assert_once_in_order(log: bytes | None, device: Device) -> None:
+        own = acknowledged[device]
+        assert [value for value in map(int, (log or b"").split()) if value in own] == own
+
+    async def use(device: Device, proxy: EdgeProxy) -> None:
+        for _ in range(stream.randint(0, 5)):
+            acknowledged[device].append(next(values))
+            await appends(acknowledged[device][-1])(proxy)
+            if stream.random() < 0.3:  # a copy of a queue that is in use
+                copy = Device(tmp_path / f"{len(acknowledged)}.db", cluster)
+                shutil.copy(device.path, copy.path)
+                acknowledged[copy] = [*acknowledged[device]]
+            with contextlib.suppress(Definite):
+                assert_once_in_order((await proxy.read("log")).value, device)
+
+    for _ in range(15):
+        cluster.linked, cluster.answers_lost = stream.random() < 0.4, stream.randint(0, 1)
+        device = stream.choice([*acknowledged])
+        device.run(partial(use, device), pause_s=1)
+    cluster.linked = True
+    for device in acknowledged:
+        device.run(wait_delivered)
+    for device in acknowledged:
+        assert_once_in_order(cluster.keys["log"], device)
 
 
 def test_queue_cannot_be_opened_twice(device: Device) -> None:

@@ -1,7 +1,11 @@
 """The state of an edge proxy, independent of clock, disk and network, and batch delivery.
 
->>> core = EdgeCore("a1", "p1", 0, (), max_age_ns=1000)
->>> core.add(Write(1, "append", "log", b"x"))
+Each write has an *origin*, which names the proxy process that accepted it. The cluster stores the
+number of each origin's last applied write. Copies of a queue can give one number to different
+writes, but never under the same origin.
+
+>>> core = EdgeCore(0, (), max_age_ns=1000)
+>>> core.add(Write(1, "append", "log", b"x", "a1/p1"))
 >>> batch = core.next_batch()
 >>> core.on_answer(batch, Answer(1, {"log": b"wx"}), started_ns=500)
 >>> core.read("log", 700)
@@ -42,6 +46,7 @@ class Write(msgspec.Struct, frozen=True):
     action: Action
     key: str
     value: bytes = b""
+    origin: str = ""
 
     def apply_to(self, value: bytes | None) -> bytes | None:
         """Return the result of applying this write to ``value``. None stands for an absent key."""
@@ -54,14 +59,11 @@ class Batch(msgspec.Struct, frozen=True):
     """The work that the proxy sends to the cluster in one transaction.
 
     Attributes:
-        writer: the unique name of the proxy process.
-        inherited_number: the last number in the queue when the process started.
+        origins: the origins of all pending writes in order, each with its highest number.
         writes: the writes to apply in order, skipping any that have already taken effect.
     """
 
-    identity: str
-    writer: str
-    inherited_number: int
+    origins: Mapping[str, int]
     writes: tuple[Write, ...]
     keys: tuple[str, ...]
 
@@ -70,14 +72,12 @@ class Answer(msgspec.Struct, frozen=True):
     """The result of delivering a batch.
 
     Attributes:
-        number: the number of the queue's last applied write.
+        number: all of the queue's writes up to this number have been applied.
         values: the value, after the transaction, of each key that was read or written.
-        is_copied: nothing was applied, because another proxy is using a copy of this queue.
     """
 
     number: int
     values: Mapping[str, bytes | None] = {}
-    is_copied: bool = False
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -91,7 +91,6 @@ class EdgeCore:
     """The pending writes and the cache of one proxy.
 
     Args:
-        writer: a unique name for this process.
         last_number: the number of the queue's newest write.
         pending_writes: the writes in the queue.
         max_age_ns: the maximum age of a value that is returned to the device.
@@ -99,18 +98,15 @@ class EdgeCore:
 
     def __init__(
         self,
-        identity: str,
-        writer: str,
         last_number: int,
         pending_writes: Iterable[Write],
         *,
         max_age_ns: int,
     ) -> None:
-        self.identity = identity
-        self.last_number = self.inherited_number = last_number
-        self._writer = writer
+        self.last_number = last_number
         self._max_age_ns = max_age_ns
         self._pending_writes: deque[Write] = deque()
+        self._pending_origins: dict[str, int] = {}
         self._pending_by_key: dict[str, deque[Write]] = {}
         self._cache: dict[str, tuple[bytes | None, int]] = {}  # value, and when it was current
         self._requested_keys: dict[str, None] = {}
@@ -134,6 +130,7 @@ class EdgeCore:
 
     def _append(self, write: Write) -> None:
         self._pending_writes.append(write)
+        self._pending_origins[write.origin] = write.number
         self._pending_by_key.setdefault(write.key, deque()).append(write)
 
     def read(self, key: str, now_ns: int) -> Reading | None:
@@ -168,17 +165,7 @@ class EdgeCore:
         keys = tuple(self._requested_keys)[:BATCH_WRITES_MAX]
         if not writes and not keys:
             return None
-        return Batch(self.identity, self._writer, self.inherited_number, tuple(writes), keys)
-
-    def rename(self, identity: str) -> tuple[Write, ...]:
-        """Switch to a new identity, and return the pending writes that this process accepted.
-
-        The writes inherited from an earlier process are dropped, because they have already taken
-        effect.
-        """
-        self.identity = identity
-        self._remove_delivered(self.inherited_number)
-        return tuple(self._pending_writes)
+        return Batch(dict(self._pending_origins), tuple(writes), keys)
 
     def on_answer(self, batch: Batch, answer: Answer, started_ns: int) -> None:
         """Update the pending writes and the cache from a batch sent at or after ``started_ns``."""
@@ -193,7 +180,10 @@ class EdgeCore:
 
     def _remove_delivered(self, number: int) -> None:
         while self._pending_writes and self._pending_writes[0].number <= number:
-            key = self._pending_writes.popleft().key
+            write = self._pending_writes.popleft()
+            if self._pending_origins[write.origin] == write.number:
+                del self._pending_origins[write.origin]
+            key = write.key
             self._pending_by_key[key].popleft()
             if not self._pending_by_key[key]:
                 del self._pending_by_key[key]
@@ -217,36 +207,53 @@ class Keys(Protocol):
         """Delete the key when the transaction commits."""
 
 
-def number_key(identity: str) -> str:
-    """Return the key that stores the number and writer of a queue's last applied write."""
-    return f"splitbrain-edge/{identity}"
+def number_key(origin: str) -> str:
+    """Return the key that stores the number of an origin's last applied write."""
+    return f"splitbrain-edge/{origin}"
+
+
+async def _last_applied(keys: Keys, origin: str) -> int:
+    # Earlier releases stored the name of a process after the number.
+    return int((await keys.get(number_key(origin)) or b"0").partition(b" ")[0])
 
 
 async def deliver(keys: Keys, batch: Batch) -> Answer:
     """Apply the writes that have not taken effect yet. The caller commits the transaction.
 
     Two attempts to deliver the same write both update the counter key, so at most one of them
-    commits. If this process neither wrote nor inherited the stored number, another process is using
-    a copy of the queue.
+    commits.
     """
-    counter_key = number_key(batch.identity)
-    number_text, _, writer = (await keys.get(counter_key) or b"0").partition(b" ")
-    last_number = int(number_text)
-    if last_number > batch.inherited_number and writer != batch.writer.encode():
-        return Answer(last_number, is_copied=True)
+    origins = dict.fromkeys(write.origin for write in batch.writes)
+    applied = {origin: await _last_applied(keys, origin) for origin in origins}
+    advanced: dict[str, int] = {}
     values = {key: await keys.get(key) for key in batch.keys}
     changed: dict[str, None] = {}
     for write in batch.writes:
-        is_new = write.number > last_number
+        is_new = write.number > applied[write.origin]
         if write.key not in values and (write.action == "append" or not is_new):
             values[write.key] = await keys.get(write.key)
         if is_new:
             values[write.key] = write.apply_to(values.get(write.key))
             changed[write.key] = None
+            advanced[write.origin] = write.number
     for key in changed:
         value = values[key]
         await (keys.delete(key) if value is None else keys.put(key, value))
-    if changed:
-        last_number = batch.writes[-1].number
-        await keys.put(counter_key, f"{last_number} {batch.writer}".encode())
-    return Answer(last_number, values)
+    for origin, number in advanced.items():
+        await keys.put(number_key(origin), b"%d" % number)
+    return Answer(await _delivered_number(keys, batch, applied | advanced), values)
+
+
+async def _delivered_number(keys: Keys, batch: Batch, applied: Mapping[str, int]) -> int:
+    """Return the number up to which the queue's writes have been applied.
+
+    A copy of the queue may have delivered pending writes beyond this batch. They must not stay
+    pending, because the values that the batch has read already include them.
+    """
+    delivered = 0
+    for origin, highest in batch.origins.items():
+        number = applied[origin] if origin in applied else await _last_applied(keys, origin)
+        if number < highest:
+            return max(delivered, number)
+        delivered = highest
+    return delivered

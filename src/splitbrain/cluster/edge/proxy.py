@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.cluster.edge.core import Action, Answer, Batch, EdgeCore, Reading, Write
-from splitbrain.cluster.edge.queue import Queue
+from splitbrain.cluster.edge.queue import Queue, origin_of
 from splitbrain.env import Pacer
 from splitbrain.errors import Definite
 
@@ -94,10 +94,9 @@ class EdgeProxy:
         self._has_work, self._attempt_done = asyncio.Event(), asyncio.Event()
         content = queue.read()
         self._damage = content.damage
-        identity = content.identity or new_identity()
+        self._identity = content.identity or new_identity()
+        self._process_name = new_identity()
         self._core = EdgeCore(
-            identity,
-            new_identity(),
             content.last,
             content.writes,
             max_age_ns=round(options.max_age_s * 1e9),
@@ -110,7 +109,7 @@ class EdgeProxy:
             )
             self._replace_if_delivered()
         elif not content.identity:
-            queue.begin(identity, 0)
+            queue.begin(self._identity, 0)
             log("no queue was found, so a new one was created")
 
     def status(self) -> EdgeStatus:
@@ -118,7 +117,7 @@ class EdgeProxy:
             linked=self._linked,
             waiting=self._core.pending_count,
             last=self._core.last_number,
-            identity=self._core.identity,
+            identity=self._identity,
             damage=self._damage,
             problem=self._problem,
         )
@@ -139,7 +138,8 @@ class EdgeProxy:
         """
         self._reached("write-asked")
         last_number = self._core.last_number
-        write = Write(number or last_number + 1, action, key, value)
+        origin = origin_of(self._identity, self._process_name)
+        write = Write(number or last_number + 1, action, key, value, origin)
         if write.number <= last_number:
             if self._queue.has_receipt(write):
                 return number
@@ -157,7 +157,7 @@ class EdgeProxy:
                 f"the proxy's queue is full: {self._core.pending_count} writes are already "
                 "waiting for delivery to the cluster",
             )
-        self._queue.add(self._core.identity, write, with_receipt=bool(number))
+        self._queue.add(write, with_receipt=bool(number))
         self._reached("write-queued")
         self._core.add(write)
         self._has_work.set()
@@ -212,27 +212,18 @@ class EdgeProxy:
                 await self._pacer.sleep(pause_s)
 
     def _on_answer(self, batch: Batch, answer: Answer, started_ns: int) -> None:
-        if answer.is_copied:
-            self._log(
-                "another proxy is sending writes from a copy of this queue, so this queue "
-                "now uses a new id to keep its writes separate"
-            )
-            writes = self._core.rename(self._new_identity())
-            if not self._damage:
-                self._queue.begin(self._core.identity, self._core.inherited_number, writes)
-        else:
-            self._core.on_answer(batch, answer, started_ns)
-            if not self._damage:
-                self._queue.forget(answer.number)
+        self._core.on_answer(batch, answer, started_ns)
         if self._damage:
             self._replace_if_delivered()
+        else:
+            self._queue.forget(answer.number)
 
     def _replace_if_delivered(self) -> None:
         """Replace the damaged queue once all of its readable writes have been delivered."""
         if self._core.pending_count:
             return
         damaged_path = self._queue.set_aside()
-        self._core.rename(self._new_identity())
-        self._queue.begin(self._core.identity, self._core.last_number)
+        self._identity = self._new_identity()
+        self._queue.begin(self._identity, self._core.last_number)
         self._damage = ""
         self._log(f"created a new queue and moved the damaged one to {damaged_path}")

@@ -3,8 +3,11 @@
 Each row has a checksum and everything needed to deliver it, so it remains usable if other rows are
 lost. The newest row is never removed, because it records the queue's identity and last number.
 
-If the file is damaged, the proxy reads all valid rows without modifying the file, and delivers them
-under their original identity. It replaces the file with a new queue only after that.
+The column ``identity`` holds a write's origin, as ``QUEUE/PROCESS``. Earlier releases stored only
+``QUEUE``, and the cluster counts their writes under that name, so those rows need no conversion.
+
+If the file is damaged, the proxy reads all valid rows without modifying the file, and delivers them.
+It replaces the file with a new queue only after that.
 
 A second table stores a *receipt* (a digest) for each recent write that the device numbered itself.
 The receipt distinguishes a retry from a new write that reuses a number, even after the write's row
@@ -52,6 +55,11 @@ _CREATE_RECEIPTS: Final = (
 _SELECT: Final = (
     "SELECT number, identity, action, key, value, checksum FROM writes ORDER BY number"
 )
+
+
+def origin_of(identity: str, process_name: str) -> str:
+    """Return the origin of the writes that one process adds to a queue."""
+    return f"{identity}/{process_name}"
 
 
 class Content(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,8 +145,10 @@ class Queue:
                 f"{len(rows) - len(valid_rows)} of {len(rows)} rows have an invalid checksum"
             )
         writes = tuple(
-            Write(number, action, key_text(key) if isinstance(key, bytes) else key, value)
-            for number, _, action, key, value, _ in valid_rows
+            Write(
+                number, action, key_text(key) if isinstance(key, bytes) else key, value, origin
+            )
+            for number, origin, action, key, value, _ in valid_rows
             if action != _BEGIN
         )
         try:
@@ -150,7 +160,7 @@ class Queue:
             numbers = {write.number for write in writes}
             self._receipts = {n: digest for n, digest in self._receipts.items() if n in numbers}
         return Content(
-            identity=valid_rows[-1][1] if valid_rows else "",
+            identity=valid_rows[-1][1].partition("/")[0] if valid_rows else "",
             last=valid_rows[-1][0] if valid_rows else 0,
             writes=writes,
             damage=damage,
@@ -187,37 +197,35 @@ class Queue:
     def _insert_receipts(self, receipts: Iterable[tuple[int, bytes]]) -> None:
         self._database.executemany("INSERT OR REPLACE INTO receipts VALUES (?, ?)", receipts)
 
-    def begin(self, identity: str, last_number: int, writes: Sequence[Write] = ()) -> None:
-        """Reset the queue to a new identity and these writes, numbered after ``last_number``.
+    def begin(self, identity: str, last_number: int) -> None:
+        """Empty the queue and give it a new identity. Its numbers continue after ``last_number``.
 
         Raises:
             HostError: the file cannot be written.
         """
-        rows = [_row(identity, last_number, _BEGIN, "", b"")]
-        rows += [_row(identity, w.number, w.action, w.key, w.value) for w in writes]
         try:
             with self._transaction():
                 self._database.execute("DELETE FROM writes")
-                self._insert(rows)
+                self._insert(_row(identity, last_number, _BEGIN, "", b""))
         except sqlite3.Error as error:
             raise HostError(
                 f"cannot write to the queue {self._path}: {error}. Free some disk space, or "
                 "choose another directory with --dir"
             ) from error
 
-    def add(self, identity: str, write: Write, *, with_receipt: bool = False) -> None:
+    def add(self, write: Write, *, with_receipt: bool = False) -> None:
         """Append a write durably. Set ``with_receipt`` if the device chose its number.
 
         Raises:
             Definite: ``queue-full`` or ``queue-failed``. The write was not queued.
         """
-        row = _row(identity, write.number, write.action, write.key, write.value)
+        row = _row(write.origin, write.number, write.action, write.key, write.value)
         receipts = {write.number: _digest(write)} if with_receipt else {}
         is_at_limit = with_receipt and len(self._receipts) >= RECEIPTS_MAX
         oldest = next(iter(self._receipts)) if is_at_limit else None
         try:
             with self._transaction():
-                self._insert([row])
+                self._insert(row)
                 self._insert_receipts(receipts.items())
                 if oldest is not None:
                     self._database.execute("DELETE FROM receipts WHERE number = ?", (oldest,))
@@ -228,8 +236,8 @@ class Queue:
             del self._receipts[oldest]
         self._receipts |= receipts
 
-    def _insert(self, rows: Iterable[tuple[Any, ...]]) -> None:
-        self._database.executemany("INSERT INTO writes VALUES (?, ?, ?, ?, ?, ?)", rows)
+    def _insert(self, row: tuple[Any, ...]) -> None:
+        self._database.execute("INSERT INTO writes VALUES (?, ?, ?, ?, ?, ?)", row)
 
     def forget(self, number: int) -> None:
         """Remove the writes up to this number, except for the newest write in the queue.

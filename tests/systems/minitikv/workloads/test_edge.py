@@ -32,16 +32,20 @@ def run_and_check(spec: TestSpec, deliver_: Any = deliver) -> Result:
 class NumberOutsideTransaction:
     """A transaction's keys, except that the last write's number is stored outside the transaction."""
 
-    def __init__(self, keys: Keys, numbers: dict[str, bytes], key: str) -> None:
+    def __init__(self, keys: Keys, numbers: dict[str, bytes], prefix: str) -> None:
         self._keys = keys
         self._numbers = numbers
-        self._key = key
+        self._prefix = prefix
 
     async def get(self, key: str) -> bytes | None:
-        return self._numbers.get(key) if key == self._key else await self._keys.get(key)
+        return (
+            self._numbers.get(key)
+            if key.startswith(self._prefix)
+            else await self._keys.get(key)
+        )
 
     async def put(self, key: str, value: bytes) -> None:
-        if key == self._key:
+        if key.startswith(self._prefix):
             self._numbers[key] = value
         else:
             await self._keys.put(key, value)
@@ -54,14 +58,14 @@ def outside_the_transaction() -> Any:
     numbers: dict[str, bytes] = {}
 
     async def wrong(keys: Keys, batch: Batch) -> Answer:
-        key = number_key(batch.identity)
-        return await deliver(NumberOutsideTransaction(keys, numbers, key), batch)
+        prefix = number_key("")
+        return await deliver(NumberOutsideTransaction(keys, numbers, prefix), batch)
 
     return wrong
 
 
 async def without_a_number(keys: Keys, batch: Batch) -> Answer:
-    return await deliver(NumberOutsideTransaction(keys, {}, number_key(batch.identity)), batch)
+    return await deliver(NumberOutsideTransaction(keys, {}, number_key("")), batch)
 
 
 SHORT = TestSpec(workload="edge", substrate="sim", seed=3, time_limit_s=10.0)
