@@ -16,6 +16,7 @@ import msgspec
 
 from splitbrain.contracts.fault import RESERVED_NAMES
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.plugin_attributes import declarations
 
 F = TypeVar("F", bound=Callable[..., Any])
 Unless = Callable[[TestSpec], str | None]
@@ -177,7 +178,7 @@ def declared_routines(system: object) -> Iterator[tuple[str, Routine]]:
     """Yield the name and the bound ``Routine`` of each decorated method of a system."""
     attributes: dict[str, Any] = {}
     for owner in reversed(type(system).__mro__):
-        attributes.update(vars(owner))
+        attributes.update(declarations(owner))
     for name, value in attributes.items():
         if inspect.isfunction(value) and (routine := vars(value).get(_MARK)):
             probe = routine.probe and MethodType(routine.probe, system)

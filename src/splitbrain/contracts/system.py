@@ -23,6 +23,7 @@ from splitbrain.contracts.variation import (
 from splitbrain.contracts.workload import Kv
 from splitbrain.env import Pacer
 from splitbrain.env.coverage import CoveragePoint
+from splitbrain.env.plugin_attributes import BaseAttributes, declarations, is_bundled
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
@@ -37,6 +38,22 @@ _EXISTING_SERVERS = ("endpoints", "compose", "containers")
 _NOT_INHERITED = ("also_withstands", "hunt_settings", "hunt_options", "hunt_client_options")
 """A plugin that extends a bundled system may start another server, and its seeds must keep their
 schedules when the bundled system promises more."""
+_ATTRIBUTES = BaseAttributes(
+    original="""
+        _definitions _isolation _plan _server admin_actions bugs client config connect dialect
+        election_s election_timeout_s fault_model levels name paramstyle pd_config program
+        refused schedule server serves start times validate vocabularies
+        create_namespace disconnect drop_namespace namespace server_settings
+    """,
+    established="""
+        asked_who_leads bound checks client_nodes data_files draws drivers explain further_nodes
+        impossible isolation launch leads level login needs needs_mounts op_timeout_s
+        open_client places ports primaries refuse_control refuse_missing same_addresses
+        takes_endpoints timestamps withstands world_options
+    """,
+    helpers="routine_operations setting_options",
+    reset=" ".join(_NOT_INHERITED),
+)
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
@@ -210,11 +227,12 @@ class System:
     def __init_subclass__(cls, **keywords: Any) -> None:
         super().__init_subclass__(**keywords)
         for attribute in _NOT_INHERITED:
-            owner = next(each for each in cls.__mro__ if attribute in vars(each))
-            if owner is not System and _is_bundled(owner) and not _is_bundled(cls):
+            owner = next(each for each in cls.__mro__ if attribute in declarations(each))
+            if owner is not System and is_bundled(owner) and not is_bundled(cls):
                 setattr(cls, attribute, getattr(System, attribute))
         if "hunt_settings" in vars(cls):
             cls._settings_owner = cls.name
+        _ATTRIBUTES.separate(cls)
 
     @classmethod
     def setting_options(cls) -> dict[str, Option]:
@@ -399,10 +417,6 @@ def _has_existing_servers(spec: TestSpec) -> bool:
     return any(map(spec.options.get, _EXISTING_SERVERS))
 
 
-def _is_bundled(system: type) -> bool:
-    return system.__module__.startswith("splitbrain.")
-
-
 def with_defaults(system: Any) -> System:
     """Wrap an object that does not inherit from ``System`` so that it gets the defaults.
 
@@ -411,7 +425,10 @@ def with_defaults(system: Any) -> System:
     >>> with_defaults(Shop()).name, with_defaults(Shop()).bound
     ('shop', False)
     """
-    return system if isinstance(system, System) else _WithDefaults(system)
+    if not isinstance(system, System):
+        return _WithDefaults(system)
+    _ATTRIBUTES.separate(type(system), vars(system))  # a factory can add attributes
+    return system
 
 
 class _WithDefaults(System):
@@ -422,10 +439,19 @@ class _WithDefaults(System):
         own_attribute = super().__getattribute__
         if name.startswith("__"):
             return own_attribute(name)
+        inner = own_attribute("_inner")
         try:
-            return getattr(own_attribute("_inner"), name)
+            value = getattr(inner, name)
         except AttributeError:
             return own_attribute(name)
+        plugin = type(inner)
+        if (
+            name in vars(System)
+            and not is_bundled(plugin)
+            and _ATTRIBUTES.may_clash(plugin, name)
+        ):
+            return _ATTRIBUTES.choose(plugin, System, name, value, own_attribute(name))
+        return value
 
 
 def fault_model_of(system: System, spec: TestSpec) -> Mapping[Fault, Limit]:
