@@ -184,6 +184,35 @@ CASES = {
         DROP DATABASE test
         USE test
         CREATE DATABASE test""",
+    "index hints": """SELECT id FROM t USE INDEX () USE KEY FOR ORDER BY (PRIMARY)
+        SELECT id FROM t a IGNORE INDEX FOR GROUP BY (PRIMARY) FORCE INDEX FOR JOIN (`PRIMARY`)
+        UPDATE t IGNORE INDEX (PRIMARY) SET b = 'x' WHERE id = 2""",
+    "rare spellings": """SELECT MID(b, 2, 2), {fn CONCAT(b, 'x')} FROM t ORDER BY id OFFSET 1 ROWS
+        SELECT id FROM t OFFSET 3 ROW
+        SELECT COUNT(ALL *) FROM t
+        SELECT @@`autocommit`, _latin1'a', _ascii'a' = _ascii'A'
+        SELECT id IN (1, 2) IN (0), id NOT IN (1) NOT IN (1), b LIKE 'a%' LIKE 0 FROM t
+        SELECT id, _latin1'a' = 'A' FROM t WHERE b IN (_latin1'pear', _latin1'APPLE')
+        INSERT INTO t SET t.id = 7, b = 'x'
+        START TRANSACTION READ ONLY, READ ONLY
+        DELETE FROM t""",
+    "rare settings": """SET time_zone = '-5:30', lock_wait_timeout = 0, sql_mode = 0
+        SELECT @@time_zone, @@lock_wait_timeout, @@sql_mode
+        SET sql_mode = 'NO_FIELD_OPTIONS,NO_AUTO_VALUE_ON_ZERO,NO_KEY_OPTIONS,NO_TABLE_OPTIONS'
+        SELECT @@sql_mode
+        DESCRIBE t
+        SET NAMES utf8mb4 COLLATE DEFAULT
+        CREATE DATABASE generated2 COMMENT 'x' CHARSET DEFAULT""",
+    **{
+        definition: f"CREATE TABLE v {definition}\nINSERT INTO v (a) VALUES (1)\nDESCRIBE v"
+        for definition in (
+            "(a INT KEY, b FLOAT(25) DEFAULT 1.23456789, c FLOAT(24) DEFAULT 1.23456789)",
+            "(a INT KEY, b INT DEFAULT (60*60-01), c TEXT DEFAULT ((1))) ENGINE=innobase",
+            "(a INT NULL NOT NULL KEY, b INT NOT NULL NULL, c BLOB) CHARSET=binary",
+            "(a INT, PRIMARY KEY p (a) USING HASH COMMENT 'x') CHARSET=DEFAULT",
+            "(a VARCHAR(3) COLLATE utf8mb4_bin KEY) CHARSET=utf8 COLLATE=utf8_unicode_ci",
+        )
+    },
     "many wildcards": f"SELECT '{'a' * 200}' LIKE '{'%a' * 40}%b' AS n",
     "deep nesting": f"SELECT {'(' * 25}id{' BETWEEN 0 AND 1e0)' * 25} AS n FROM t",
     "long chains": f"SELECT id FROM t WHERE {' OR '.join(f'id = {n}' for n in range(2, 2000))}",

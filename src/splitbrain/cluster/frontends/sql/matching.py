@@ -36,7 +36,7 @@ statement: rows=(select | insert | update | delete)
   | create_table=create_table | create_database=create_database
   | drop_table=(DROP TABLE [exists=(IF EXISTS)] table=table {',' table=table} [RESTRICT | CASCADE])
   | drop_database=(DROP (DATABASE | SCHEMA) [exists=(IF EXISTS)] database=name)
-  | begin=(BEGIN [WORK] | START TRANSACTION [access])
+  | begin=(BEGIN [WORK] | START TRANSACTION [same_access])
   | end=((commit=COMMIT | ROLLBACK) [WORK] [AND (NO CHAIN | chain=CHAIN)])
   | set_transaction=(SET [scope] TRANSACTION (level [',' access] | access [',' level]))
   | set=(SET setting {',' setting})
@@ -47,18 +47,23 @@ select: SELECT [~ALL] (item='*' | item=item) {',' item=item}
   [FROM source [where] [ORDER BY ordered {',' ordered}]] [limit] [lock]
 item: name '.' [name '.'] '*' | value=expression [AS alias | !SOUNDS "AS" alias]
 alias: ~alias=(name | string) "`alias`"
-source: table [AS name | !WINDOW "AS" name] [~((USE | FORCE) (INDEX | KEY) '(' PRIMARY ')')]
+source: table [AS name | !WINDOW "AS" name] ~index_hints
+index_hints: {IGNORE hint} (FORCE hint {(FORCE | IGNORE) hint}
+  | {(USE | IGNORE) hint | USE hint_scope '(' ')'})
+hint: hint_scope '(' primary {',' primary} ')'
+hint_scope: (INDEX | KEY) [FOR (JOIN | (ORDER | GROUP) BY)]
 table: name ['.' name]
 where: WHERE expression
 ordered: expression [ASC | DESC]
-limit: LIMIT count [',' count | OFFSET count]
+limit: LIMIT count [',' count | OFFSET count] | OFFSET count ~(ROW | ROWS)
 count: &integer literal | parameter
 lock: FOR UPDATE | LOCK IN SHARE MODE
 
 insert: INSERT [IGNORE] [~INTO] "INTO" table
   (['(' name {',' name} ')'] ~(VALUES | VALUE) "VALUES" list {',' list}
-    | SET name '=' operand {',' name '=' operand})
+    | SET inserted '=' operand {',' inserted '=' operand})
   [ON DUPLICATE KEY UPDATE assignments]
+inserted: [~(qualifier=name '.')] name
 update: UPDATE source SET assignments [where]
 delete: DELETE FROM table [where]
 assignments: column '=' operand {',' column '=' operand}
@@ -71,17 +76,18 @@ negation: NOT "(" negation ")" | comparison
 comparison: predicate
   {^ comparator "(" predicate ")" | ^ IS [NOT] (NULL | ~UNKNOWN "NULL" | TRUE | FALSE)}
 comparator: '=' | '<=>' | '<>' | '!=' | '<' | '<=' | '>' | '>='
-predicate: sum [[NOT] (IN list | BETWEEN sum AND sum | LIKE sum)]
+predicate: sum [[NOT] (IN list {^ [NOT] IN list} | BETWEEN sum AND sum) | NOT LIKE sum
+  | LIKE sum {^ LIKE sum}]
 sum: product {('+' | '-') product}
 product: unary {('*' | '/' | ~('%' | MOD) "%") unary}
 unary: literal | parameter | variable | NULL | TRUE | FALSE | '(' expression ')'
-  | '-' unary | ~'+' unary | ~'!' "(NOT" unary ")" | function | column
+  | '-' unary | ~'+' unary | ~'!' "(NOT" unary ")" | function | ~('{' FN) function ~'}' | column
 column: name ['.' name ['.' name]]
-function: 'COUNT(' ('*' | [~ALL] expression) ')'
+function: 'COUNT(' [~ALL] ('*' | expression) ')'
   | ('SUM(' | 'MIN(' | 'MAX(') [~ALL] expression ')'
   | (CONCAT | COALESCE) list
   | ~(IFNULL | NVL) "COALESCE" '(' expression ',' expression ')'
-  | ~('SUBSTRING(' | 'SUBSTR(') "SUBSTRING(" expression
+  | ~('SUBSTRING(' | 'SUBSTR(' | 'MID(') "SUBSTRING(" expression
     (',' expression [',' expression] | ~FROM "," expression [~FOR "," expression]) ')'
   | (ABS | LENGTH | CHAR_LENGTH | LOWER | UPPER | ~CHARACTER_LENGTH "CHAR_LENGTH"
     | ~LCASE "LOWER" | ~UCASE "UPPER") '(' expression ')'
@@ -95,30 +101,35 @@ function: 'COUNT(' ('*' | [~ALL] expression) ')'
 
 create_table: CREATE TABLE [exists=(IF NOT EXISTS)] table=table
   '(' definition {',' definition} ')' [table_option {[','] table_option}]
-definition: PRIMARY KEY key=('(' key_part {',' key_part} ')') [USING BTREE]
+definition: PRIMARY KEY [key_name=name] key=('(' key_part {',' key_part} ')')
+    {USING (BTREE | HASH) | COMMENT comment=string}
   | column=(column_name=name type {attribute})
 key_part: key_column=name [ASC]
 type: type=(TINYINT | SMALLINT | MEDIUMINT | INT | INTEGER | BIGINT | INT1 | INT2 | INT4
     | INT8) [length] [SIGNED | unsigned=UNSIGNED]
-  | type=(BOOLEAN | BOOL | FLOAT | FLOAT4 | FLOAT8 | REAL | TINYBLOB | MEDIUMBLOB | LONGBLOB)
-  | type=DOUBLE [PRECISION]
+  | type=(BOOLEAN | BOOL | FLOAT4 | FLOAT8 | REAL | TINYBLOB | MEDIUMBLOB | LONGBLOB)
+  | type=DOUBLE [PRECISION] | type=FLOAT [length]
   | type=(BINARY | BLOB) [length] | type=VARBINARY length
   | (type=(VARCHAR | (CHAR | CHARACTER) VARYING) length | type=(CHAR | CHARACTER | TEXT) [length]
     | type=(TINYTEXT | MEDIUMTEXT | LONGTEXT)) [charset_keyword charset=word]
 length: '(' length=integer ')'
-attribute: null=([NOT] NULL) | primary=(PRIMARY KEY) | COMMENT comment=string
-  | COLLATE collation=word | DEFAULT default=(constant | '(' constant ')')
-constant: ['-' | ~'+'] &number literal | literal | NULL | TRUE | FALSE
+attribute: null=([NOT] NULL) | primary=([PRIMARY] KEY) | COMMENT comment=string
+  | COLLATE collation=word | DEFAULT default=(constant | calculation=calculation)
+calculation: '(' integer {('+' | '-' | '*') integer} ')'
+constant: ['-' | ~'+'] &number literal | literal | NULL | TRUE | FALSE | '(' constant ')'
 table_option: ENGINE ['='] engine=word | COMMENT ['='] comment=string | encoding
-encoding: [DEFAULT] (charset_keyword ['='] charset=word | COLLATE ['='] collation=word)
+encoding: [DEFAULT]
+  (charset_keyword ['='] (charset=(word | BINARY) | inherited=DEFAULT) | COLLATE ['='] collation=word)
 charset_keyword: CHARACTER SET | CHARSET
-create_database: CREATE (DATABASE | SCHEMA) [exists=(IF NOT EXISTS)] database=name {encoding}
+create_database: CREATE (DATABASE | SCHEMA) [exists=(IF NOT EXISTS)] database=name
+  {encoding | COMMENT ['='] comment=string}
 
+same_access: access=(READ ONLY) {',' READ ONLY} | access=(READ WRITE) {',' READ WRITE}
 access: access=(READ (ONLY | WRITE))
 level: ISOLATION LEVEL
   level=(READ (COMMITTED | UNCOMMITTED) | REPEATABLE READ | SERIALIZABLE)
 scope: scope=(SESSION | LOCAL)
-setting: names=(NAMES charset=(word | DEFAULT) [COLLATE collation=word])
+setting: names=(NAMES charset=(word | DEFAULT) [COLLATE (collation=word | DEFAULT)])
   | names=(charset_keyword charset=(word | DEFAULT))
   | assignment=(([scope] target=name | target=variable) ('=' | ':=')
     (default=DEFAULT | word=(ON | name) &(',' | end) | value=expression))
@@ -346,6 +357,9 @@ def _is_plain_string(token: Token) -> bool:
 _CLOSE: Final = "^"
 _TERMINALS: Final[Mapping[str, _Matcher]] = {
     "name": _terminal(lambda token: token.kind == "name"),
+    "primary": _terminal(
+        lambda token: token.kind in ("name", "keyword") and token.value.lower() == "primary"
+    ),
     "string": _terminal(_is_plain_string),
     "word": _terminal(lambda token: token.kind == "name" or _is_plain_string(token)),
     "number": _terminal(lambda token: token.kind == "number"),

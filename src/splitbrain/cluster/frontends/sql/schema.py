@@ -53,6 +53,12 @@ _SYNONYMS: Final = {
     "character varying": "varchar",
 }
 _PADS: Final = {"utf8mb4_bin": True, "utf8mb4_nopad_bin": False, "utf8mb4_0900_bin": False}
+_FURTHER_RULES: Final = {
+    **dict.fromkeys(("utf8mb4", "utf8mb3", "utf8"), ("unicode_ci", "unicode_520_ci")),
+    "ascii": (),
+    "latin1": ("swedish_ci",),
+}
+_FLOAT_BITS, _DOUBLE_BITS = 24, 53
 _LENGTHS_MAX: Final = {"char": 255, "binary": 255, "varchar": 16383, "varbinary": 65532}
 _KEY_BYTES_MAX: Final = 3072
 _KEY_COLUMNS_MAX: Final = 32
@@ -69,7 +75,8 @@ def pads(part: Part, *, inherited: bool) -> bool:
         SqlError: the character set or collation is not supported.
     """
     charset, collation = part.text("charset").lower(), part.text("collation").lower()
-    if len(part.all("charset")) > 1 or len(part.all("collation")) > 1:
+    is_repeated = len(part.all("charset")) > 1 or len(part.all("collation")) > 1
+    if is_repeated or (part.get("inherited") and (charset or collation)):
         raise unsupported(
             "specifying more than one character set or collation",
             "specify at most one character set and one collation",
@@ -78,17 +85,19 @@ def pads(part: Part, *, inherited: bool) -> bool:
         raise unsupported(f"the character set {charset!r:.40}", "use utf8mb4")
     if collation and collation not in _PADS:
         raise unsupported(f"the collation {collation!r:.40}", f"use one of {', '.join(_PADS)}")
-    return _PADS[collation] if collation else inherited and not charset
+    return (
+        _PADS[collation] if collation else inherited and not (charset or part.get("inherited"))
+    )
 
 
 def _is_common_encoding(root: Part) -> bool:
-    """Return whether a table's charset and collation are safe to ignore if it has no text."""
-    options = [*root.all("charset"), *root.all("collation")]
+    """Return whether a table's charset and collation are safe to ignore if no column uses them."""
+    options = [*root.all("charset"), *root.all("collation"), *root.all("inherited")]
     text = " ".join(option.tokens[0].value.lower() for option in options)
-    return any(
+    return text == "binary" or any(
         text in (charset, f"{charset}_{rules}", f"{charset} {charset}_{rules}")
-        for charset in ("utf8mb4", "utf8mb3", "utf8", "latin1", "ascii")
-        for rules in ("bin", "general_ci")
+        for charset, further in _FURTHER_RULES.items()
+        for rules in ("bin", "general_ci", *further)
     )
 
 
@@ -100,18 +109,17 @@ def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], lis
     """
     root = context.statement.root
     for engine in root.all("engine"):
-        if engine.tokens[0].value.lower() != "innodb":
+        if engine.tokens[0].value.lower() not in ("innodb", "innobase"):
             raise unsupported(
                 f"the engine {engine.tokens[0].value!r:.40}",
                 "remove the ENGINE option from the statement",
             )
     parts = root.all("column")
-    has_text = any(_typed_column(part).kind == "text" for part in parts)
-    encoding_matters = has_text or not _is_common_encoding(root)
+    is_inherited = any(
+        _typed_column(part).kind == "text" and not part.get("collation") for part in parts
+    )
+    encoding_matters = is_inherited or not _is_common_encoding(root)
     table_pads = encoding_matters and pads(root, inherited=database_pads)
-    for part in (root, *parts):
-        if len(part.text("comment")) > _COMMENT_CHARACTERS_MAX:
-            raise unsupported(f"a comment of more than {_COMMENT_CHARACTERS_MAX} characters")
     columns = [_column(part, context, table_pads=table_pads) for part in parts]
     keys = [[part.text("column_name")] for part in parts if part.get("primary")]
     keys += [
@@ -143,10 +151,10 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
             f"COLLATE for the type {column.sql_type}",
             "remove the COLLATE clause from the column",
         )
-    if len(part.all("null")) > 1 or len(part.all("default")) > 1:
+    if len(part.all("default")) > 1:
         raise unsupported(
-            f"repeating an attribute in the definition of the column '{column.name}'",
-            "specify each column attribute only once",
+            f"repeating DEFAULT in the definition of the column '{column.name}'",
+            "specify only one default value",
         )
     column = msgspec.structs.replace(
         column,
@@ -172,7 +180,10 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
         raise unsupported(
             "DEFAULT NULL in a primary key", "remove DEFAULT NULL from the primary key column"
         )
-    if isinstance(result, str | bytes) and capacity(column)[1]:
+    if default.get("calculation"):
+        terms = (str(token.key or int(token.value)) for token in default.tokens[1:-1])
+        column = msgspec.structs.replace(column, default_sql=f"({' '.join(terms)})")
+    elif isinstance(result, str | bytes) and capacity(column)[1]:
         column = msgspec.structs.replace(column, default_sql=_default_sql(default, value))
     return msgspec.structs.replace(column, default=result)
 
@@ -201,6 +212,10 @@ def _typed_column(part: Part) -> Column:
     length = int(part.text("length")) if part.get("length") else None
     if type_name in ("bool", "boolean"):
         type_name, length = "tinyint", 1
+    if type_name == "float" and length is not None and length > _FLOAT_BITS:
+        if length > _DOUBLE_BITS:
+            raise unsupported(f"the type float({length})", "use DOUBLE")
+        type_name = "double"
     if type_name in ("float", "double"):
         return Column(
             name=name, kind="double", sql_type=type_name, is_float=type_name == "float"
@@ -329,6 +344,9 @@ def check(context: Context) -> None:
     for token in root.tokens:
         if token.kind == "name":
             check_name(token.value)
+    for part in (root, *root.all("column")):
+        if any(len(c.tokens[0].value) > _COMMENT_CHARACTERS_MAX for c in part.all("comment")):
+            raise unsupported(f"a comment of more than {_COMMENT_CHARACTERS_MAX} characters")
     names = [name_of(table, context) for table in root.all("table")]
     if len(set(names)) < len(names):
         raise unsupported("listing a table twice in DROP TABLE", "list each table only once")
@@ -350,7 +368,7 @@ async def define(context: Context, tables: Tables) -> Outcome:
         SqlError: the statement failed and had no effect.
     """
     root = context.statement.root
-    context.has_warnings = bool(root.get("exists"))
+    context.has_warnings = bool(root.get("exists") or root.get("key_name"))
     if root.label == "create_table":
         return await _create_table(root, context, tables)
     if root.label == "drop_table":

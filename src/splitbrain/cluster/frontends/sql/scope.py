@@ -91,6 +91,13 @@ class Context(msgspec.Struct, kw_only=True):
         if not token.prefix:
             return constant(self.variables.literal_type, token.value)
         text = as_bytes(token.value).decode("utf-8", "surrogateescape")
+        if token.prefix in ("_LATIN1", "_ASCII"):
+            if not text.isascii():
+                raise unsupported(
+                    f"the non-ASCII string {text!r:.60} after {token.prefix.lower()}",
+                    "remove the character set prefix",
+                )
+            return constant(Type("text", collation="other", coercibility=LITERAL), text)
         if not is_utf8(text) or (
             token.prefix != "_UTF8MB4" and max(text, default="") > "\uffff"
         ):

@@ -134,6 +134,12 @@ class Insert(_Writer):
                 "referring to a column in the values of an INSERT",
                 "insert constant values instead",
             )
+        for part in context.statement.root.all("qualifier"):
+            if (qualifier := part.tokens[0].value) != table.name[1]:
+                raise unsupported(
+                    f"setting a column of the table {qualifier!r:.60} in this INSERT",
+                    "remove the table name from the column",
+                )
         self._check_count(lists[0])
         for name in self._names:
             self._scope.column(exp.column(name))

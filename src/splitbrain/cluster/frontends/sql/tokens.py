@@ -68,7 +68,7 @@ _TOKEN: Final = re.compile(
     | (?P<string>[nN]?'[^'\\]*(?:(?:\\.|'')[^'\\]*)*' | "[^"\\]*(?:(?:\\.|"")[^"\\]*)*")
     | (?P<quoted>`[^`]*(?:``[^`]*)*`)
     | (?P<number>(?>(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?)(?!{_LETTER}|\.))
-    | (?P<variable>@@(?:[A-Za-z]+\.)?[A-Za-z_][A-Za-z_0-9]*)
+    | (?P<variable>@@(?:[A-Za-z]+\.)?(?:[A-Za-z_][A-Za-z_0-9]*|`[A-Za-z_0-9]+`))
     | (?P<word>(?![bBxX]'|0b|[0-9]+(?:[eE][-+]?[0-9]|\.)){_LETTER}+)
     | (?P<unclosed>['"`]|/\*)
     | (?P<symbol><=>|<=|>=|<>|!=|:=|&&|\|\||.)
@@ -86,7 +86,7 @@ _ESCAPES: Final = {
     "_": "\\_",
 }
 _SEPARATORS: Final = " \t\r\n(),"
-_INTRODUCERS: Final = ("_BINARY", "_UTF8MB4", "_UTF8MB3", "_UTF8")
+_INTRODUCERS: Final = ("_BINARY", "_UTF8MB4", "_UTF8MB3", "_UTF8", "_LATIN1", "_ASCII")
 _MARIADB_VERSION: Final = 101119
 _MYSQL_ONLY_VERSIONS: Final = range(50700, 100000)
 
@@ -202,7 +202,7 @@ def _token(match: re.Match[str], previous: Token | None) -> Token:
         case "number":
             return Token("number", "", text, start, end)
         case "variable":
-            return Token("variable", "", text[2:].lower(), start, end)
+            return Token("variable", "", text[2:].replace("`", "").lower(), start, end)
     return Token("parameter" if text == "?" else "symbol", text, text, start, end)
 
 

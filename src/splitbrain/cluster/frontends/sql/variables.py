@@ -56,6 +56,9 @@ _TRADITIONAL: Final = (
 _MODES: Final = (
     "ONLY_FULL_GROUP_BY",
     "NO_DIR_IN_CREATE",
+    "NO_KEY_OPTIONS",
+    "NO_TABLE_OPTIONS",
+    "NO_FIELD_OPTIONS",
     "NO_AUTO_VALUE_ON_ZERO",
     *_TRADITIONAL[:4],
     "ALLOW_INVALID_DATES",
@@ -81,9 +84,9 @@ def _off(value: Any) -> bool:
     return False
 
 
-def _seconds(value: Any) -> int:
-    if type(value) is not int or not 1 <= value <= 31536000:
-        raise ValueError("an integer from 1 to 31536000")
+def _seconds(value: Any, least: int = 1) -> int:
+    if type(value) is not int or not least <= value <= 31536000:
+        raise ValueError(f"an integer from {least} to 31536000")
     return value
 
 
@@ -110,6 +113,8 @@ def _collation(value: Any) -> str:
 
 
 def _modes(value: Any) -> str:
+    if type(value) is int and value == 0:  # an empty bit mask
+        return ""
     modes = set(str(value).upper().split(",")) - {""}
     if not modes <= set(_MODES):
         raise ValueError(f"any of {', '.join(_MODES)}")
@@ -119,7 +124,7 @@ def _modes(value: Any) -> str:
 
 
 def _time_zone(value: Any) -> str:
-    text = str(value).upper()
+    text = re.sub(r"(?<=[-+:])(?=[0-9]\b)", "0", str(value).upper())
     if not re.fullmatch(r"SYSTEM|(?!-00:00)[-+](0[0-9]|1[0-2]):[0-5][0-9]|\+13:00", text):
         raise ValueError("SYSTEM or an offset such as +00:00")
     return text
@@ -144,7 +149,7 @@ _SESSION_VARIABLES: Final[Mapping[str, tuple[Any, Callable[[Any], Any]]]] = {
     # These control features that are not implemented, such as foreign keys and metadata locks.
     "foreign_key_checks": (True, _switch),
     "interactive_timeout": (28800, _seconds),
-    "lock_wait_timeout": (31536000, _seconds),
+    "lock_wait_timeout": (31536000, lambda value: _seconds(value, 0)),
     "sql_auto_is_null": (False, _switch),
     "sql_notes": (True, _switch),
     "time_zone": ("SYSTEM", _time_zone),
