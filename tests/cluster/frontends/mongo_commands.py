@@ -71,6 +71,17 @@ PATTERN_PARTS = [
     *("[a-z]", "[^a]", r"[\w-]", r"[^\W]", "[É-é]", "(a|b)", "(?:a)", "(?=a)", "(?<!a)", r"\."),
     *(r"\w", r"\W", r"\d", r"\s", r"\S", r"\b", r"\B", r"\A", r"\Z", r"\z", r"\n", r"\xe9"),
     *(
+        *(
+            "(?P<n>a)",
+            "(?P=n)",
+            "(?>a|ab)",
+            "(?#c)",
+            "(?i:a)",
+            "(?-i:a)",
+            "[]a]",
+            "[a[]",
+            r"\012",
+        ),
         "[[:alpha:]]",
         r"\p{L}",
         "{,2}",
@@ -102,7 +113,7 @@ TYPES += [
 ]
 SIGNATURES = {
     "$abs $ceil $floor $trunc $sqrt $exp $ln $log10 $round $toDouble": "n",
-    "$add $subtract $multiply $divide $mod $pow $sum $avg $min $max": "nn",
+    "$add $subtract $multiply $divide $mod $pow $log $sum $avg $min $max": "nn",
     "$add $multiply $sum $avg": "nnn",
     "$add $subtract": "dn",
     "$subtract": "dd",
@@ -110,7 +121,7 @@ SIGNATURES = {
     "$not $isArray $isNumber $toString $toInt $toLong $type $and $sum $add": "x",
     "$cond $ifNull": "xxx",
     "$toLower $toUpper $strLenCP $toInt": "s",
-    "$toString $toInt $toLong $toLower": "n",
+    "$toString $toInt $toLong $toLower $toDecimal $multiply": "n",
     "$concat $split $strcasecmp": "ss",
     "$substr": "sii",
     "$size $first $last $sum $avg $min $max $reverseArray $arrayToObject": "l",
@@ -345,7 +356,7 @@ class Generator:
 
         def form() -> Any:
             body = self.pick("$$this", "$$this.a", {"$gt": ["$$this", 1]}, "$$v", inner())
-            date_format = self.pick("%Y-%m-%d %H:%M:%S.%L", "%j %U%%", "%G", "%")
+            date_format = self.pick("%Y-%m-%d %H:%M:%S.%L", "%j %U%%", "%G %V %u %b %B", "%")
             return self.pick(
                 {"$map": {"input": inner("l"), "in": body}},
                 {"$filter": {"input": self.pick("$r", inner("l")), "as": "this", "cond": body}},

@@ -7,6 +7,7 @@ import math
 import shutil
 import struct
 from collections.abc import Iterator
+from datetime import datetime
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from bson import Binary, Decimal128, Int64, Regex
 from bson.raw_bson import RawBSONDocument
 
 from splitbrain.cluster.frontends.mongo import MongoServer
+from splitbrain.cluster.frontends.mql import patterns
 
 from .conftest import MemoryClient, served
 from .mongo_commands import Command, Scenario, scenarios
@@ -121,6 +123,49 @@ SUPPORTED = [
     aggregate({"$unwind": "$r"}, {"$project": {"t": {"$multiply": ["$r.n", 2**31 - 1]}}}),
     aggregate({"$match": {"a": 5}}, {"$count": "n"}),
     {"find": "c", "filter": {"_id": {"$gt": 9}, "a": {"$not": Regex(r"\S\s$")}}},
+    {
+        "find": "c",
+        "min": {},
+        **dict.fromkeys(("skip", "limit", "let", "maxTimeMS", "readConcern")),
+    },
+    {"find": "c", "$readPreference": {"mode": "nearest", "hedge": {"enabled": True}}},
+    {"count": "c", "skip": None, "fields": {}, "collation": None},
+    {"insert": "c", "documents": [{"_id": 1}, {"_id": 50}], "ordered": None},
+    {"create": "d", "capped": 0, "validator": {}, "size": None, "writeConcern": {"j": 1}},
+    {"listCollections": 1, "filter": None, "nameOnly": None},
+    {"endSessions": [], "$db": "admin"},
+    {**aggregate(), "explain": False, "bypassDocumentValidation": 0},
+    update({"$set": {"a": 2}}, upsert=None, multi=None, arrayFilters=None, collation=None),
+    *(
+        update({"$set": {"z": 1}}, {"_id": 50, operator: branches}, upsert=True)
+        for operator in ("$or", "$nor")
+        for branches in ([{"a": {"$lt": 1}}, {"a": {"$exists": False}}, {"b": 2}], [{"b": 2}])
+    ),
+    *(
+        aggregate({"$project": {"x": expression}})
+        for expression in (
+            [{"$add": ["$_id"]}, {"$multiply": ["$_id"]}, {"$log": [{"$add": ["$_id", 1]}, 3]}],
+            [{"$toDecimal": value} for value in ("$_id", "-1.50", True, "$none")],
+            {"$dateToString": {"date": datetime(2021, 1, 3), "format": "%G %V %u %b %B"}},
+            [
+                {"$hour": {"date": {"$dateFromParts": parts}, "timezone": zone}}
+                for zone in ("UTC", "Europe/Paris", "Asia/Kolkata")
+                for parts in (
+                    {"year": 2021, "month": 3, "day": 28, "hour": "$_id"},
+                    {"year": 2050},
+                )
+            ],
+            [
+                {"$regexMatch": {"input": text, "regex": pattern}}
+                for text in ("aa", "ab", "Ab", "]", "[", "\n", "a" * 1000)
+                for pattern in (
+                    *(r"(.)\1", "(?P<n>.)(?P=n)", "a++a", "^(?>a|ab)$", "a(?#c){2}", "(?i:a)b"),
+                    *("(?i)(?s)^A.", "[]b]", "[^]a]", "[b[]", r"[\a\012]", "a{1000}"),
+                )
+            ],
+            {"$regexMatch": {"input": "999", "regex": "|".join(map(str, range(100, 1000)))}},
+        )
+    ),
     {"create": "c"},
     {"listCollections": 1, "filter": {"name": {"$in": ["c"]}}},
 ]
@@ -151,3 +196,22 @@ def test_bson_that_decoding_would_alter_is_rejected(
     ):
         assert is_rejection(ours.run({"insert": "c", "documents": [document]}))
         assert ours.contents() == {}
+
+
+@pytest.mark.parametrize(
+    ("pattern", "length", "count"),
+    [("^(a|aa)+$", 200, 1), ("^(a|aa)+$", 20, 2000), ("((a{999}){999}){999}", 1, 1)],
+    ids=["one slow match", "many quick matches", "slow compilation"],
+)
+def test_an_expensive_pattern_is_rejected_without_an_effect(
+    pattern: str, length: int, count: int, memory: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(patterns, "_TIME_LIMIT_S", 0.1)
+    deletes = [{"q": query, "limit": 0} for query in ({"_id": 1}, {"a": Regex(pattern)})]
+    with (
+        served(memory, MongoServer(memory).serve) as port,
+        contextlib.closing(Connection(port)) as ours,
+    ):
+        ours.reset([{"_id": 1, "a": "a"}, {"_id": 2, "a": ["a" * length + "!"] * count}])
+        assert is_rejection(ours.run({"delete": "c", "deletes": deletes}))
+        assert ours.run({"count": "c", "query": {"a": Regex("^a")}})["n"] == 2

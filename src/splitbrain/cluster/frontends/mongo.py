@@ -37,6 +37,7 @@ from splitbrain.cluster.frontends.mql.errors import (
     MongoError,
     Unsupported,
 )
+from splitbrain.cluster.frontends.mql.patterns import restart_time_limit
 from splitbrain.cluster.frontends.mql.values import DOCUMENT_BYTES_MAX
 from splitbrain.cluster.frontends.sockets import streams
 from splitbrain.cluster.frontends.sql.errors import CONFLICTS, MALFORMED, SqlError
@@ -137,6 +138,7 @@ class MongoServer:
                 "it contains a duplicate field name, a date outside the years 1 to 9999, "
                 "invalid UTF-8, a deprecated type or a noncanonical encoding",
             )
+        restart_time_limit()
         return await self._dispatch(validated(request.command), name)
 
     async def _dispatch(self, command: Command, name: str) -> Reply:

@@ -37,20 +37,26 @@ class _Rule(NamedTuple):
         description: describes the values in error messages. It is empty for an unsupported option,
             which accepts only its default value.
         accepts: tests a value, and may raise a more specific error.
+        is_nullable: whether null is the same as omitting the field.
     """
 
     description: str
     accepts: Callable[[Any], object]
+    is_nullable: bool = False
 
 
 _Fields: TypeAlias = Mapping[str, _Rule]
 
 
 def _check(subject: str, document: Any, fields: _Fields, required: Sequence[str] = ()) -> bool:
+    """Check the fields of a document, and remove those whose null value means that they are unset."""
     if not isinstance(document, dict):
         raise bad_operand(subject, document, "a document")
-    for name, value in document.items():
+    for name, value in [*document.items()]:
         rule = fields.get(name)
+        if rule is not None and rule.is_nullable and value is None:
+            del document[name]
+            continue
         if rule is not None and rule.accepts(value):
             continue
         if rule is not None and rule.description:
@@ -72,8 +78,12 @@ def _one_of(*values: Any) -> _Rule:
     return _Rule(" or ".join(map(repr, values)), lambda value: encoded(value) in allowed)
 
 
-def _default_only(value: Any) -> _Rule:
-    return _Rule("", _one_of(value).accepts)
+def _default_only(*values: Any) -> _Rule:
+    return _Rule("", _one_of(*values).accepts)
+
+
+def _nullable(rule: _Rule) -> _Rule:
+    return rule._replace(is_nullable=True)
 
 
 def _count(end: int) -> _Rule:
@@ -91,12 +101,12 @@ def _document(subject: str, fields: _Fields, *required: str) -> _Rule:
     return _Rule("a document", lambda value: _check(subject, value, fields, required))
 
 
-def _batch(item: _Rule) -> _Rule:
+def _batch(item: _Rule, least: int = 1) -> _Rule:
     return _Rule(
-        f"an array of 1 to {WRITE_BATCH_MAX:,} documents",
+        f"an array of {least} to {WRITE_BATCH_MAX:,} documents",
         lambda items: (
             isinstance(items, list)
-            and 0 < len(items) <= WRITE_BATCH_MAX
+            and least <= len(items) <= WRITE_BATCH_MAX
             and all(map(item.accepts, items))
         ),
     )
@@ -107,6 +117,9 @@ _DOCUMENT: Final = _Rule("a document", lambda value: isinstance(value, dict))
 _ARRAY: Final = _Rule("an array", lambda value: isinstance(value, list))
 _BOOLEAN: Final = _one_of(True, False)
 _FALSE, _EMPTY, _NO_ITEMS = _default_only(False), _default_only({}), _default_only([])
+_NULL, _NULL_OR_EMPTY = _nullable(_default_only()), _nullable(_EMPTY)
+_OFF: Final = _nullable(_default_only(False, 0))
+_FLAG: Final = _nullable(_one_of(True, False, 1, 0))
 _ONE: Final = _Rule("1", lambda value: as_integer(value) == 1)
 _COLLECTION: Final = _Rule("a name", lambda name: type(name) is str)
 _UUID: Final = _Rule(
@@ -125,21 +138,30 @@ def _read_concern(*levels: str) -> _Rule:
             )
         return _check("readConcern", value, {"level": _one_of(*levels)})
 
-    return _Rule("a document", accepts)
+    return _Rule("a document", accepts, is_nullable=True)
 
 
 _READ_LEVELS: Final = ("local", "available", "majority", "linearizable")
-_WRITE_CONCERN: Final = _document(
-    "writeConcern",
-    {
-        "w": _Rule(
-            "0, 1 or 'majority' (every write is replicated to a majority)",
-            lambda value: _count(2).accepts(value) or _one_of("majority").accepts(value),
-        ),
-        "j": _BOOLEAN,
-        "fsync": _BOOLEAN,
-        "wtimeout": _count(2**31),
-    },
+_WRITE_CONCERN: Final = _nullable(
+    _document(
+        "writeConcern",
+        {
+            "w": _Rule(
+                "0, 1 or 'majority' (every write is replicated to a majority)",
+                lambda value: _count(2).accepts(value) or _one_of("majority").accepts(value),
+            ),
+            "j": _FLAG,
+            "fsync": _FLAG,
+            "wtimeout": _nullable(
+                _Rule(
+                    "a number of milliseconds",
+                    lambda value: (
+                        type(value) in (int, float, bson.Int64) and 0 <= value < 2**31
+                    ),
+                )
+            ),
+        },
+    )
 )
 _READ_PREFERENCE: Final = _document(
     "$readPreference",
@@ -148,6 +170,7 @@ _READ_PREFERENCE: Final = _document(
             "primary", "primaryPreferred", "secondary", "secondaryPreferred", "nearest"
         ),
         "tags": _ARRAY,
+        "hedge": _document("hedge", {"enabled": _BOOLEAN}),
         "maxStalenessSeconds": _Rule(
             "at least 90", lambda value: (as_integer(value) or 0) >= 90
         ),
@@ -160,31 +183,34 @@ _COMMON: Final[_Fields] = {
     "txnNumber": _Rule("a long", lambda value: type(value) is bson.Int64 and value >= 0),
     "autocommit": _one_of(False),
     "startTransaction": _one_of(True),
-    "$readPreference": _READ_PREFERENCE,
+    "$readPreference": _nullable(_READ_PREFERENCE),
     "$clusterTime": _document(
         "$clusterTime", {"clusterTime": _ANY, "signature": _DOCUMENT}, "clusterTime"
     ),
     "readConcern": _read_concern("local"),
-    "maxTimeMS": _count(2**31),
+    "maxTimeMS": _nullable(_count(2**31)),
     "comment": _ANY,
-    "apiVersion": _one_of("1"),
-    "apiStrict": _BOOLEAN,
-    "apiDeprecationErrors": _BOOLEAN,
+    "apiVersion": _nullable(_one_of("1")),
+    "apiStrict": _nullable(_BOOLEAN),
+    "apiDeprecationErrors": _nullable(_BOOLEAN),
 }
 _WRITE: Final[_Fields] = {
-    "ordered": _BOOLEAN,
-    "bypassDocumentValidation": _FALSE,
+    "ordered": _nullable(_BOOLEAN),
+    "bypassDocumentValidation": _OFF,
+    "bypassEmptyTsReplacement": _FALSE,
     "writeConcern": _WRITE_CONCERN,
 }
-_NO_OPTIONS: Final[_Fields] = {"hint": _EMPTY, "collation": _EMPTY}
+_NO_OPTIONS: Final[_Fields] = {"hint": _EMPTY, "collation": _NULL_OR_EMPTY}
 _UPDATE: Final = _document(
     "an update",
     {
         "q": _DOCUMENT,
         "u": _Rule("a document", lambda value: isinstance(value, dict | list)),
-        "upsert": _BOOLEAN,
-        "multi": _BOOLEAN,
-        "arrayFilters": _NO_ITEMS,
+        "upsert": _nullable(_BOOLEAN),
+        "multi": _nullable(_BOOLEAN),
+        "arrayFilters": _nullable(_NO_ITEMS),
+        "sort": _NULL,
+        "c": _NULL,
         **_NO_OPTIONS,
     },
     "q",
@@ -198,43 +224,71 @@ _COMMANDS: Final[Mapping[str, _Fields]] = {
     "find": {
         "find": _COLLECTION,
         **dict.fromkeys(("filter", "projection", "sort"), _DOCUMENT),
-        **dict.fromkeys(("skip", "limit", "batchSize"), _count(2**63)),
+        **dict.fromkeys(("skip", "limit", "batchSize"), _nullable(_count(2**63))),
         "singleBatch": _BOOLEAN,
         "readConcern": _read_concern(*_READ_LEVELS, "snapshot"),
         **dict.fromkeys(("allowDiskUse", "allowPartialResults", "noCursorTimeout"), _FALSE),
         **dict.fromkeys(("tailable", "awaitData", "returnKey", "showRecordId"), _FALSE),
-        "let": _EMPTY,
-        **_NO_OPTIONS,
+        **dict.fromkeys(("oplogReplay", "readOnce"), _FALSE),
+        **dict.fromkeys(("hint", "collation", "min", "max"), _EMPTY),
+        "writeConcern": _NULL,
+        "let": _NULL_OR_EMPTY,
     },
     "aggregate": {
         "aggregate": _COLLECTION,
         "pipeline": _ARRAY,
         "cursor": _CURSOR,
         "allowDiskUse": _BOOLEAN,
-        "bypassDocumentValidation": _FALSE,
+        "bypassDocumentValidation": _OFF,
+        "explain": _FALSE,
         "readConcern": _read_concern(*_READ_LEVELS, "snapshot"),
         "writeConcern": _WRITE_CONCERN,
-        "let": _EMPTY,
+        "let": _NULL_OR_EMPTY,
         **_NO_OPTIONS,
     },
     "count": {
         "count": _COLLECTION,
         "query": _Rule("a document", lambda value: value is None or isinstance(value, dict)),
-        **dict.fromkeys(("skip", "limit"), _Rule("", _count(1).accepts)),
+        "skip": _Rule("", _count(1).accepts, is_nullable=True),
+        "limit": _Rule("", _count(1).accepts),
+        "fields": _Rule("", _ANY.accepts),  # MongoDB ignores it
         "readConcern": _read_concern(*_READ_LEVELS),
         **_NO_OPTIONS,
     },
     "insert": {"insert": _COLLECTION, "documents": _batch(_DOCUMENT), **_WRITE},
-    "update": {"update": _COLLECTION, "updates": _batch(_UPDATE), "let": _EMPTY, **_WRITE},
-    "delete": {"delete": _COLLECTION, "deletes": _batch(_DELETE), "let": _EMPTY, **_WRITE},
-    "create": {"create": _COLLECTION, "capped": _FALSE, "writeConcern": _WRITE_CONCERN},
+    "update": {
+        "update": _COLLECTION,
+        "updates": _batch(_UPDATE),
+        "let": _NULL_OR_EMPTY,
+        **_WRITE,
+    },
+    "delete": {
+        "delete": _COLLECTION,
+        "deletes": _batch(_DELETE),
+        "let": _NULL_OR_EMPTY,
+        **_WRITE,
+    },
+    "create": {
+        "create": _COLLECTION,
+        "capped": _OFF,
+        "clusteredIndex": _default_only(False, 0),
+        "flags": _nullable(_default_only(0)),
+        **dict.fromkeys(("validator", "storageEngine", "indexOptionDefaults"), _NULL_OR_EMPTY),
+        **dict.fromkeys(
+            ("size", "max", "collation", "timeseries", "viewOn", "pipeline"), _NULL
+        ),
+        **dict.fromkeys(
+            ("validationLevel", "validationAction", "expireAfterSeconds", "temp"), _NULL
+        ),
+        "writeConcern": _WRITE_CONCERN,
+    },
     "drop": {"drop": _COLLECTION, "writeConcern": _WRITE_CONCERN},
     "dropDatabase": {"dropDatabase": _ONE, "writeConcern": _WRITE_CONCERN},
     "listCollections": {
         "listCollections": _ANY,
-        "filter": _DOCUMENT,
-        "cursor": _CURSOR,
-        **dict.fromkeys(("nameOnly", "authorizedCollections"), _BOOLEAN),
+        "filter": _nullable(_DOCUMENT),
+        "cursor": _nullable(_CURSOR),
+        **dict.fromkeys(("nameOnly", "authorizedCollections"), _nullable(_BOOLEAN)),
     },
     "listDatabases": {
         "listDatabases": _ANY,
@@ -243,7 +297,7 @@ _COMMANDS: Final[Mapping[str, _Fields]] = {
     },
     "commitTransaction": {"commitTransaction": _ANY, "writeConcern": _WRITE_CONCERN},
     "abortTransaction": {"abortTransaction": _ANY, "writeConcern": _WRITE_CONCERN},
-    "endSessions": {"endSessions": _batch(_SESSION), "writeConcern": _WRITE_CONCERN},
+    "endSessions": {"endSessions": _batch(_SESSION, 0), "writeConcern": _WRITE_CONCERN},
     "ping": {"ping": _ANY},
     **{name: {name: _ANY, "apiStrict": _FALSE} for name in ("buildInfo", "buildinfo")},
 }
@@ -353,7 +407,9 @@ def _check_concerns(command: Command) -> None:
         raise Unsupported(
             "an unacknowledged write (w: 0) in a transaction or as a retryable write"
         )
-    if preference.get("mode") == "primary" and len(preference) > 1:
+    if preference.get("mode") == "primary" and any(
+        value != [] for name, value in preference.items() if name != "mode"
+    ):
         raise Unsupported(
             "combining the read preference 'primary' with other read preference options"
         )

@@ -72,7 +72,7 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise RequestError(
                 f"--mysql and --mongo require a transactional cluster. Remove --mode {mode}"
             )
-        for package in ("bson", "pymysql", "sqlglot"):
+        for package in ("bson", "pymysql", "regex", "sqlglot"):
             if importlib.util.find_spec(package) is None:
                 raise NotInstalled(
                     f"the Python package {package} is not installed. Install it with: pip "

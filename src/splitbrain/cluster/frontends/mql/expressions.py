@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
+from functools import cache
 from typing import Any, Final, NamedTuple, TypeAlias
+from zoneinfo import ZoneInfo, available_timezones
 
 from splitbrain.cluster.frontends.mql.errors import Unsupported, bad_operand, not_among
 from splitbrain.cluster.frontends.mql.functions import (
+    DATE_PARTS,
     FUNCTIONS,
     ISO_FORMAT,
     call,
     check_type,
-    compile_pattern,
     format_date,
 )
+from splitbrain.cluster.frontends.mql.patterns import compile_pattern
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
     Document,
     Path,
+    integer_operand,
     is_null,
     is_true,
     parse_path,
@@ -32,6 +36,14 @@ Scope: TypeAlias = frozenset[str]
 
 _COMMUTATIVE: Final = ("$sum", "$min", "$max", "$setUnion")
 """MongoDB moves these operators' constant arguments last, which affects ties like 1 and 1.0."""
+_DATE_FIELDS: Final = {
+    **dict.fromkeys(("year", "month", "day"), 1),
+    **dict.fromkeys(("hour", "minute", "second", "millisecond"), 0),
+}
+"""The fields of ``$dateFromParts``, with their defaults."""
+_ZONE_YEARS: Final = range(1970, 9999)
+"""Builds of the time zone database disagree about earlier years."""
+_zone_names: Final = cache(available_timezones)
 
 
 class _Node(NamedTuple):
@@ -92,6 +104,12 @@ def _compile(expression: Any, scope: Scope) -> _Node:
     if len(expression) == 1 and (name := next(iter(expression))).startswith("$"):
         if name in _FORMS:
             return _FORMS[name](expression[name], scope)
+        if (
+            name in DATE_PARTS
+            and isinstance(inner := expression[name], dict)
+            and "date" in inner
+        ):
+            return _local_date_part(name, inner, scope)
         if name in FUNCTIONS:
             return _function(name, expression[name], scope)
         raise not_among(f"the expression operator {name:.40}", (*_FORMS, *FUNCTIONS))
@@ -289,6 +307,36 @@ def _date_to_string(operand: Any, scope: Scope) -> _Node:
     return _folded(evaluate)
 
 
+def _local_date_part(operator: str, operand: Any, scope: Scope) -> _Node:
+    operand = named_arguments(operator, operand, ("date",), ("timezone",))
+    source, name = _compile(operand["date"], scope), operand.get("timezone", "UTC")
+    if name != "UTC" and (type(name) is not str or name not in _zone_names() - {"localtime"}):
+        raise bad_operand("timezone", name, "the name of a time zone, such as Europe/Paris")
+
+    def evaluate(env: Variables) -> Any:
+        if isinstance(date := source.evaluate(env), datetime) and name != "UTC":
+            if date.year not in _ZONE_YEARS:
+                raise bad_operand(f"{operator} in {name}", date, "a year from 1970 to 9998")
+            date = date.replace(tzinfo=UTC).astimezone(ZoneInfo(name))
+        return call(operator, [date])
+
+    return _folded(evaluate)
+
+
+def _date_from_parts(operand: Any, scope: Scope) -> _Node:
+    operand = named_arguments("$dateFromParts", operand, ("year",), [*_DATE_FIELDS][1:])
+    nodes = [_compile(part, scope) for part in {**_DATE_FIELDS, **operand}.values()]
+
+    def evaluate(env: Variables) -> datetime:
+        parts: list[Any] = [integer_operand("$dateFromParts", n.evaluate(env)) for n in nodes]
+        try:
+            return datetime(*parts[:-1]).replace(microsecond=1000 * parts[-1])
+        except (ValueError, OverflowError):
+            raise bad_operand("$dateFromParts", parts, "the parts of a valid date") from None
+
+    return _folded(evaluate)
+
+
 _Form: TypeAlias = Callable[[Any, Scope], _Node]
 _FORMS: Final[Mapping[str, _Form]] = {
     "$literal": lambda operand, _: _constant(operand),
@@ -301,5 +349,6 @@ _FORMS: Final[Mapping[str, _Form]] = {
     "$map": _loop("$map", "in"),
     "$filter": _loop("$filter", "cond"),
     "$regexMatch": _regex_match,
+    "$dateFromParts": _date_from_parts,
     "$dateToString": _date_to_string,
 }

@@ -1,7 +1,4 @@
-"""Expression operators that take evaluated arguments, such as ``$add`` and ``$concat``.
-
-Regular expressions are limited to the subset of PCRE syntax that translates exactly to Python's.
-"""
+"""Expression operators that take evaluated arguments, such as ``$add`` and ``$concat``."""
 
 from __future__ import annotations
 
@@ -10,16 +7,15 @@ import math
 import operator
 import re
 import string
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Any, Final, NamedTuple
 
-import bson
 from bson import Decimal128, Int64
 
 from splitbrain.cluster.frontends.mql import arithmetic
-from splitbrain.cluster.frontends.mql.errors import Unsupported, bad_operand
+from splitbrain.cluster.frontends.mql.errors import bad_operand
 from splitbrain.cluster.frontends.mql.values import (
     INT32,
     INT64,
@@ -31,7 +27,6 @@ from splitbrain.cluster.frontends.mql.values import (
     is_null,
     is_number,
     is_true,
-    regex_flags,
     sort_key,
     type_of,
 )
@@ -178,7 +173,13 @@ def _to_integer(allowed: range, value: Any) -> int:
     return number
 
 
-_DATE_PARTS: Final[Mapping[str, Callable[[datetime], int]]] = {
+def _to_decimal(value: Any) -> Decimal128:
+    if isinstance(value, str):
+        _require(re.fullmatch(r"-?[0-9]+(\.[0-9]+)?", value))
+    return value if isinstance(value, Decimal128) else Decimal128(Decimal(value))
+
+
+DATE_PARTS: Final[Mapping[str, Callable[[datetime], int]]] = {
     "$year": lambda date: date.year,
     "$month": lambda date: date.month,
     "$week": lambda date: int(date.strftime("%U")),
@@ -190,16 +191,17 @@ _DATE_PARTS: Final[Mapping[str, Callable[[datetime], int]]] = {
     "$second": lambda date: date.second,
     "$millisecond": lambda date: date.microsecond // 1000,
 }
-_DATE_FORMATS: Final = {
-    "%Y": ("$year", 4),
-    "%m": ("$month", 2),
-    "%U": ("$week", 2),
-    "%j": ("$dayOfYear", 3),
-    "%d": ("$dayOfMonth", 2),
-    "%H": ("$hour", 2),
-    "%M": ("$minute", 2),
-    "%S": ("$second", 2),
-    "%L": ("$millisecond", 3),
+_MONTHS: Final = (
+    *("January", "February", "March", "April", "May", "June", "July", "August"),
+    *("September", "October", "November", "December"),
+)
+_DATE_FORMATS: Final[Mapping[str, Callable[[datetime], str]]] = {
+    **{f"%{letter}": operator.methodcaller("strftime", f"%{letter}") for letter in "mUVjduHMS"},
+    "%Y": lambda date: f"{date.year:04}",
+    "%G": lambda date: f"{date.isocalendar().year:04}",
+    "%L": lambda date: f"{date.microsecond // 1000:03}",
+    "%b": lambda date: _MONTHS[date.month - 1][:3],
+    "%B": lambda date: _MONTHS[date.month - 1],
 }
 ISO_FORMAT: Final = "%Y-%m-%dT%H:%M:%S.%LZ"
 
@@ -212,8 +214,7 @@ def format_date(date: datetime, template: str) -> str:
             return "%"
         if match[0] not in _DATE_FORMATS:
             raise bad_operand("$dateToString", template, ", ".join(_DATE_FORMATS))
-        part, width = _DATE_FORMATS[match[0]]
-        return f"{_DATE_PARTS[part](date):0{width}}"
+        return _DATE_FORMATS[match[0]](date)
 
     return re.sub("%.?", replacement, template)
 
@@ -313,9 +314,9 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     **{name: Function(functools.partial(_compare, name), (2,)) for name in COMPARISONS},
     "$ne": Function(lambda left, right: not _compare("$eq", left, right), (2,)),
     "$not": Function(lambda value: not is_true(value)),
-    "$add": Function(_add, _ANY[2:], (*NUMBERS, "date")),
+    "$add": Function(_add, _ANY[1:], (*NUMBERS, "date")),
     "$subtract": Function(_subtract, (2,), (*NUMBERS, "date")),
-    "$multiply": Function(functools.partial(_fold, arithmetic.multiply, 1), _ANY[2:], NUMBERS),
+    "$multiply": Function(functools.partial(_fold, arithmetic.multiply, 1), _ANY[1:], NUMBERS),
     "$divide": Function(_divide, (2,), NUMBERS),
     "$mod": Function(_remainder, (2,), _BINARY_NUMBERS),
     "$pow": Function(_power, (2,), _BINARY_NUMBERS),
@@ -326,9 +327,10 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "$sqrt": Function(math.sqrt, types=_BINARY_NUMBERS),
     "$exp": Function(math.exp, types=_BINARY_NUMBERS),
     "$ln": Function(math.log, types=_BINARY_NUMBERS),
+    "$log": Function(lambda n, base: math.log(n) / math.log(base), (2,), _BINARY_NUMBERS),
     "$log10": Function(math.log10, types=_BINARY_NUMBERS),
     **{name: Function(functools.partial(_summary, name), _ANY) for name in SUMMARIES},
-    **{name: Function(part, types=("date",)) for name, part in _DATE_PARTS.items()},
+    **{name: Function(part, types=("date",)) for name, part in DATE_PARTS.items()},
     "$concat": Function(lambda *parts: "".join(parts), _ANY, ("string",)),
     "$split": Function(str.split, (2,), ("string",)),
     "$substr": Function(_substring, (3,)),
@@ -338,6 +340,7 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "$toString": Function(_to_string, types=(*_CONVERTIBLE, "objectId", "date")),
     "$toInt": Function(functools.partial(_to_integer, INT32), types=_CONVERTIBLE),
     "$toLong": Function(lambda value: Int64(_to_integer(INT64, value)), types=_CONVERTIBLE),
+    "$toDecimal": Function(_to_decimal, types=("int", "long", "decimal", "bool", "string")),
     "$isNumber": Function(is_number),
     "$isArray": Function(lambda value: isinstance(value, list)),
     "$size": Function(lambda array: len(_array(array))),
@@ -363,116 +366,3 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     ),
     "$arrayToObject": Function(_to_document, types=("array",)),
 }
-
-
-# -- regular expressions -----------------------------------------------------------------------
-
-
-_PATTERN_BYTES_MAX: Final = 2000
-_GROUPS_MAX: Final = 200
-_FLAGS: Final = {"i": re.IGNORECASE, "m": re.MULTILINE, "s": re.DOTALL, "u": 0, "x": 0}
-_IRREGULAR_CASE: Final = re.compile("[\u0130\u0131\u017f\u212a\u1fd3\u1fe3\ufb05\ufb06]")
-"""Letters that PCRE and Python case-fold differently."""
-
-_ESCAPE: Final = r"\\(?:[dDwWsSnrtf]|x[0-9a-fA-F]{2}|[^0-9A-Za-z])"
-_MEMBER: Final = rf"{_ESCAPE}|[^\\\[\]]"
-_TOKEN: Final = re.compile(
-    rf"""(?P<set>\[\^?+(?![:.=])(?:{_MEMBER})+\])
-    |(?P<repeat>(?:[*+?]|\{{[0-9]{{1,3}}(?:,[0-9]{{0,3}})?\}})\??)
-    |(?P<open>\((?:\?(?:[:=!]|<[=!])|(?![?*])))
-    |(?P<anchor>[$^|]|\\[AbBzZ])
-    |(?P<atom>{_ESCAPE}|\{{(?![0-9,\s])|[^\\\[({{])""",
-    re.VERBOSE,
-)
-_TRANSLATIONS: Final = {
-    **{rf"\{letter}": rf"(?a:\{letter})" for letter in "bdws"},
-    # CPython's search skips non-ASCII text for a pattern that begins with (?a:\W).
-    **{rf"\{letter.upper()}": rf"(?:(?!(?a:\{letter}))(?s:.))" for letter in "dws"},
-    r"\B": r"(?!(?a:\b))",
-    r"\z": r"\Z",
-    r"\Z": r"(?=\n?\Z)",
-    "{": r"\{",
-}
-_LINE_START: Final = r"(?:\A|(?<=\n)(?!\Z))"
-_CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
-
-
-def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], bool]:
-    """Compile a pattern into a function that tests whether a string contains a match."""
-    is_regex = isinstance(pattern, bson.Regex)
-    if letters is MISSING:
-        pattern, letters = (
-            (pattern.pattern, regex_flags(pattern)) if is_regex else (pattern, "")
-        )
-    elif is_regex and not pattern.flags:
-        pattern = pattern.pattern
-    if (
-        type(pattern) is not str
-        or "\0" in pattern
-        or len(pattern.encode()) > _PATTERN_BYTES_MAX
-    ):
-        expected = (
-            f"a pattern of at most {_PATTERN_BYTES_MAX} bytes, with its options specified "
-            "only once"
-        )
-        raise bad_operand("$regex", pattern, expected)
-    if type(letters) is not str or not set(letters) <= set(_FLAGS):
-        raise bad_operand("$options", letters, f"the letters {', '.join(_FLAGS)}")
-    if inline := re.match(r"\(\?([imsx]+)\)", pattern):
-        pattern, letters = pattern[inline.end() :], letters + inline[1]
-    try:
-        flags = sum(_FLAGS[letter] for letter in set(letters))
-        compiled = re.compile("".join(_translate(pattern, letters)), flags)
-    except re.error as error:
-        raise Unsupported(f"the regular expression {pattern!r:.80}", error.msg) from None
-
-    def check_case(text: str) -> None:
-        if "i" in letters and (letter := _IRREGULAR_CASE.search(text)):
-            raise Unsupported(f"case-insensitive matching of the letter {letter[0]!r}")
-
-    def search(text: str) -> bool:
-        check_case(text)
-        return compiled.search(text) is not None
-
-    check_case(pattern)
-    return search
-
-
-def _translate(pattern: str, letters: str) -> Iterator[str]:
-    if pattern.count("(") > _GROUPS_MAX:
-        raise re.error(f"the pattern has more than {_GROUPS_MAX} groups")
-    position, previous = 0, "open"
-    while position < len(pattern):
-        if "x" in letters and (blank := re.match(r"\s+|#.*", pattern[position:])):
-            if not blank[0].isascii() or re.search("[\x1c-\x1f]", blank[0]):
-                raise re.error(
-                    "when the 'x' option is set, whitespace and comments in the pattern must "
-                    "be ASCII and must not contain the control characters 0x1C to 0x1F"
-                )
-            position += blank.end()
-            continue
-        token = _TOKEN.match(pattern, position)
-        if token is None or (token.lastgroup == "repeat" and previous not in ("atom", "set")):
-            raise re.error(f"the pattern has unsupported syntax at {pattern[position:]!r:.20}")
-        position, previous = token.end(), str(token.lastgroup)
-        if previous == "set":
-            yield _translate_set(token[0])
-        elif token[0] == "^" and "m" in letters:
-            yield _LINE_START
-        else:
-            yield _TRANSLATIONS.get(token[0], token[0])
-
-
-def _translate_set(text: str) -> str:
-    """Expand a character set to alternatives: classes are ASCII, but case folding is Unicode."""
-    negated = text.startswith("[^")
-    choices = []
-    for low, high in re.findall(rf"({_MEMBER})(?:-({_MEMBER}))?", text[1 + negated : -1]):
-        if high and (low in _CLASSES or high in _CLASSES):
-            raise re.error(
-                f"the character range {low}-{high} is invalid, because a range cannot begin "
-                "or end with a character class"
-            )
-        ends = (re.escape(end) if len(end) == 1 else end for end in (low, high) if end)
-        choices.append(_TRANSLATIONS[low] if low in _CLASSES else f"[{'-'.join(ends)}]")
-    return f"(?:(?{'!' if negated else '='}{'|'.join(choices)})(?s:.))"

@@ -17,7 +17,8 @@ from splitbrain.cluster.frontends.mql.errors import (
     not_among,
 )
 from splitbrain.cluster.frontends.mql.expressions import compile_expression, or_null
-from splitbrain.cluster.frontends.mql.functions import COMPARISONS, compile_pattern
+from splitbrain.cluster.frontends.mql.functions import COMPARISONS
+from splitbrain.cluster.frontends.mql.patterns import compile_pattern
 from splitbrain.cluster.frontends.mql.values import (
     DBREF_FIELDS,
     MISSING,

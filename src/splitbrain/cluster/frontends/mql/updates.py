@@ -536,7 +536,7 @@ def _equalities(query: Document) -> list[tuple[Path, Any]]:
     fields = []
     for position, (name, operator, operand) in enumerate(conditions):
         if not name:
-            _check_alternatives(operator, operand, {other for other, _, _ in conditions})
+            _check_alternatives(operator, operand, [other for other, _, _ in conditions])
         for value in _required_values(operator, operand):
             path = parse_path(name, special=())
             others = conditions[:position] + conditions[position + 1 :]
@@ -572,12 +572,16 @@ def _may_be_simplified(operator: str, operand: Any) -> bool:
     return operator == "$not" and bool({"$not", "$ne", "$nin"} & {*operand})
 
 
-def _check_alternatives(operator: str, branches: Any, required_names: set[str]) -> None:
-    """Allow only an ``$or`` of distinct equalities, from which MongoDB copies no fields."""
+def _check_alternatives(operator: str, branches: Any, required_names: list[str]) -> None:
+    """Allow only distinct comparisons in ``$or`` and ``$nor``, from which MongoDB copies nothing."""
     conditions = [each for branch in branches for each in conjuncts(branch)]
+    allowed = ["$eq"] if operator == "$or" else []
+    if required_names.count("") == 1:  # two such operators can simplify each other
+        allowed += ["$eq", "$gt", "$gte", "$lt", "$lte", "$exists"]
+    tests = {(name, op == "$exists" or sort_key(value)) for name, op, value in conditions}
     if (
-        operator != "$or"
-        or any(op != "$eq" or name in required_names for name, op, _ in conditions)
-        or len({(name, sort_key(value)) for name, _, value in conditions}) < len(conditions)
+        any(op not in allowed or name in required_names for name, op, _ in conditions)
+        or len(tests) < len(conditions)
+        or (operator == "$nor" and not all(any(conjuncts(branch)) for branch in branches))
     ):
         raise bad_operand(f"{operator} in the query of an upsert", branches)
