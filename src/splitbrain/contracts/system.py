@@ -249,11 +249,17 @@ class System:
         Pass them to the server in ``program``. A setting that keeps its default is omitted.
         """
         names = {self._setting_key(name): name for name in self.hunt_settings}
-        return {
-            names[key]: setting_text(value)
-            for key, value in spec.options.items()
-            if key in names
+        texts = {
+            key: setting_text(value) for key, value in spec.options.items() if key in names
         }
+        for key, text in texts.items():
+            # In a configuration file, these would add a line, or swallow the next one.
+            if not text.isprintable() or text.endswith("\\"):
+                raise RequestError(
+                    f"invalid value {text!r} for option {key}: expected one line of printable "
+                    "text that does not end with a backslash"
+                )
+        return {names[key]: text for key, text in texts.items()}
 
     def _setting_key(self, name: str) -> str:
         return f"{self._settings_owner or self.name}.{name}"
@@ -271,9 +277,9 @@ class System:
         return int(text)
 
     def _reject_unused_settings(self, spec: TestSpec) -> None:
-        """Raise RequestError if the test has a server setting, but starts no servers."""
-        if _has_existing_servers(spec):
-            for name in System.settings_for(self, spec):
+        """Raise RequestError if a server setting is invalid, or the test starts no servers."""
+        for name in System.settings_for(self, spec):
+            if _has_existing_servers(spec):
                 raise RequestError(
                     f"option {self._setting_key(name)} configures the servers that splitbrain "
                     "starts, so it cannot be used with existing servers. Remove the option"

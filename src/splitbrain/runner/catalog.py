@@ -18,6 +18,7 @@ Looking up one name imports only a few modules, but iterating over a table impor
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -306,7 +307,7 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
         if spec.load and name not in table:
             raise RequestError(
                 f"this run uses {name!r}, which is defined by a plugin; load it with --load "
-                f"{' --load '.join(spec.load)}"
+                f"{' --load '.join(map(shlex.quote, spec.load))}"
             )
     workload, system = make_workload(spec, catalog), make_system(spec, catalog)
     return Parts(spec=spec, workload=workload, system=system, catalog=catalog)

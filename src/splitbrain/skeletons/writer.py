@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import importlib.util
 import keyword
 from pathlib import Path
@@ -13,6 +14,7 @@ from splitbrain.errors import HostError, RequestError
 from splitbrain.runner.catalog import Catalog
 
 _STAND_IN_ADDRESS = "127.0.0.1:8000"
+_TEMPLATE_NAMES = ("Client", "ClassVar", "HTTPConnection", "HTTPException", "SYSTEMS")
 
 
 class Written(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,7 +68,7 @@ def write_system(
         "system": system,
         "file": written.plugin.name,
         "first": written.first,
-        "class": "".join(part[:1].upper() + part[1:] for part in name.split("_")),
+        "class": _class_name(name),
         "endpoints": endpoints,
         "sql": sql,
     }
@@ -79,6 +81,12 @@ def write_system(
         except OSError as error:
             raise HostError(f"{path}: {error.strerror}") from error
     return written
+
+
+def _class_name(name: str) -> str:
+    """Return the name of the system's class, which must not hide one that the plugin uses."""
+    title = "".join(part[:1].upper() + part[1:] for part in name.split("_"))
+    return f"{title}System" if title in _TEMPLATE_NAMES or hasattr(builtins, title) else title
 
 
 def _first_command(name: str, system: str, *, endpoints: bool, sql: bool) -> str:

@@ -97,25 +97,33 @@ def runs_needed(failed: int, tried: int) -> int:
 
 def _docstring(verdict: str) -> list[str]:
     """Format a verdict as a docstring, with its headline as the summary and its details below."""
-    escaped = verdict.replace("\\", "\\\\").replace('"""', '\\"""')
-    headline, *details = escaped.splitlines() or [""]
+    headline, *details = verdict.splitlines() or [""]
     headline = headline.partition(": ")[2] or headline
     headline = f"{headline[:1].upper()}{headline[1:].removesuffix('.')}."
     lines = textwrap.wrap(headline, _WIDTH - 10, break_long_words=False)
     if len(lines) == 1 and not details:
-        return [f'    """{headline}"""']
+        return [f'    """{_docstring_line(lines[0])}"""']
     if details:
         lines.append("")
     for line in details:
         lines += textwrap.wrap(
             line, _WIDTH - 4, subsequent_indent="    ", break_long_words=False
         )
+    lines = [*map(_docstring_line, lines)]
     return [f'    """{lines[0]}', *(f"    {line}".rstrip() for line in lines[1:]), '    """']
+
+
+def _docstring_line(line: str) -> str:
+    """Escape a line for a string in triple quotes. It can contain any text from a node's log."""
+    if line.lstrip().startswith(">>>"):  # pytest --doctest-modules would execute it
+        line = f"| {line}"
+    escaped = "".join(repr(character)[1:-1] for character in line)
+    return re.sub('"(?=")', r'\\"', escaped)
 
 
 def _arguments(spec: TestSpec, system: System, *, seeded: bool, width: int) -> Iterable[str]:
     """Yield the source lines of the arguments that differ from their defaults."""
-    yield f"{spec.workload!r},".replace("'", '"')
+    yield f"{_literal(spec.workload)},"
     for name, value in settings_of(spec, system).items():
         if value != ARGUMENTS[name]:
             is_single = isinstance(value, tuple) and len(value) == 1
@@ -213,4 +221,6 @@ def _literal(value: Any) -> str:
         return f"({inner},)" if len(value) == 1 else f"({inner})"
     if isinstance(value, list):
         return f"[{', '.join(map(_literal, value))}]"
+    if isinstance(value, float) and not math.isfinite(value):
+        return f'float("{value}")'
     return repr(value)
