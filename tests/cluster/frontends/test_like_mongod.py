@@ -161,6 +161,7 @@ SUPPORTED = [
                 for pattern in (
                     *(r"(.)\1", "(?P<n>.)(?P=n)", "a++a", "^(?>a|ab)$", "a(?#c){2}", "(?i:a)b"),
                     *("(?i)(?s)^A.", "[]b]", "[^]a]", "[b[]", r"[\a\012]", "a{1000}"),
+                    "[^a]|[^b]",
                 )
             ],
             {"$regexMatch": {"input": "999", "regex": "|".join(map(str, range(100, 1000)))}},

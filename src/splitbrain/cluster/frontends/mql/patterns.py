@@ -58,6 +58,8 @@ _TRANSLATIONS: Final = {
     r"\Z": r"(?=\n?\Z)",
     "{": r"\{",
 }
+_NEGATION: Final = r"^\ud800"
+"""No text contains a surrogate. Without it, older versions of ``regex`` read [^a]|[^b] as [^ab]."""
 _LINE_START: Final = r"(?:\A|(?<=\n)(?!\Z))"
 _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
@@ -114,7 +116,8 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
         re.compile(translated, flags)  # regex accepts more than PCRE, such as (?<=a+)
         compiled = regex.compile(translated, flags, cache_pattern=False)
     except (re.error, regex.error) as error:
-        raise Unsupported(f"the regular expression {pattern!r:.80}", error.msg) from None
+        reason = str(error).partition(" at position ")[0]  # a position in the translation
+        raise Unsupported(f"the regular expression {pattern!r:.80}", reason) from None
 
     ignores_case = "i" in letters or re.search(r"\(\?s?i", pattern)
 
@@ -193,5 +196,5 @@ def _translate_set(text: str) -> str:
         ends = (re.escape(end) if len(end) == 1 else end for end in (low, high) if end)
         choices.append(_TRANSLATIONS[low] if low in _CLASSES else f"[{'-'.join(ends)}]")
     if not any(choice.startswith("[^") for choice in choices):  # a single set is much faster
-        return f"[{'^' * negated}{''.join(choice[1:-1] for choice in choices)}]"
+        return f"[{_NEGATION * negated}{''.join(choice[1:-1] for choice in choices)}]"
     return f"(?:(?{'!' if negated else '='}{'|'.join(choices)})(?s:.))"
