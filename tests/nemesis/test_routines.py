@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -328,3 +330,28 @@ def test_the_example_plugin_gets_the_faults_and_restarts(tmp_path):
     ]
     done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@with_etcd
+def test_a_replacement_does_not_wait_for_a_crashed_node(tmp_path):
+    polls = []
+
+    class Crashing(Etcd):
+        """n3 exits when the replacement of n2 begins, which leaves no majority."""
+
+        def program(self, spec, node, links):
+            program = super().program(spec, node, links)
+            shell = ("sh", "-c", 'echo $$ > "$0"; exec "$@"', str(tmp_path / node.name))
+            return msgspec.structs.replace(program, argv=(*shell, *program.argv))
+
+        @sb.operation
+        async def members(self, run, node):
+            polls.append(node)
+            if len(polls) == 1:
+                os.kill(int((tmp_path / "n3").read_text()), signal.SIGKILL)
+            return NODES if node == "n1" else None
+
+    result, proofs = run(Crashing, tmp_path, ("change-members", "n2"))
+    assert result.kinds == {"node-crash"}
+    assert proofs["change-members"][0]["masked"] == "node-crash"
+    assert polls.count("n1") < 60  # the full patience allows 150

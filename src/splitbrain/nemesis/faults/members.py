@@ -23,6 +23,8 @@ from splitbrain.nemesis.routine import RoutineFault, in_existing_containers
 
 _PATIENCE_T: Final = 15.0
 """How many election timeouts one step may take while no other fault is active."""
+_CRASH_PATIENCE_T: Final = 2.0
+"""How many it may take after a node has crashed. Such a node is restarted only after the heal."""
 _RETRY_T: Final = 1.0
 """The least time between two requests for the same change, or two starts of the new member."""
 _LIMIT_S: Final = 90.0
@@ -46,6 +48,7 @@ class _Replacement(msgspec.Struct, kw_only=True):
     node: Node
     entry: Entry
     stream: Stream
+    began_ns: int
     steps: list[Callable[[_Replacement], Awaitable[bool]]]
     may_be_removed: bool = False
     is_listed: bool = True
@@ -114,13 +117,14 @@ class ChangeMembers(RoutineFault):
             node=self.run.testbed.node(name),
             entry=self.ledger.record_start(injection.id, self.name, nodes=(name,)),
             stream=self.run.random.stream("members", injection.id),
+            began_ns=self.run.testbed.time_ns(),
             steps=[self._check_members, self._remove, *joining, self._await_member],
         )
         _set_may_exit(change.node, partial(self._may_exit, change))
         if await self._advance(change):
             observed = f"a majority reported that {name} had left; it rejoined without its data"
             return [Proof(target=name, effective=True, observed=observed)]
-        cause = self._rival(change)
+        cause = self._rival(change) or ("node-crash" if self._is_other_crashed() else None)
         if not change.may_be_removed or (change.is_listed and not cause):
             await self._finish(change)
         effective = None if cause else False
@@ -146,15 +150,18 @@ class ChangeMembers(RoutineFault):
         """Perform the remaining steps, and return whether the replacement is complete."""
         async with self._lock:
             limit = self._deadline(0) + _LIMIT_S
-            deadline = self._deadline(_PATIENCE_T)
+            deadline, step_limit = self._deadline(_PATIENCE_T), limit
             while change.steps:
                 if await change.steps[0](change):
                     del change.steps[0]
                     change.retry_at, deadline = 0.0, self._deadline(_PATIENCE_T)
+                    step_limit = limit
                     continue
                 if self._rival(change):
                     deadline = self._deadline(_PATIENCE_T)
-                if not await self._wait_before(min(deadline, limit)):
+                elif self._is_other_crashed() or self._has_crashed(change):
+                    step_limit = min(step_limit, self._deadline(_CRASH_PATIENCE_T))
+                if not await self._wait_before(min(deadline, step_limit)):
                     return False
             await self._finish(change)
             return True
@@ -172,7 +179,7 @@ class ChangeMembers(RoutineFault):
     # --- steps ------------------------------------------------------------------------------------
 
     async def _check_members(self, change: _Replacement) -> bool:
-        """Wait until a majority reports all nodes, so that a later absence is not an old one."""
+        """Wait until a majority reports all nodes, so that a stale list cannot confirm the removal."""
         lists = await self._lists_of_others(change)
         everyone = set(self.run.client_nodes)
         complete = [name for name, members in lists.items() if everyone <= set(members)]
@@ -313,6 +320,18 @@ class ChangeMembers(RoutineFault):
 
     def _rival(self, change: _Replacement, since_event: int | None = None) -> str | None:
         return self._other_fault(since_event, except_id=change.entry.id)
+
+    def _is_other_crashed(self) -> bool:
+        return any(self.down(name) == "node-crash" for name in self.run.client_nodes)
+
+    def _has_crashed(self, change: _Replacement) -> bool:
+        """Whether the node that is being replaced has exited unexpectedly during the replacement."""
+        return any(
+            crash.node == change.node.name
+            and crash.time_ns > change.began_ns
+            and not crash.disk_error
+            for crash in self.run.testbed.crashes()
+        )
 
     def _may_exit(self, change: _Replacement) -> bool:
         """A removed member may exit, and so may a new one that cannot reach the cluster."""
