@@ -478,3 +478,30 @@ def test_run_with_all_faults_is_unknown_without_enough_effect(
 def test_unsupported_dumps_do_not_count_as_missing_responses() -> None:
     assert check_run(run_with_refusals(1.5, 0.1, 5, "timeout")).reason == "refused"
     assert check_run(run_with_refusals(1.5, 0.1, 5, "no-dump")).verdict == "valid"
+
+
+@pytest.mark.parametrize(
+    ("node", "first_error", "reason", "summary"),
+    [
+        ("n3", None, "vacuous", "the clients of n3 never succeeded: 2 of 3"),
+        (None, "denied: user 1", "vacuous", "worker 2 never succeeded: 3 of 4"),
+        (None, None, "no-progress", "after the last heal: 2 of 3"),  # the fault came first
+        ("n3", "cas-mismatch", "no-progress", "after the last heal: 2 of 3"),
+    ],
+)
+def test_a_client_that_never_worked_is_not_a_failure_to_recover(
+    node, first_error, reason, summary
+):
+    script = good_run()
+    errors = {1.5: first_error, 22: "timeout", 23: "denied: user 1", 24: "denied: user 2"}
+    for at, error in errors.items():
+        if error:
+            script.add(at, 2, "invoke", "read", node=node)
+            script.add(at + 0.1, 2, "fail", "read", node=node, error=error)
+    expect = msgspec.structs.replace(EXPECT, concurrency=3, answers=frozenset({"cas-mismatch"}))
+    result = Earned(expect).check(script.history(), {}, Budget())
+    assert (result.verdict, result.reason) == ("unknown", reason)
+    assert result.summary.endswith(f"{summary} errors were denied: user 1")
+    # Such a client does not hide another one that stopped working.
+    script.ops = [op for op in script.ops if op.process != 1 or op.time_ns < 21 * SECOND]
+    assert Earned(expect).check(script.history(), {}, Budget()).reason == "no-progress"

@@ -3,14 +3,14 @@
 A run proves nothing if no operation succeeded, no fault took effect, or the system never recovered.
 Its verdict is then unknown, with one of these reasons:
 
-- ``vacuous``: some kind of operation never succeeded.
+- ``vacuous``: some kind of operation never succeeded, or some clients never worked.
 - ``refused``: fewer than 90% of the operations outside fault intervals got a response.
 - ``no-effect``: a requested fault was never proven effective, or more than a fifth of its unmasked
   injections have no proof of effect.  This also applies if a scheduled fault was never injected or
   was observed to have no effect, if operations succeeded that only a paused node can have served,
   and if every kill, or every power loss, came before the first acknowledged write.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
-- ``no-progress``: some worker had no success after the last heal, or a restarted node is stuck.
+- ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
   recovers.
@@ -21,11 +21,10 @@ The checker reads only the history.  An ``Expectation`` describes what was reque
 
 from __future__ import annotations
 
-import re
 from bisect import bisect
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import zip_longest
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import chain, zip_longest
 from typing import Any, Final
 
 import msgspec
@@ -46,7 +45,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
 from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
 from splitbrain.checkers.time_text import shorten_times, when
-from splitbrain.checkers.unhandled import MISTAKE
+from splitbrain.checkers.unserved import Unserved, most_frequent_error, unserved_workers
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -59,9 +58,6 @@ BUFFERED: Final = "buffered"
 
 _CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
 """The faults that test whether written data survives, with their names in messages."""
-
-_VARIABLE_PARTS = re.compile(r"'[^']*'|\"[^\"]*\"|\d+")
-"""The parts of a message that can differ between occurrences of the same error."""
 
 
 class Expectation(msgspec.Struct, frozen=True, kw_only=True):
@@ -136,11 +132,14 @@ class Earned:
             else band
             for band in fault_bands(history)
         ]
-        share, stats = self._answered_share(history, bands)
+        share, unanswered, stats = self._answered_share(history, bands)
         stats["faults"] = _application_counts(bands, {})
         bands = [band for band in bands if not band.marked]
         hidden_kinds = self._hidden_kinds(bands)
+        unserved = unserved_workers(history, expect.concurrency, expect.answers, expect.workers)
+        never_served = _never_served_text(unserved)
         lists = {
+            "never_served": never_served,
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,
@@ -150,7 +149,7 @@ class Earned:
         thresholds = ("answered_share", "unproven_share", "recovery_s")
         stats["thresholds"] = {name: getattr(expect, name) for name in thresholds}
         power_problems = _power_problems(
-            history, [band for band in bands if band.fault == "power"]
+            history, [band for band in bands if band.fault == "power"], unserved.nodes
         )
         problems = [
             *power_problems,
@@ -159,15 +158,16 @@ class Earned:
             *_trigger_problems(history, bands, expect.triggers),
             *self._effect_problems(bands, hidden_kinds),
             *self._schedule_problems(bands),
-            *(() if power_problems else self._progress_problems(history)),
+            *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
             *_restart_problems(history, bands),
             *(_overdue_problems(history, bands) if expect.ends else ()),
+            *([("vacuous", never_served)] if never_served else ()),
             *self._early_crash_problems(history, bands),
         ]
         if share < expect.answered_share:
             text = (
                 f"only {share:.1%} of the operations outside fault intervals got a response, "
-                f"but {expect.answered_share:.0%} are required"
+                f"but {expect.answered_share:.0%} are required{most_frequent_error(unanswered)}"
             )
             problems.append(("refused", text))
         if not problems:
@@ -181,8 +181,12 @@ class Earned:
 
     def _answered_share(
         self, history: History, bands: Sequence[Band]
-    ) -> tuple[float, dict[str, Any]]:
-        """Return the fraction of operations outside fault intervals that got a response, and stats."""
+    ) -> tuple[float, Sequence[Op], dict[str, Any]]:
+        """Return the fraction of operations outside fault intervals that got a response.
+
+        Also return the completions of the other operations, and statistics.
+        """
+        unanswered = []
         end_ns = history[-1].time_ns if len(history) else 0
         spans = merge(bands, recovery_ns=int(self._expectation.recovery_s * 1e9), end_ns=end_ns)
         # The rate covers only the main phase.  Before it, nodes are starting and clients are idle.
@@ -197,22 +201,24 @@ class Earned:
                 if code == "no-dump":  # most clients cannot dump a node, and send no request
                     continue
                 attempted += 1
-                answered += outcome == "ok" or (
-                    outcome == "fail" and code in self._expectation.answers
-                )
+                if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
+                    answered += 1
+                elif completion is not None:
+                    unanswered.append(completion)
                 ok_outside += outcome == "ok" and op.time_ns <= main_end_ns
         banded_ns = sum(
             max(0, min(end, main_end_ns) - max(begin, main_begin_ns)) for begin, end in spans
         )
         outside_s = max(0, main_end_ns - main_begin_ns - banded_ns) / 1e9
         share = answered / attempted if attempted else 1.0
-        return share, {
+        stats = {
             "asked_outside_bands": attempted,
             "answered_outside_bands": answered,
             "answered_share": round(share, 4),
             "seconds_outside_bands": round(outside_s, 3),
             "rate_outside_bands": round(ok_outside / outside_s, 1) if outside_s > 0.5 else None,
         }
+        return share, unanswered, stats
 
     def _completeness_problems(self, history: History) -> Problems:
         """Report a run that ended early, and functions that never succeeded."""
@@ -227,11 +233,10 @@ class Earned:
         succeeded = {op.f for op in history if op.type == "ok"}
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:
-            text = (
-                f"no {' and no '.join(failed_functions)} ever succeeded"
-                f"{_most_common_error(history, failed_functions[0])}"
-            )
-            yield "vacuous", text
+            f = failed_functions[0]
+            ops = (op for op in history if op.f == f and op.process != NEMESIS)
+            error = most_frequent_error(ops, f"{f} errors")
+            yield "vacuous", f"no {' and no '.join(failed_functions)} ever succeeded{error}"
 
     def _effect_problems(self, bands: Sequence[Band], hidden_kinds: Sequence[str]) -> Problems:
         expect, required = self._expectation, self._required
@@ -363,26 +368,26 @@ class Earned:
                 )
                 yield "no-effect", text
 
-    def _progress_problems(self, history: History) -> Problems:
-        final_ns = phase_marks(history).get("final")
-        if final_ns is None:
-            return
-        concurrency, workers = self._expectation.concurrency, self._expectation.workers
-        successful_workers = {
-            op.process % concurrency
-            for op in history
-            if op.type == "ok" and op.time_ns >= final_ns
-        }
-        expected_workers = range(concurrency) if workers is None else workers
-        missing = sorted(set(expected_workers) - successful_workers)
-        if missing:
-            workers_text = (
-                f"{'workers' if missing[1:] else 'worker'} {', '.join(map(str, missing))}"
-            )
-            yield (
-                "no-progress",
-                f"{workers_text} had no successful operation after the last heal",
-            )
+
+def _progress_problems(unserved: Unserved, has_faults: bool) -> Problems:
+    if unserved.stuck:
+        period = "after the last heal" if has_faults else "at the end of the run"
+        error = most_frequent_error(chain(*unserved.stuck.values()))
+        workers = _workers_text(unserved.stuck)
+        yield "no-progress", f"{workers} had no successful operation {period}{error}"
+
+
+def _never_served_text(unserved: Unserved) -> str:
+    if not unserved.never:
+        return ""
+    clients = _workers_text(unserved.never)
+    if all(ops[0].node in unserved.nodes for ops in unserved.never.values()):
+        clients = f"the clients of {', '.join(unserved.nodes)}"
+    return f"{clients} never succeeded{most_frequent_error(chain(*unserved.never.values()))}"
+
+
+def _workers_text(workers: Collection[int]) -> str:
+    return f"{'workers' if len(workers) > 1 else 'worker'} {', '.join(map(str, workers))}"
 
 
 def _trigger_problems(
@@ -409,7 +414,9 @@ def _overdue_problems(history: History, bands: Sequence[Band]) -> Problems:
         yield "no-answer", f"the {op.f} invoked at {when(op)} never completed{more}"
 
 
-def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[str, str]]:
+def _power_problems(
+    history: History, losses: Sequence[Band], never_served: Collection[str]
+) -> Sequence[tuple[str, str]]:
     """Report a node that has served no operation since a power loss, with the reason from its log.
 
     This is not an anomaly, because the node may still be recovering.
@@ -418,7 +425,7 @@ def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"}
     for node, log in (end.get("silent") or {}).items():
         for band in losses:
-            is_target = node in (band.value.get("targets") or ())
+            is_target = node in (band.value.get("targets") or ()) and node not in never_served
             if is_target and served_ns.get(node, 0) < (band.end_ns or band.begin_ns):
                 why = fatal_line(log) or (log[-1] if log else "nothing")
                 text = (
@@ -482,20 +489,6 @@ def _effect(band: Band) -> str:
     if True in effects:
         return "effective"
     return "masked" if proofs and not effects else "unproven"
-
-
-def _most_common_error(history: History, f: str) -> str:
-    """Describe the most frequent error of a function that never succeeded."""
-    errors = [
-        str((op.ext or {}).get(MISTAKE) or op.error)
-        for op in history
-        if op.f == f and op.process != NEMESIS and op.error
-    ]
-    if not errors:
-        return ""
-    kinds = [_VARIABLE_PARTS.sub("", error) for error in errors]
-    ((kind, count),) = Counter(kinds).most_common(1)
-    return f": {count} of {len(errors)} {f} errors were {errors[kinds.index(kind)]}"
 
 
 def _likely_reason(bands: Sequence[Band]) -> str:
