@@ -337,3 +337,11 @@ def test_hostile_values_are_displayed_and_never_executed(
     assert (dialogs, visit.errors) == ([], [])
     assert [url for url in visit.requests if not url.startswith(("file:", "data:"))] == []
     page.close()
+
+
+def test_repeats_are_collapsed_until_a_link_leads_to_them(visit: Open) -> None:
+    page = visit("lost-write")
+    repeat = page.locator(".repeats .card").first
+    assert not repeat.is_visible()
+    page.locator(f'a[rel=next][href="#{repeat.get_attribute("id")}"]').click()
+    assert repeat.is_visible()

@@ -333,7 +333,7 @@ def test_divergence_shows_the_response_of_each_node() -> None:
     result = Result(verdict="invalid", summary="", anomalies=(anomaly,))
     html = build_report(ReportData(result=result, history=history_of(STALE)))
     assert "Last response from each node" in html
-    assert "Did both nodes apply the same log?" in html
+    assert "The nodes applied different logs" in html
 
 
 def test_unknown_verdict_has_advice() -> None:

@@ -218,11 +218,12 @@ def test_old_value_is_explained_by_data_loss_or_an_outdated_copy(
     advice = report_advice.advice_for(kind)
     assert anomaly.kind == kind
     assert advice is not None
-    for text in (anomaly.explanation, advice.means):
+    causes = " ".join(advice.causes)
+    for text in (anomaly.explanation, causes):
         assert "was lost" in text
         assert "outdated copy" in text
-    assert "synced to disk" in advice.look
-    assert "followers" in advice.look
+    assert "synced to disk" in causes
+    assert "followers" in causes
 
 
 def test_read_of_nil_names_the_value_that_it_missed() -> None:

@@ -68,6 +68,7 @@ def print_finished(finished: RunResult) -> None:
     click.echo(str(finished))
     if finished.cause:
         click.echo(f"cause   {finished.cause}")
+        click.echo("        this cause is likely, but others are possible")
     earned = finished.result.checkers.get("earned")
     stats = earned.stats if earned is not None else {}
     if finished.overlap >= _OVERLAP_MIN:

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
@@ -21,6 +23,8 @@ from splitbrain.history.op import NEMESIS, Op
 
 LINK_DIAGNOSIS = "link-diagnosis"
 """The kind of the event with the likely reason why the nodes could not reach each other."""
+FAULT_LEADERS = "fault-leaders"
+"""The kind of the event with the leaders just before a fault, and its key in a completion's ``ext``."""
 
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
@@ -44,11 +48,18 @@ class LoopPacer:
 class ComposedNemesis:
     """Combines several nemeses, routing each operation to the one that handles its ``f``.
 
+    Args:
+        record: records an event. The leaders that a completion reports become one, because a replay
+            must reproduce the histories of earlier releases.
+
     Raises:
         HarnessError: two nemeses handle the same function.
     """
 
-    def __init__(self, nemeses: Sequence[Nemesis]) -> None:
+    def __init__(
+        self, nemeses: Sequence[Nemesis], record: Callable[..., None] | None = None
+    ) -> None:
+        self._record = record
         self._nemeses = tuple(nemeses)
         self._by_function: dict[str, Nemesis] = {}
         duplicates = []
@@ -81,7 +92,12 @@ class ComposedNemesis:
                 f"no nemesis (fault injector) handles the operation {op.f!r}. Available "
                 f"operations: {functions}"
             )
-        return await nemesis.invoke(op)
+        completion = await nemesis.invoke(op)
+        match completion:
+            case Op(ext=dict(ext)) if FAULT_LEADERS in ext and self._record is not None:
+                self._record(FAULT_LEADERS, op=op.index, leaders=ext[FAULT_LEADERS])
+                return msgspec.structs.replace(completion, ext=None)
+        return completion
 
     async def teardown(self) -> None:
         """Tear down all nemeses in reverse order, even if one fails."""
@@ -257,7 +273,9 @@ class Setup:
             client_proxy=self._client_proxy,
         )
         self.packages = tuple(test.packages(run_context))
-        self.nemesis = ComposedNemesis([package.nemesis for package in self.packages])
+        self.nemesis = ComposedNemesis(
+            [package.nemesis for package in self.packages], self._record
+        )
         unknown_functions = sorted(
             {fault.f for fault in spec.schedule} - self.nemesis.functions
         )

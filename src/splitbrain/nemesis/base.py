@@ -187,7 +187,7 @@ class FaultInjector:
         If ``record_leader`` is true, also store the current leader in the parameters, for the
         ``follow-leader`` option.
         """
-        primaries = await current_leaders(self.context.run, injection)
+        primaries = await self.context.query_leaders(injection)
         injection.targets = resolve_roles(self.context.run, injection, primaries)
         if record_leader and primaries:
             injection.parameters["leader"] = primaries[0]
@@ -281,6 +281,13 @@ class FaultContext:
         self.system = system
         self.ledger = ledger or Ledger()
         self._instances: dict[Callable[[FaultContext], Any], Any] = {}
+        self.leaders: dict[str, Sequence[str]] = {}
+        """The leaders just before each injection that is starting, by its id."""
+
+    async def query_leaders(self, injection: Injection) -> Sequence[str]:
+        """Return ``current_leaders``, and remember them for the verdict."""
+        leaders = self.leaders[injection.id] = await current_leaders(self.run, injection)
+        return leaders
 
     def instance(self, make: Callable[[FaultContext], T]) -> T:
         """Return the run's single instance of an injector or a shared-state class."""

@@ -15,6 +15,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.lift import One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
+from splitbrain.harness.setup import FAULT_LEADERS
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import (
     FaultContext,
@@ -109,7 +110,10 @@ class FaultNemesis:
         # flag.
         if injector.one_shot and injection.fault not in ONE_SHOT:
             completion.value["over"] = True
-        return completion
+        leaders = self._context.leaders.pop(injection.id, None)
+        if leaders is None:
+            return completion
+        return msgspec.structs.replace(completion, ext={FAULT_LEADERS: list(leaders)})
 
     async def _was_never_injected(self, injection: Injection) -> bool:
         """End a fault's wait, or let its start finish. Return whether it missed its trigger."""

@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from splitbrain.checkers.bands import NO_TRIGGER, Band, fault_bands, observations
+from splitbrain.checkers.bands import NO_TRIGGER, Band, fault_bands, observations, value_of
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
@@ -38,6 +38,8 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         error: the error, if the nemesis could not inject the fault.
         ops: the indexes of the two events of the start operation.
         tried: the result of repeating the run without this fault, if that was done.
+        leaders: the leaders when the fault began, if ``leaders.with_leaders`` has set them.
+        leader_clause: a clause about them that can follow the fault's description, or "".
     """
 
     fault: str
@@ -52,6 +54,8 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     ops: tuple[int, ...] = ()
     tried: TriedFault | None = None
+    leaders: tuple[str, ...] = ()
+    leader_clause: str = ""
 
     def triggered(self, time_ns: int) -> bool:
         """Whether this fault triggered an anomaly at ``time_ns``.
@@ -219,17 +223,30 @@ def _describe_cut(pairs: set[tuple[str, str]], all_nodes: Sequence[str] = ()) ->
     return f"{first} {'was' if len(sides[0]) == 1 else 'were'} partitioned from {second}"
 
 
+def affected_nodes(band: Application) -> Sequence[str]:
+    """Return the targets of a fault, or the smaller side of a partition."""
+    pairs = cut_links(band)
+    if not pairs:
+        return band.targets
+    sides = _sides(pairs)
+    return min(sides, key=len) if sides else sorted({node for pair in pairs for node in pair})
+
+
 def target_label(band: Application) -> str:
     """Name the nodes that a fault affected, briefly enough for a chart."""
+
+    def names(nodes: Sequence[str]) -> str:
+        return " ".join(f"{node} (leader)" if node in band.leaders else node for node in nodes)
+
     pairs = cut_links(band)
     if band.targets or pairs is None:
-        return " ".join(band.targets)
+        return names(band.targets)
     sides = _sides(pairs)
     if sides is None:
         return f"{len(pairs)} links"
     if (sides[1][0], sides[0][0]) in pairs:
-        return " ".join(sides[0])
-    senders, receivers = " ".join(sides[0]), " ".join(sides[1])
+        return names(sides[0])
+    senders, receivers = names(sides[0]), names(sides[1])
     return f"{senders} \u2192" if len(sides[0]) <= len(sides[1]) else f"\u2192 {receivers}"
 
 
@@ -316,6 +333,22 @@ def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[i
 
 
 # --- scheduled faults that a run skipped ----------------------------------------------------------
+
+
+def unreached_faults(spec: TestSpec, history: Iterable[Op]) -> list[ScheduledFault]:
+    """Return the scheduled faults that had not begun when the main phase ended."""
+    from splitbrain.harness.phases import scheduled_id  # the check of a file needs no harness
+
+    started = Counter(
+        (op.f, str(value_of(op).get("id"))) for op in history if op.process == NEMESIS
+    )
+    unreached = []
+    for fault in sorted(spec.schedule, key=lambda fault: fault.time_ns):
+        key = fault.f, scheduled_id(fault)
+        if fault.f.startswith("start-") and started[key] <= 0:
+            unreached.append(fault)
+        started[key] -= 2  # its invocation and its completion
+    return unreached
 
 
 def left_out_counts(left_out: Iterable[LeftOut]) -> Mapping[str, int]:

@@ -282,7 +282,7 @@ def with_overview(result: Result, run: StoredRun) -> StoredResult:
     # Malformed events from a plugin must not prevent the verdict from being stored.
     with suppress(Exception):
         figures = figures_of(measure(run.history, run.events))
-    text = verdict_text(result, run.history, run.spec, run.faults)
+    text = verdict_text(result, run.history, run.spec, run.faults, run.events)
     return with_fields(
         result, sentence=text.sentence, details=text.details, server=run.server, figures=figures
     )

@@ -3,15 +3,14 @@
     INVALID: lost write on key 5
       3.070 s  process 6 wrote 103, and the write was acknowledged
       4.136 s  process 0 read 85; no read ever returned 103
-      fault    n2 was partitioned from the other nodes
+      fault    n2 was partitioned from the other nodes when it was the leader
     6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
 A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
 that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
-was
-active, the one that ended most recently is shown, provided that it ended within ``AFTERMATH_NS``.
+was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.
 
-The text is a pure function of the result, the history and the faults, and never changes the verdict.
+The text is a pure function of the result, the history and the events, and never changes the verdict.
 
 A valid verdict can also list its witness: an order of operations that explains each key's results.
 
@@ -42,7 +41,8 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
-from splitbrain.results.bands import Application, bands_of, describe
+from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
+from splitbrain.results.leaders import with_leaders
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
     and_list,
@@ -130,6 +130,7 @@ def verdict_text(
     history: Sequence[Op] = (),
     spec: TestSpec | None = None,
     faults: Sequence[ScheduledFault] = (),
+    events: Sequence[Mapping[str, Any]] = (),
 ) -> VerdictText:
     """Return the verdict as a headline, evidence and totals.
 
@@ -138,15 +139,16 @@ def verdict_text(
         history: used to count operations and to find the active faults.  It may be empty.
         spec: the spec of a run, or None for a history file.
         faults: the fault schedule, used if the history has no nemesis operations.
+        events: the events of a run, which show the leaders.
     """
     anomalies = _anomalies_of(result)
     title, lines = _opening(result, anomalies, history)
     if anomalies:
-        bands = bands_of(history, faults, tried_faults_of(result))
+        nodes = spec.nodes if spec else ()
+        bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
         hints = _hints(result)
         lines += _anomaly_lines(anomalies[0], history, hints)
         lines += _level_lines(result, anomalies[0])
-        nodes = spec.nodes if spec else ()
         lines += _fault_lines(anomalies[0], history, bands, nodes, AFTERMATH_NS)
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
@@ -159,6 +161,7 @@ def verdict_text(
         lines += _labeled("assumed", result.assumed)
     elif result.verdict == UNKNOWN:
         lines += [("advice", advice_for(result, spec))]
+    lines += _skipped_lines(spec, history)
     return VerdictText(
         verdict=result.verdict,
         headline=title,
@@ -219,6 +222,22 @@ def _opening(
         return _unknown_opening(result)
     title, rest = _take_headline(_clauses(result.summary), "a checker rejected the history")
     return title, _labeled("details", rest)
+
+
+def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
+    """Name the scheduled faults that the run did not reach."""
+    if spec is None or not spec.schedule or not len(history):
+        return []
+    names = [
+        f"{fault.f.removeprefix('start-')} at {round(fault.time_ns / 1e9, 3):g} s"
+        for fault in unreached_faults(spec, history)
+    ]
+    total = sum(fault.f.startswith("start-") for fault in spec.schedule)
+    text = (
+        f"{len(names)} of {plural(total, 'scheduled fault')}, because the main phase ended first "
+        f"(--time-limit {spec.time_limit_s:g}): {_name_list(names)}"
+    )
+    return [("skipped", text)] if names else []
 
 
 def _totals(
@@ -415,7 +434,7 @@ def _with_node(text: str, op: Op | None) -> str:
     if (
         op is None
         or not op.node
-        or re.search(rf"\b(on|node|from) {re.escape(op.node)}(?!\w)", text)
+        or re.search(rf"\b(on|node|from|via) {re.escape(op.node)}(?!\w)", text)
     ):
         return text
     match = re.search(rf"\bprocess {op.process}\b('s [\w-]+)?", text)
@@ -530,6 +549,7 @@ def _fault_lines(
         # If the injection never completed, its targets are still roles such as ``leader``.
         targets = tuple(target for target in band.targets if target in nodes or not nodes)
         text = describe(msgspec.structs.replace(band, targets=targets), nodes)
+        text += band.leader_clause if targets == band.targets else ""
         gap_ns = first_ns - band.until_ns(last_ns)
         if gap_ns > 0 and band.fault == "clock-jump":  # the clock stays wrong
             text += f" ({span(gap_ns)} before the anomaly)"
@@ -652,6 +672,11 @@ def _fault_count_text(name: str, number: int) -> str:
 
 _BROAD_REASONS: Final = frozenset({"vacuous", "no-effect", "unfinished"})
 """Reasons with many possible causes.  The summary makes a better headline than their meaning."""
+_WITHOUT_FAULTS: Final = {
+    "no-progress": "some clients stopped succeeding",
+    "not-recovered": "the replicas did not become healthy",
+}
+"""The meanings of the reasons that otherwise refer to a healed fault."""
 _NO_ANOMALY: Final = re.compile(r"no anomal\w+ .*\d operations?$")
 """A clause that the runner appends to a summary.  Its count is already in the totals."""
 _BUDGET_SPENT: Final = re.compile(r"undecided within the budget(: (allow more \w+$)?|$)")
@@ -670,6 +695,14 @@ def _deciding_result(result: Result) -> Result:
     )
 
 
+def meaning_of(result: Result, whole: Result) -> str:
+    """Return the meaning of the reason of an unknown ``result``, which is a part of ``whole``."""
+    earned = whole.checkers.get("earned", whole)
+    if earned.stats.get("faults") == {} and result.reason in _WITHOUT_FAULTS:
+        return f"{_WITHOUT_FAULTS[result.reason]}, although no fault was injected"
+    return REASONS.get(result.reason or "", "")
+
+
 def _unknown_opening(result: Result) -> tuple[str, list[Line]]:
     decider = _deciding_result(result)
     reason = decider.reason or ""
@@ -678,7 +711,7 @@ def _unknown_opening(result: Result) -> tuple[str, list[Line]]:
         for clause in _clauses(result.summary or decider.summary)
     ]
     clauses = list(filter(None, clauses))
-    title = REASONS.get(reason, "the check was inconclusive")
+    title = meaning_of(decider, result) or "the check was inconclusive"
     if reason == "budget" and decider.kernel != "counter":
         title = f"the checker ran out of {_exhausted_resource(decider)}"
     elif reason in _BROAD_REASONS and clauses:
@@ -716,6 +749,11 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
         if spec is None:
             return "raise --budget-mb, or split the history by key"
         return "recheck this run with splitbrain check and a larger --budget-mb"
+    if decider.summary == decider.stats.get("never_served"):
+        return (
+            "check these clients' addresses and their nodes' logs; if a node serves requests only "
+            "as the leader, make the client find the leader"
+        )
     if decider.summary.startswith(NO_WRITE):
         return (
             "schedule the fault later, or run longer; if the server opens its port before it is "

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import platform
+import shlex
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 import splitbrain
-from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
 from splitbrain.errors import HostError, RequestError
 from splitbrain.harness.setup import LINK_DIAGNOSIS
 from splitbrain.history.history import History
 from splitbrain.nemesis.base import FaultSet
-from splitbrain.results.anomalies import findings, pick
+from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
@@ -88,7 +92,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
     faults = faults_of(parts.spec, parts.system, parts.catalog.families)
     data = ReportData(
         result=result,
-        spec=run.spec,
+        spec=with_option_names(run.spec, parts.catalog),
         history=run.history,
         faults=run.faults,
         events=run.events,
@@ -101,12 +105,44 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         legend={name: each.legend for name, each in faults.injectors.items() if each.legend},
         facts={
             **_facts(parts, faults, run.path),
+            "commands": _next_commands(run, result, parts),
             "server": run.server,
             **_ci_facts(run),
             "cause": cause_of(run, result, parts),
         },
     )
     _write(path, data)
+
+
+def with_option_names(spec: TestSpec, catalog: Catalog) -> TestSpec:
+    """Return a spec for display, whose options have their documented names even with plugins."""
+    options = {catalog.option_name(key): value for key, value in spec.options.items()}
+    return msgspec.structs.replace(spec, options=options) if spec.load else spec
+
+
+def _next_commands(run: StoredRun, result: Result, parts: Parts) -> Mapping[str, str]:
+    """Return the commands that help to find the cause of an invalid run, by their labels."""
+    if result.verdict != INVALID:
+        return {}
+    loads = [word for path in run.spec.load for word in ("--load", path)]
+    directory = run.path.resolve() if run.path.is_symlink() else run.path  # "latest" moves
+    arguments = shlex.join([str(directory), *loads])
+    commands = {} if run.spec.operations else {"Shrink": f"splitbrain shrink {arguments}"}
+    is_python = run.spec.substrate == "sim" and getattr(parts.system, "simulated", False)
+    if is_python and (point := _breakpoint(run, result)):
+        commands["Debug"] = f"splitbrain replay {arguments} --pdb {shlex.quote(point)}"
+    return commands
+
+
+def _breakpoint(run: StoredRun, result: Result) -> str:
+    """Return the node and start of the offending operation, or of the last one before a crash."""
+    for _, anomaly in findings(result)[:1]:
+        for event in (failing_operation(anomaly, pick(run.history, anomaly.ops)) or ())[:1]:
+            for op, end in reversed(list(run.history.invocations())):
+                is_earlier = op.index < event.index and op.node == event.node
+                if op.index == event.index or (is_earlier and end and end.type == "ok"):
+                    return f"{op.node}@{op.time_ns // 1000 / 1e6:.6f}" if op.node else ""
+    return ""
 
 
 def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]]:
@@ -173,7 +209,7 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
         beyond_size(spec, frozenset().union(*nemesis_kinds.values()), model)
     )
     return {
-        "command": rerun_command(spec, system, path),
+        "command": rerun_command(with_option_names(spec, parts.catalog), system, path),
         "run": str(path),
         "times": system.times(spec),
         "outside": outside_model,

@@ -55,7 +55,7 @@ from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.marks import marks_of
-from splitbrain.runner.report import cause_of, write_run_report
+from splitbrain.runner.report import cause_of, with_option_names, write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
@@ -117,6 +117,7 @@ def run(
     stop_on_anomaly: bool = False,
     report: bool = True,
     stop_when: StopCondition | None = None,
+    check_after: tuple[type[BaseException], ...] = (),
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -133,6 +134,8 @@ def run(
         report: whether a stored run gets its report. If not, the result keeps the recording in
             memory, and ``rewrite_report`` can write the report later.
         stop_when: another condition that stops the run early.
+        check_after: if one of these errors ends an in-memory run, its partial history is checked.
+            The error is raised unless that history is invalid.
 
     Raises:
         RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
@@ -158,7 +161,7 @@ def run(
                 "stop_on_anomaly cannot be used with results_dir=None, because it reads the "
                 "history from the run directory"
             )
-        return execution.check(execution.record_in_memory(), find_triggers=find_triggers)
+        return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
     directory = create_run(store, test.spec, ci=ci_job(os.environ))
     if on_directory is not None:
         on_directory(directory)
@@ -175,6 +178,15 @@ def run(
     except (BadOperation, CannotError, HarnessError) as error:
         error.add_note(f"the partial history was saved in {directory}")
         raise
+
+
+def check_unfinished(directory: Path, test: Test, catalog: Catalog) -> RunResult:
+    """Check the history of a stored run that ended without a verdict, and write its result.json.
+
+    The result keeps the recording in memory, as that of ``run`` does with ``report=False``.
+    """
+    execution = _Execution(test, catalog, None, None)
+    return execution.check(execution.read_unfinished(directory), find_triggers=False)
 
 
 class _Execution:
@@ -199,16 +211,28 @@ class _Execution:
         self._visits = Visits()
         self._digest = ""
 
-    def record_in_memory(self) -> StoredRun:
+    def run_in_memory(
+        self, *, find_triggers: bool, check_after: tuple[type[BaseException], ...]
+    ) -> RunResult:
         recorder = InMemoryRecorder()
         try:
             self._record(recorder, Signals())  # never entered, so it installs no handler
+        except check_after:
+            result = self.check(self._recording_of(recorder), find_triggers=False)
+            if not result.invalid:
+                raise
+            return result
         except Exception as error:
             # Ctrl-C can stop a simulation at any instruction, and its cleanup may then fail.
             if _follows_interrupt(error):
                 raise KeyboardInterrupt from None
             raise
         self._digest = hashlib.sha256(recorder.jsonl()).hexdigest()
+        recording = self._recording_of(recorder)
+        del recorder  # its lines would double the memory of the check
+        return self.check(recording, find_triggers=find_triggers)
+
+    def _recording_of(self, recorder: InMemoryRecorder) -> StoredRun:
         return StoredRun(
             path=Path(),
             spec=self._test.spec,
@@ -231,6 +255,13 @@ class _Execution:
             self._digest = hashlib.file_digest(file, "sha256").hexdigest()
         with rare_garbage_collection():
             return read_run(directory)
+
+    def read_unfinished(self, directory: Path) -> StoredRun:
+        with rare_garbage_collection():
+            recording = read_run(directory)
+        self._directory = directory
+        self._seconds = recording.history[-1].time_ns / 1e9 if len(recording.history) else 0.0
+        return recording
 
     def _record(self, recorder: Recorder, signals: Signals) -> None:
         test, directory = self._test, self._directory
@@ -332,7 +363,7 @@ class _Execution:
         is_complete = {"main", "heal"} <= marks.keys()
         # The command line reads scheduled faults and operations from the run directory.
         has_command = directory or not (spec.schedule or spec.left_out or spec.operations)
-        text = verdict_text(result, history, spec, recording.faults)
+        text = verdict_text(result, history, spec, recording.faults, recording.events)
         return RunResult(
             spec=spec,
             directory=directory,
@@ -341,7 +372,11 @@ class _Execution:
             details=text.details,
             operations=recording.operations,
             seconds=self._seconds,
-            again=rerun_command(spec, parts.system, recording.path) if has_command else "",
+            again=rerun_command(
+                with_option_names(spec, self._catalog), parts.system, recording.path
+            )
+            if has_command
+            else "",
             cause=cause_of(recording, result, parts),
             server=recording.server,
             interrupted=self._interrupted,

@@ -22,7 +22,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
-from splitbrain.nemesis.targets import current_leaders, resolve_roles
+from splitbrain.nemesis.targets import resolve_roles
 
 
 def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool = True) -> Cut:
@@ -293,7 +293,7 @@ class Partition(FaultInjector):
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
         """Probe the links, cut them, and probe them again."""
-        primaries = await current_leaders(self.run, injection)
+        primaries = await self.context.query_leaders(injection)
         cut = self._choose_cut(injection, primaries)
         injection.targets = ()
         injection.parameters.pop("grudge", None)

@@ -90,7 +90,11 @@ def _compared_run(measured_run: _MeasuredRun, step_ns: int) -> ComparedRun:
     steps = measurements.length_ns // step_ns
     latency = latency_curve(measurements.start_ns, measurements.latency_ns, step_ns, steps)
     curves = {**curves_of(measurements, step_ns, steps), "latency": latency}
-    text = None if result is None else verdict_text(result, run.history, spec, run.faults)
+    text = (
+        None
+        if result is None
+        else verdict_text(result, run.history, spec, run.faults, run.events)
+    )
     return ComparedRun(
         run=str(run.path),
         workload=spec.workload,

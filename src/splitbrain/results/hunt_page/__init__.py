@@ -1,6 +1,6 @@
 """The page of a hunt directory: its findings, and the coverage points reached and missed.
 
-The page is self-contained and needs no JavaScript.
+The page is self-contained and needs JavaScript only for its Copy buttons.
 """
 
 from __future__ import annotations
@@ -87,6 +87,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         gone: the findings that no longer fail.
         commands: for each rarely reached coverage point, the command of a run that reached it.
         faults: the number of faults that were injected into real nodes and simulated programs.
+        tried: the number of runs with each value of the main settings, by setting.
     """
 
     runs: int
@@ -101,6 +102,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     faults: int = 0
     behaviors: Sequence[ListedBehaviors] = ()
     code: Sequence[ListedCode] = ()
+    tried: Mapping[str, Mapping[str, int]] = {}
 
 
 def hunt_page(campaign: Campaign) -> str:
@@ -115,6 +117,9 @@ def hunt_page(campaign: Campaign) -> str:
         "reached": sorted(
             (place for place in places if place.runs), key=lambda place: place.runs
         ),
-        **page_assets(resource("report.css") + resource("hunt.css", _HERE)),
+        **page_assets(
+            resource("report.css") + resource("hunt.css", _HERE),
+            resource("copy.js") + resource("hunt.js", _HERE),
+        ),
     }
     return templates_of(_HERE, (duration_text,)).get_template("hunt.html.j2").render(context)

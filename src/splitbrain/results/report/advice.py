@@ -1,4 +1,4 @@
-"""What each kind of anomaly means, and what to check to find its cause.
+"""What each kind of anomaly means, and what may have caused it.
 
 Kinds that are not listed get no advice.
 
@@ -17,62 +17,95 @@ from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
 
 
 class Advice(msgspec.Struct, frozen=True):
-    """The meaning of an anomaly kind and what to check, both as complete sentences."""
+    """The meaning of an anomaly kind and its possible causes, all as complete sentences."""
 
     means: str
-    look: str
+    causes: tuple[str, ...]
 
 
-_LOSS_CHECKS: Final = (
-    "For data loss, check whether writes are synced to disk and stored on a majority before "
-    "they are acknowledged, and whether a node restarted or the leader changed after the write."
+def _advice(means: str, cause: str, other_cause: str, *more_causes: str) -> Advice:
+    """A history shows only symptoms, so every advice needs at least two causes."""
+    return Advice(means, (cause, other_cause, *more_causes))
+
+
+_LOSS: Final = (
+    "The write was lost. Check whether writes are synced to disk and stored on a majority "
+    "before they are acknowledged, and whether a node restarted or the leader changed after "
+    "the write."
 )
-_STALENESS_CHECKS: Final = (
-    "For an outdated copy, check which node served the read, whether followers or caches "
-    "serve reads on their own, and whether that node was partitioned, paused or newly elected."
+_OUTDATED_COPY: Final = (
+    "A read was served from an outdated copy. Check whether followers or caches serve reads "
+    "on their own, and whether the node that served it was partitioned, paused or newly "
+    "elected."
 )
-_LOST: Final = Advice(
-    "A write was acknowledged, but later reads did not return it. Either the write was lost, "
-    "or the reads were served from an outdated copy of the data.",
-    f"{_LOSS_CHECKS} {_STALENESS_CHECKS}",
+_EARLY_READ: Final = (
+    "A read returned an uncommitted value. Check whether a node exposes a write before it is "
+    "committed and visible to all other reads."
 )
-_STALE: Final = Advice(
-    "A read missed a write that had taken effect before the read began. Either the read was "
-    "served from an outdated copy of the data, or the write was lost.",
-    f"{_STALENESS_CHECKS} {_LOSS_CHECKS}",
+_RETRY: Final = (
+    "A request was resent and executed twice. Check whether the client, its driver or a node "
+    "retries, and whether duplicates are recognized, also after a restart or a failover."
 )
-_GARBAGE: Final = Advice(
+_WRONG_FAILURE: Final = (
+    "An operation that took effect was reported as failed. After a timeout, a lost connection "
+    "or a leader change, the outcome is unknown."
+)
+_WEAK_LEVEL: Final = (
+    "The database ran at a weaker isolation level than the one that was checked. Check its "
+    "settings, and what it means by the level's name."
+)
+
+_LOST: Final = _advice(
+    "A write was acknowledged, but later reads did not return it.",
+    _LOSS,
+    _OUTDATED_COPY,
+)
+_STALE: Final = _advice(
+    "A read missed a write that had taken effect before the read began.",
+    _OUTDATED_COPY,
+    _LOSS,
+    _EARLY_READ,
+)
+_GARBAGE: Final = _advice(
     "The system returned or stored a value that no operation in this history wrote.",
-    "Look for data left over from an earlier run, values mixed up between keys, and "
-    "corruption that no checksum detected.",
+    "Data was left over from an earlier run.",
+    "The system or the client mixed up keys or responses.",
+    "Data was corrupted, and no checksum detected it.",
 )
-_REFUSED: Final = Advice(
+_REFUSED: Final = _advice(
     "A write was reported as failed, but its value was read later.",
-    "Which errors does the client treat as definite failures? After a timeout, a lost "
-    "connection or a leader change, the outcome is unknown.",
+    _WRONG_FAILURE,
+    _EARLY_READ,
+    "A rollback left the value behind.",
 )
-_DIRTY: Final = Advice(
-    "Transactions read or overwrote each other's uncommitted writes.",
-    "Do all writes of a transaction become visible atomically? Look for locks that are "
-    "released before the commit, and for replicas that apply writes one at a time.",
+_DIRTY: Final = _advice(
+    "Transactions read or overwrote each other's writes in a way that no order of commits "
+    "explains.",
+    "Locks were released, or writes became visible, before the commit.",
+    "A replica applied the writes of a transaction one at a time.",
+    _RETRY,
 )
-_SNAPSHOT: Final = Advice(
-    "A transaction read a state that never existed, with newer data for one key and older "
-    "data for another.",
-    "Do all reads of a transaction use the same snapshot, even across nodes? Look for reads "
-    "from lagging replicas, and for transactions that are only partly visible.",
+_SNAPSHOT: Final = _advice(
+    "A transaction observed some effects of other transactions, but missed others that it "
+    "should also have observed.",
+    "Its reads used different snapshots, or a lagging replica.",
+    "Another transaction was only partly visible, or was partly lost in a failover.",
+    _WEAK_LEVEL,
 )
-_TWICE: Final = Advice(
-    "A write took effect twice.",
-    "Check how retries are handled. A request that is resent after a timeout needs an ID, "
-    "so that the system can recognize it as a duplicate.",
+_TWICE: Final = _advice(
+    "A write appears to have taken effect twice: its value was current, was replaced, and was "
+    "then current again.",
+    _EARLY_READ,
+    _RETRY,
+    _OUTDATED_COPY,
+    "The write that replaced the value was lost, for example in a failover.",
 )
-_PROTOCOL: Final = Advice(
+_PROTOCOL: Final = _advice(
     "The internal states of simulated nodes contradicted each other. Clients may not have "
-    "observed this yet.",
-    "Read the logs of these nodes just before the violation. What must a node have stored, "
-    "or confirmed with a majority, before it responds? What state does it lose in a restart "
-    "or a membership change?",
+    "observed this yet. Read the logs of these nodes just before the violation.",
+    "A node responded before it had stored its state, or confirmed it with a majority.",
+    "A node lost state in a restart or a membership change.",
+    "The invariant is stricter than the protocol.",
 )
 _ADVICE: Final[Mapping[str, Advice]] = {
     "stale-read": _STALE,
@@ -84,51 +117,66 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "phantom-element": _GARBAGE,
     "failed-write-visible": _REFUSED,
     "write-applied-twice": _TWICE,
-    "duplicate": _TWICE,
-    "future-read": Advice(
+    "duplicate": _advice(
+        "An element that was added once appeared more than once.",
+        _RETRY,
+        "A node applied part of its log again after a restart or a snapshot.",
+        "A read returned the element twice, for example while data moved between nodes. In a "
+        "queue, an acknowledgment may have been lost.",
+    ),
+    "future-read": _advice(
         "A value was read before the write of that value began, or a transaction read a value "
         "that is newer than its snapshot.",
-        "Look for clocks that are used to order operations, and for reads that choose their "
-        "own timestamp. Does the client record the invocation before it sends the request?",
+        "Unsynchronized clocks were used to order operations, or a read chose its own "
+        "timestamp.",
+        "The client recorded the invocation after it had sent the request.",
+        "The value was left over from an earlier run.",
     ),
-    "aborted-read": Advice(
+    "aborted-read": _advice(
         "A read returned a value written by a transaction that never committed.",
-        "Look for reads that treat a locked value as committed, and for rollbacks that "
-        "leave values behind.",
+        "A read treated a locked value as committed.",
+        "A rollback left the value behind.",
+        _WRONG_FAILURE,
     ),
-    "commit-below-read": Advice(
+    "commit-below-read": _advice(
         "A read was correct when it happened, but a transaction later committed with an "
         "earlier timestamp and changed the snapshot that had been read.",
-        "When is the commit timestamp chosen? It must be chosen after all keys are locked, "
-        "and be greater than every timestamp at which they were read. Do reads wait for "
-        "locks that have an earlier timestamp?",
+        "The commit timestamp was chosen before all keys were locked, or ignored the "
+        "timestamps at which they had been read.",
+        "The read did not wait for a lock with an earlier timestamp.",
+        "Timestamps went backward, for example after a failover.",
     ),
-    "commit-ts-mistold": Advice(
-        "The commit timestamp reported to a client differs from the one stored with its writes.",
-        "Which timestamp does the client keep when a commit is retried, or when the store "
-        "chooses the timestamp?",
+    "commit-ts-mistold": _advice(
+        "The commit timestamp reported to a client differs from the one stored with its "
+        "writes.",
+        "The commit was retried with a new timestamp, but the first attempt had succeeded.",
+        "The store chose the timestamp, and the client reported its own.",
     ),
-    "half-transaction": Advice(
+    "half-transaction": _advice(
         "Some writes of an acknowledged transaction are stored, but others are missing.",
-        "Which clients may roll back a lock, and do they check the primary lock first? Look "
-        "for data that is missing after a restart or a snapshot.",
+        "A client rolled back a lock without checking the primary lock first.",
+        "Data was lost in a restart or a snapshot.",
     ),
-    "fractured-read": Advice(
+    "fractured-read": _advice(
         "A read returned some writes of a transaction, but not all of them.",
-        "Look for reads that ignore locks, and for parts of one read that use different "
-        "timestamps.",
+        "The read ignored a lock, or its parts used different timestamps or replicas.",
+        "Some writes of the transaction were lost.",
+        _WEAK_LEVEL,
     ),
-    "not-linearizable": Advice(
+    "not-linearizable": _advice(
         "No order of the operations explains all of their results, even if no single pair of "
-        "operations is contradictory.",
-        "Find the two results between which the object changed unexpectedly. The order in "
-        "the diagram and the list of the key's versions can help.",
+        "operations is contradictory. The diagram and the list of the key's versions show "
+        "where the object changed unexpectedly.",
+        "An operation was not atomic, or two nodes acted as leader at once.",
+        _OUTDATED_COPY,
+        _RETRY,
+        _WRONG_FAILURE,
     ),
-    "version-order": Advice(
+    "version-order": _advice(
         "The version numbers in the server's responses contradict what clients observed. "
         "Without the version numbers, the results are consistent.",
-        "Does the server assign the version at the moment the operation takes effect? Do "
-        "all nodes number versions in the same way?",
+        "The server assigns a version before or after the operation takes effect.",
+        "Nodes number versions differently, or reuse numbers after a restart.",
     ),
     "G0": _DIRTY,
     "G1a": _REFUSED,
@@ -141,67 +189,84 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "G-single-predicate": _SNAPSHOT,
     "G-nonadjacent-predicate": _SNAPSHOT,
     "PMP": _SNAPSHOT,
-    "G2": Advice(
+    "G2": _advice(
         "Each transaction missed another's write, and at least one missed a row that matches "
         "its condition. Snapshot isolation allows this, but serializability does not.",
-        "Does a select lock or validate its whole condition, or only the rows that it returns?",
+        "A select locks or validates only the rows that it returns, and not its whole "
+        "condition.",
+        _WEAK_LEVEL,
     ),
-    "predicate-mismatch": Advice(
+    "predicate-mismatch": _advice(
         "A select returned a row that does not match its condition, or returned it twice.",
-        "Look for index entries that were not updated together with their rows.",
+        "An index entry was not updated together with its row.",
+        "The row changed or moved during the scan.",
+        "The server evaluated the condition incorrectly, or the client sent a different one.",
     ),
-    "causality-violation": Advice(
+    "causality-violation": _advice(
         "A transaction read a value, but missed an earlier write on which that value depends.",
-        "Look for writes that reach a replica out of order, and for clients that switch "
-        "replicas without passing on what they have already read.",
+        "Writes reached a replica out of order.",
+        "A client switched replicas without passing on what it had already read.",
+        _LOSS,
     ),
-    "G2-item": Advice(
+    "G2-item": _advice(
         "Each transaction missed the other's write, so neither can come first. Snapshot "
         "isolation allows this, but serializability does not.",
-        "Which isolation level was configured, and what does this database mean by "
-        "serializable? Look for reads that take no lock and are not validated at commit.",
+        "Reads take no lock, and are not validated at commit.",
+        _WEAK_LEVEL,
     ),
-    "lost-update": Advice(
+    "lost-update": _advice(
         "Two transactions read the same version of a key, and each overwrote it without "
         "seeing the other's update.",
-        "Is a commit rejected if a key has changed since it was read? Look for reads that "
-        "should lock the rows they are about to update.",
+        "A commit is accepted although a key has changed since it was read, and the read took "
+        "no lock.",
+        "Two nodes acted as leader at once, or the first update was lost in a failover.",
+        _WEAK_LEVEL,
     ),
-    "internal": Advice(
+    "internal": _advice(
         "A transaction read a value that contradicts its own earlier reads and writes.",
-        "Do all reads of a transaction use the same snapshot, combined with the "
-        "transaction's own writes?",
+        "The transaction's reads used different snapshots, or omitted its own writes.",
+        "The driver reconnected or retried in the middle of the transaction.",
+        _WEAK_LEVEL,
     ),
-    "incompatible-order": Advice(
+    "incompatible-order": _advice(
         "Two reads of the same list disagree on the order of its elements.",
-        "Look for replicas that accepted writes independently (split brain), and check how "
-        "they merge after a partition.",
+        "Replicas accepted writes independently (split brain).",
+        _EARLY_READ,
+        _LOSS,
     ),
-    "divergence": Advice(
-        "Two nodes returned different values after all faults were healed and all writes "
-        "had finished.",
-        "Did both nodes apply the same log? Compare their last applied index and term and "
-        "the snapshots they installed, and look for committed entries that were truncated.",
+    "divergence": _advice(
+        "Two nodes returned different values after all faults were healed and all writes had "
+        "finished.",
+        "The nodes applied different logs or snapshots. Look for committed entries that were "
+        "truncated.",
+        "One node stopped applying writes. Compare the nodes' last applied positions.",
+        "The same writes had different results on the two nodes.",
     ),
-    "lost-table": Advice(
+    "lost-table": _advice(
         "A table that the database served earlier no longer exists.",
-        "Does the database sync to disk before it acknowledges? A table disappears if the "
-        "files that created it were never synced.",
+        "The files that created the table were never synced to disk.",
+        "A replica that had not received the table served the request.",
+        "Another program dropped the table.",
     ),
-    "node-crash": Advice(
-        "A node's process exited or logged a failure, and no injected fault caused it.",
-        "Start with the stack trace. A failed assertion names the broken invariant, but the "
-        "state went wrong earlier, so check what the node did after its last restart.",
+    "node-crash": _advice(
+        "A node's process exited or logged a failure, and no injected fault caused it. Start "
+        "with its log.",
+        "The node's state became inconsistent, possibly long before an assertion failed. "
+        "Check what it did after its last restart.",
+        "The node did not handle an error, such as a lost connection or a partly written file.",
+        "The machine ran out of memory or disk space, or another program killed the process.",
     ),
-    "duplicate-id": Advice(
+    "duplicate-id": _advice(
         "Two clients were given the same ID.",
-        "Is each range of IDs stored durably before it is used? What happens to the range "
-        "when another node takes over?",
+        "A range of IDs was used before it was stored durably.",
+        "Two nodes or threads issued IDs from the same range.",
+        "The IDs depend on a clock that went backward.",
     ),
-    "unhandled-error": Advice(
+    "unhandled-error": _advice(
         "An operation raised an error that neither the client nor the workload handles.",
-        "Read the error message. Then either declare the error as a definite or "
-        "indeterminate failure, or fix the code that raises it.",
+        "The error is expected under faults. If so, declare it as a definite or indeterminate "
+        "failure.",
+        "The client or the server has a bug.",
     ),
 }
 

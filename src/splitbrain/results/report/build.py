@@ -44,7 +44,8 @@ from splitbrain.results.verdict_text import VerdictText, verdict_text
 
 _STYLES = ("report.css", "cards.css", "transactions.css")
 _SCRIPTS = (
-    "data.js", "view.js", "charts.js", "timeline.js", "operations.js", "anomalies.js", "page.js",
+    "data.js", "view.js", "charts.js", "timeline.js", "operations.js", "anomalies.js", "copy.js",
+    "page.js",
 )  # fmt: skip
 _SHOWN_FACTS = ("cause", "command", "commands", "outside", "run", "server", "times", "version")
 _LISTED_MAX = 500
@@ -112,7 +113,7 @@ def _context(page: Page) -> dict[str, Any]:
     )
     text = page.make_part(
         "The verdict text",
-        lambda: verdict_text(result, data.history, data.spec, data.faults),
+        lambda: verdict_text(result, data.history, data.spec, data.faults, data.events),
         VerdictText(verdict=result.verdict, headline=result.summary),
     )
     checkers, more_checkers = page.make_part("Checkers", lambda: _checkers(result), ([], 0))

@@ -142,6 +142,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
         faults: the faults that are visible in the diagram.
         unversioned: whether the versions of the key are omitted because its values are truncated.
         smaller: whether the card was shortened to keep the page small.
+        is_repeat: whether an earlier card is from the same checker. Such a card is collapsed.
     """
 
     number: int
@@ -172,6 +173,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     unversioned: bool = False
     smaller: bool = False
+    is_repeat: bool = False
 
 
 def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
@@ -193,7 +195,8 @@ def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
         # Links to an operation lead to the first card that shows it.
         rows = [msgspec.structs.replace(r, anchor=r.index not in shown_ops) for r in card.rows]
         shown_ops |= {row.index for row in rows}
-        cards.append(msgspec.structs.replace(card, rows=tuple(rows)))
+        is_repeat = any(earlier.checker == card.checker for earlier in cards)
+        cards.append(msgspec.structs.replace(card, rows=tuple(rows), is_repeat=is_repeat))
     return cards
 
 
@@ -520,7 +523,8 @@ def card_text(card: Card) -> str:
     """Format a card as plain text, with a heading for each section."""
     lines = [card.headline, *card.details, "", card.explanation, *filter(None, [card.around])]
     if card.advice is not None:
-        lines += [f"Meaning: {card.advice.means}", f"What to check: {card.advice.look}"]
+        lines += [f"Meaning: {card.advice.means}", "Possible causes include:"]
+        lines += [f"  {cause}" for cause in card.advice.causes]
     sections = (
         ("Operations", [_row_line(row) for row in card.rows]),
         ("Full values of truncated operations", [row.where for row in card.rows if row.where]),

@@ -19,6 +19,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
+from splitbrain.results.leaders import with_leaders
 from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.size_limits import (
     MESSAGE_MAX,
@@ -125,8 +126,10 @@ class Page:
         tried_faults = tried_faults_of(data.result)
         self.bands = self.make_part(
             "Faults",
-            lambda: list(
-                map(abbreviate_band, bands_of(data.history, data.faults, tried_faults))
+            lambda: with_leaders(
+                list(map(abbreviate_band, bands_of(data.history, data.faults, tried_faults))),
+                data.events,
+                self.nodes,
             ),
             [],
         )

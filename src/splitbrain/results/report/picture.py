@@ -249,12 +249,13 @@ def draw(
     top = TOP + len(lanes) * 20 + (6 if lanes else 0)
     layout = _Layout(start_ns, stop_ns, horizon_ns, top, top)
     emphasis = _Emphasis(evidence_indexes, culprit, offender.begin.index, full_labels)
-    rows, middles, y = [], {}, top
+    rows, dot_ys, y = [], {}, top
     for process in processes[:_ROWS_MAX]:
         line = [i for i in intervals if i.begin.process == process]
         row, height = _process(layout, line, y, emphasis, title_max)
         rows += row
-        middles.update({i.begin.index: y + 5 + BAR / 2 for i in line})
+        # Dots are on the upper edge of the bars, where they cover no label.
+        dot_ys.update({i.begin.index: y + 3.5 for i in line})
         y += height
     bottom = y + (LANE if points else 0) + 4
     layout = layout._replace(bottom=bottom)
@@ -265,7 +266,7 @@ def draw(
         *rows,
     ]
     if points:
-        elements += _order_line(layout, points, middles) + _value_lane(
+        elements += _order_line(layout, points, dot_ys) + _value_lane(
             layout, points, failing_call
         )
     return Markup("".join([*elements, "</svg>"]))  # noqa: S704  # all text was escaped
@@ -369,19 +370,19 @@ def _short_label(
 
 
 def _order_line(
-    layout: _Layout, points: Sequence[Point], middles: Mapping[int, float]
+    layout: _Layout, points: Sequence[Point], dot_ys: Mapping[int, float]
 ) -> list[str]:
     """Draw the order as a line with a dot at each visible linearization point."""
     drawn_points = [
-        (point, f"{layout.x(point.time_ns):.1f}", f"{middles[point.op]:.1f}")
+        (point, f"{layout.x(point.time_ns):.1f}", f"{dot_ys[point.op]:.1f}")
         for point in points
-        if point.op in middles and layout.start_ns <= point.time_ns <= layout.stop_ns
+        if point.op in dot_ys and layout.start_ns <= point.time_ns <= layout.stop_ns
     ]
     path = "L".join(f"{x} {y}" for _, x, y in drawn_points)
     return [
         *([f'<path class="path" d="M{path}"/>'] if len(drawn_points) > 1 else []),
         *(
-            f'<circle class="point" cx="{x}" cy="{y}" r="4">'
+            f'<circle class="point" cx="{x}" cy="{y}" r="3.5">'
             f"<title>{number}. #{point.op}, then {escape(visible(point.state))}</title></circle>"
             for number, (point, x, y) in enumerate(drawn_points, start=1)
         ),

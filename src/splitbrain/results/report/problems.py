@@ -8,7 +8,8 @@ test was incomplete, files that were only partly read, and parts of the page tha
 rendered.
 
 Clients report expected errors with a lowercase code (``timeout``, ``no-leader``). An error that
-starts with a class name is an exception that the client did not expect.
+starts with a class name is an exception that the client did not expect. Timeouts and broken
+connections are ordinary under faults, so they count as errors of the system even as exceptions.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.unhandled import MISTAKE
+from splitbrain.checkers.unhandled import MISTAKE, error_class, is_mistake
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import ReportedAnomaly, background_exceptions, leaves
@@ -33,6 +34,13 @@ from splitbrain.results.text import clock, count
 from splitbrain.results.verdict_text import REASONS
 
 _CLASS = re.compile(r"^(?:no-client: )?([A-Za-z_][\w.]*\.)?[A-Z]\w*(?::|$)")
+_NETWORK_CLASS = re.compile(
+    r"Timeout|TimedOut|DeadlineExceeded|Connect|Disconnect|Reconnect|BrokenPipe|IncompleteRead|EOFError"
+)
+_NETWORK_TEXT = re.compile(
+    r"timed out|connection (refused|reset)|closed the connection|unreachable|no route",
+    re.IGNORECASE,
+)
 _ROWS_MAX = 100
 _EXCEPTIONS_MAX = 10
 _TEXT_MAX = 300
@@ -113,8 +121,19 @@ def _failure(frame: Frame, code: str, outcome: int, rows: list[int]) -> Failure:
         first=begin.index,
         first_time="" if frame.timeless else clock(begin.time_ns),
         example=cut(str(((end and end.ext) or {}).get(MISTAKE) or error), _TEXT_MAX),
-        unforeseen=bool(_CLASS.match(error)),
+        unforeseen=end is not None and _is_unforeseen(end),
     )
+
+
+def _is_unforeseen(end: Op) -> bool:
+    """Whether an operation ended with an exception other than a timeout or a network error."""
+    error = end.error or ""
+    if not _CLASS.match(error):
+        return False
+    name = error_class(error) or ""
+    if MISTAKE in (end.ext or {}) or is_mistake(name):
+        return True
+    return bool(name) and not (_NETWORK_CLASS.search(name) or _NETWORK_TEXT.search(error))
 
 
 def system_problems(findings: Sequence[ReportedAnomaly]) -> list[Problem]:

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.results.bands import Application
+from splitbrain.results.leaders import NO_LEADER
 from splitbrain.results.report.strips import ROW, Label, Strip, backdrop, ms, number, svg_markup
 from splitbrain.results.stored_result import SHARD_FIELD
 from splitbrain.results.text import and_list, clock, plural, span, visible
@@ -44,15 +45,6 @@ class LeaderTerm(NamedTuple):
     node: str
     term: int
     end_ns: int
-
-
-_NO_LEADER = frozenset(
-    {
-        "follower", "candidate", "pre_candidate", "learner", "start", "stop", "killed", "crash",
-        "gone",
-    }
-)  # fmt: skip
-"""Kinds of events that end a node's leadership."""
 
 
 def leader_terms(
@@ -80,7 +72,7 @@ def leader_terms(
     for time_ns, node, kind, term in sorted(
         [*kills, *_role_events(events)], key=lambda event: event[0]
     ):
-        if kind in _NO_LEADER or (
+        if kind in NO_LEADER or (
             kind == "leader" and open_terms.get(node, (0, term))[1] != term
         ):
             close(node, time_ns)

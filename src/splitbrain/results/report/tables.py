@@ -33,7 +33,7 @@ from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut, fit
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.stored_result import SHARD_FIELD, Calls, Shard, shards_of, sites_of
 from splitbrain.results.text import clock, count, key_text, plural, span, value_text
-from splitbrain.results.verdict_text import REASONS, advice_for
+from splitbrain.results.verdict_text import advice_for, meaning_of
 
 Fields = dict[str, Any]
 Pairs = list[tuple[str, str]]
@@ -208,7 +208,7 @@ def fault_rows(
                 "start": clock(start_ns),
                 "end": "instantaneous" if band.single else clock(end_ns) if end_ns else "never",
                 "held": "" if band.single or end_ns is None else span(end_ns - start_ns),
-                "what": cut(describe(band, nodes), _VALUE_MAX),
+                "what": cut(describe(band, nodes) + band.leader_clause, _VALUE_MAX),
                 "event": cut(band.event, _VALUE_MAX),
                 "parameters": cut(describe_parameters(band, cut=False), _VALUE_MAX),
                 "effect": band.effect.replace("-", " "),
@@ -262,7 +262,7 @@ def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fiel
                 {
                     "checker": name,
                     "reason": (inner.reason or "undecided").replace("-", " "),
-                    "meaning": REASONS.get(inner.reason or "", ""),
+                    "meaning": meaning_of(inner, result),
                     "summary": inner.summary,
                     "advice": advice_for(inner, spec),
                     "more": _first_lines(

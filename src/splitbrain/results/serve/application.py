@@ -281,7 +281,7 @@ def _policy() -> str:
 def _templates() -> Any:
     functions = (
         mark, moment, age, address, query, term, facts, clock, span, count, describe,
-        fault_names,
+        fault_names, size_text,
     )  # fmt: skip
     templates = templates_of(_HERE, functions)
     templates.globals |= {
@@ -345,6 +345,16 @@ def facts(entry: StoreEntry) -> list[tuple[str, str]]:
         ("directory", entry.path),
     ]
     return [(name, value) for name, value in pairs if value]
+
+
+def size_text(entry: StoreEntry) -> str:
+    """Return an entry's seed, duration and number of operations, omitting unknown values."""
+    parts = (
+        "" if entry.seed is None else f"seed {entry.seed}",
+        span(entry.duration_s * 1e9) if entry.duration_s else "",
+        plural(entry.operations, "operation") if entry.operations else "",
+    )
+    return " \u00b7 ".join(filter(None, parts))
 
 
 def moment(time_s: float) -> str:

@@ -332,6 +332,7 @@ class _Hunts(msgspec.Struct):
     runs: int = 0
     simulated_s: float = 0.0
     findings: Mapping[str, Finding] = {}
+    tried: Mapping[str, Mapping[str, int]] = {}
 
 
 def _hunt_fields(files: _Files) -> dict[str, Any]:
@@ -339,6 +340,7 @@ def _hunt_fields(files: _Files) -> dict[str, Any]:
     findings = [finding for finding in hunts.findings.values() if not finding.gone]
     latest = max(findings, key=lambda finding: finding.last_seen, default=None)
     sentence = f"{plural(len(findings), 'finding')} in {plural(hunts.runs, 'run')}"
+    systems = [*hunts.tried.get("systems", ()), *(finding.spec.system for finding in findings)]
     return {
         "name": files.directory.name,
         # A hunt is never "valid", because runs without a finding may have been undecided.
@@ -347,7 +349,10 @@ def _hunt_fields(files: _Files) -> dict[str, Any]:
         if latest is None
         else f"{sentence}; the latest is {latest.sentence}",
         "details": () if latest is None else latest.details,
-        "system": ", ".join(dict.fromkeys(finding.spec.system for finding in findings)),
+        "system": ", ".join(dict.fromkeys(systems)),
+        "substrate": ", ".join(hunts.tried.get("substrates", ())),
+        "faults": tuple(name for name in hunts.tried.get("faults", ()) if name != "none"),
+        "has_report": files.has("index.html"),
         "duration_s": hunts.simulated_s,
     }
 

@@ -19,6 +19,11 @@ function showAnomaly(number) {
   setView(from - pad, to + pad);
 }
 
+// Expand the collapsed cards that contain the target of a link.
+function reveal(hash) {
+  if (hash) $(hash.slice(1))?.closest(".repeats")?.setAttribute("open", "");
+}
+
 // On a narrow screen a diagram scrolls sideways.  Start with the offending operation's label in view.
 function revealOffenders() {
   for (const label of all(".picture .offender .label")) {

@@ -1,27 +1,5 @@
 // Copy and download buttons, event handlers, and startup.
 
-async function copy(content, button, source) {
-  let done = true;
-  try {
-    await navigator.clipboard.writeText(content);
-  } catch {
-    // The Clipboard API may be unavailable to a page that was opened from a file.
-    const area = make("textarea", { readonly: "" });
-    area.value = content;
-    document.body.append(area);
-    area.select();
-    done = document.execCommand("copy");
-    area.remove();
-  }
-  if (!done && source) {
-    source.closest("details")?.setAttribute("open", "");
-    getSelection().selectAllChildren(source);
-  }
-  const label = button.textContent;
-  button.textContent = done ? "Copied" : "Please copy manually";
-  setTimeout(() => { button.textContent = label; }, 1400);
-}
-
 function contentOf(id) {
   const element = $(id);
   if (element.tagName !== "SCRIPT") return element.textContent;
@@ -42,6 +20,7 @@ function wire() {
     if (button?.dataset.save) save(button.dataset.name, contentOf(button.dataset.save));
     if (button?.dataset.show) { showAnomaly(+button.dataset.show - 1); strips.scrollIntoView({ block: "start" }); }
     if (button?.dataset.zoom) moves[button.dataset.zoom]();
+    reveal(event.target.closest('a[href^="#anomaly-"]')?.hash);
     const link = event.target.closest('a[href^="#op="]');
     const row = event.target.closest("tr[data-op]");
     if (!ops || !(link || row) || event.target.closest("summary")) return;
@@ -62,6 +41,7 @@ function wire() {
     if (event.key === "p") stepAnomaly(-1);
   });
   addEventListener("hashchange", follow);
+  for (const repeats of all(".repeats")) repeats.addEventListener("toggle", revealOffenders);
 }
 
 function wireCharts() {
@@ -77,6 +57,7 @@ function wireCharts() {
 
 document.documentElement.classList.add("scripted");
 wire();
+reveal(location.hash);
 revealOffenders();
 let pageWidth = innerWidth;
 addEventListener("resize", () => {

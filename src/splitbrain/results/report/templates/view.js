@@ -167,6 +167,7 @@ function follow() {
   }
   choose(at, { show: !t });
   const row = document.getElementById(`op=${ops.i[at]}`);
+  reveal(`#op=${ops.i[at]}`);
   (row ?? strips).scrollIntoView({ block: "center" });
 }
 
