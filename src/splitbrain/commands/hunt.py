@@ -101,7 +101,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     metavar="MINUTES",
     default=10,
     show_default=True,
-    help="Duration of the hunt.",
+    help="Duration of the hunt. Stopping and checking the last runs takes at most 80 s more.",
 )
 @setting_option(SETTINGS["seed"])
 @click.option("--first", is_flag=True, help="Stop the hunt as soon as it finds a failure.")
@@ -183,8 +183,12 @@ def command(
         click.echo(f"note: {reason}", err=True)
     if target.real is not None and "on" not in settings:
         click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
+    for note in target.omitted_faults():
+        click.echo(f"note: {note}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
     screen.end(request, outcome, target.places, system if target.simulates_program else "")
+    if target.real is not None and not (outcome.own.runs or outcome.interrupted):
+        screen.complain("no run finished within the time limit. Raise --minutes")
     if outcome.unsupported:
         screen.complain(f"the hunt stopped early: {outcome.unsupported}")
     if outcome.lost_scheduler:

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import cache, partial
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
@@ -103,6 +103,15 @@ class _Worker:
             return self.process.wait()
 
 
+def _stop_all(workers: Collection[_Worker], timeout_s: float) -> None:
+    """Stop the processes, with one timeout for all of them."""
+    end_s = time.monotonic() + timeout_s
+    for worker in workers:
+        worker.connection.close()
+    for worker in workers:
+        worker.stop(max(0.0, end_s - time.monotonic()))
+
+
 class WorkerPool(Generic[Key]):
     """Up to ``jobs`` processes, started on demand. Each runs one task at a time.
 
@@ -159,9 +168,10 @@ class WorkerPool(Generic[Key]):
             del self._busy[key]
             if (
                 isinstance(value, WorkerExit)
+                or worker.signals_sent  # it would interrupt its next task
                 or _resident_bytes(worker.process.pid) > _BYTES_MAX
             ):
-                worker.stop()
+                worker.stop(0.0)
             else:
                 self._idle.append(worker)
         return ended
@@ -170,27 +180,31 @@ class WorkerPool(Generic[Key]):
         """Return the last status that ``results`` received from a running task, or None."""
         return self._busy[key].status
 
-    def forward_signals(self, count: int) -> None:
+    def forward_signals(self, count: int, key: Key | None = None) -> None:
         """Forward the user's first ``count`` signals to each running task, at most once each.
 
         A task receives signals only after it has reported a status. It must call ``worker_signals``
-        before that.
+        before that. With ``key``, only that task receives them.
         """
-        for worker in self._busy.values():
+        for worker in self._busy.values() if key is None else [self._busy[key]]:
             while worker.status is not None and worker.signals_sent < min(count, len(_SIGNALS)):
                 worker.process.send_signal(_SIGNALS[worker.signals_sent])
                 worker.signals_sent += 1
 
+    def kill(self, key: Key) -> None:
+        """Kill the process of a running task. The task has no result."""
+        self._busy.pop(key).stop(0.0)
+
     def give_up(self, timeout_s: float = _EXIT_TIMEOUT_S) -> None:
         """Stop the running tasks. A process that has not exited after ``timeout_s`` is killed."""
-        while self._busy:
-            self._busy.popitem()[1].stop(timeout_s)
+        _stop_all(self._busy.values(), timeout_s)
+        self._busy.clear()
 
     def close(self) -> None:
         """Stop all processes. The pool starts new ones if more tasks are submitted."""
         self.give_up()
-        while self._idle:
-            self._idle.pop().stop()
+        _stop_all(self._idle, _EXIT_TIMEOUT_S)
+        self._idle.clear()
 
     def __enter__(self) -> Self:
         return self

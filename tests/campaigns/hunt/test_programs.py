@@ -33,7 +33,15 @@ def test_a_hunt_finds_stale_reads_and_lists_unreached_code(tmp_path):
     code, output = hunt(tmp_path, "def unused():\n    return 'never_called'")
     assert code == 1, output
     assert "not deterministic" not in output
-    assert "never_called" in (tmp_path / "store/hunt/index.html").read_text()
+    assert "not in the fault_model of own-service: power" in output
+    page = (tmp_path / "store/hunt/index.html").read_text()
+    assert "never_called" in page
+    tried = page.partition('id="tried"')[2].partition("</section>")[0]
+    assert "register <small>(" in tried
+    assert "power" in tried.partition("never tried")[2]
+    assert "Rarely reached" not in page, "nothing is rare after so few runs"
+    assert "answered-share" not in page
+    assert ">Copy</button>" in page
 
 
 def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
@@ -78,6 +86,22 @@ def test_a_hunt_continues_after_a_run_that_uses_too_much_cpu_time(tmp_path):
     assert code == 1, output
     assert "a run was abandoned: node n" in output
     assert "1 run: the program used too much CPU time" in output
+    assert "not deterministic" not in output
+
+
+def test_the_history_of_a_run_that_uses_too_much_cpu_time_is_checked(tmp_path):
+    busy = BUSY_AT_FIRST.format(path=str(tmp_path / "starts"))
+    busy = busy.replace("def spin():", "def spin():\n    time.sleep(1.5)")
+    flags = (
+        "--nodes=2",
+        "--option=sim-watchdog-s=0.5",
+        "--nemesis=none",
+        "--time-limit=3",
+        "--rate=50",
+    )
+    code, output = hunt(tmp_path, busy, *flags)
+    assert code == 1, output
+    assert "abandoned" not in output
     assert "not deterministic" not in output
 
 

@@ -316,7 +316,7 @@ class Pool:
         self.running.append(number)
 
     def status(self, _number):
-        return "main"
+        return None
 
     def replies(self, _timeout_s):
         replies, self.ended = self.ended, []
@@ -344,6 +344,8 @@ def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
     workers.start(Run(2, SPEC, alone=True))
     assert (free_after(4, 0.1), pool.running) == (0, [1])
     pool.ended = [Reply(1, BrokenRun.of(Abandoned("ended by a second signal"), ""))]
+    assert (workers.replies(0), pool.running) == ([], [1]), "its history is being checked"
+    pool.ended = [Reply(1, None)]
     assert workers.replies(0) == [], "an aborted run is not a finding"
     assert (free_after(4, 0.1), pool.running) == (0, [2])
 
@@ -359,7 +361,7 @@ def test_only_an_unexplained_crash_ends_the_wait_for_recovery(is_excused, tmp_pa
     ]
     lines = (json.dumps({"index": n, "time_ns": n, **row}) for n, row in enumerate(rows))
     (tmp_path / "history.jsonl").write_text("\n".join(lines) + "\n")
-    watch, decisions = RecoveryWatch(), []
+    watch, decisions = RecoveryWatch(1, ()), []
     for phase, time_s in (("main", 30), ("final", 50), ("final", 70)):
         counts = dict.fromkeys(("ops", "ok", "fail", "info", "crashes"), 1)
         state = Progress(time_s=time_s, phase=phase, faults=(), **counts)

@@ -1,4 +1,10 @@
-"""Runs several clusters of real nodes at once, while the machine's CPUs have room."""
+"""Runs several clusters of real nodes at once, while the machine's CPUs have room.
+
+A client or its driver can block a run in ways that the run's own process cannot end. A run that is
+hung, or still running at the end of the hunt, is therefore stopped from outside: it is interrupted,
+then aborted, and then killed. If a run ends without a verdict for any reason, a worker cleans up
+after it and checks its history.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +15,24 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Self
 
+import msgspec
+
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Task, perform
+from splitbrain.campaigns.hunt.findings import STUCK
+from splitbrain.campaigns.hunt.heartbeat import Heartbeat, ReportingObserver, silence_limit_s
+from splitbrain.campaigns.hunt.tasks import (
+    HangingRun,
+    LocalWorkers,
+    Reply,
+    Run,
+    Task,
+    check_abandoned,
+    perform,
+)
 from splitbrain.runner.pool import cpu_usage, jobs_here, report_status, worker_signals
 from splitbrain.runner.result import RunResult
-from splitbrain.runner.run import BrokenRun
+from splitbrain.runner.run import Abandoned, BrokenRun
+from splitbrain.substrates.heal import heal
 
 _CLUSTER_BYTES = 1 << 30
 _CLUSTERS_PER_CORE = 3
@@ -23,8 +42,10 @@ _WINDOW_S = 1.5
 """How long the CPUs are observed. It is also the least time between two starts."""
 _SLOW_RECOVERY_S = 60.0
 """A cluster that has been recovering for this long gets the machine to itself."""
-_STOP_WAITS_S = (8.0, 60.0)
-"""How long to wait for the runs after the signal that ends them, and after the one that aborts them."""
+_ABORT_S, _KILL_S = 8.0, 23.0
+"""How long after its interruption a run is aborted, and killed."""
+_GIVE_UP_S = 52.0
+"""The time limit of ``give_up``. The hunt must exit within a minute of Ctrl-C."""
 _POLL_S = 0.1
 
 
@@ -33,11 +54,31 @@ def clusters_here() -> int:
     return jobs_here(_CLUSTER_BYTES, per_core=_CLUSTERS_PER_CORE)
 
 
+class _Job(msgspec.Struct):
+    """A task that is running, or whose history is being checked.
+
+    Attributes:
+        heard_s, phase_s: when the heartbeat and its phase last changed.
+        stopped_s: when the task was interrupted.
+        is_hung: whether it was interrupted because it had no heartbeat.
+        broken: the reply of a task that ended without a verdict. Its history is being checked.
+    """
+
+    task: Task
+    heard_s: float
+    phase_s: float
+    heartbeat: Heartbeat = Heartbeat()
+    stopped_s: float | None = None
+    is_hung: bool = False
+    broken: Reply | None = None
+
+
 class ClusterWorkers:
     """Implements ``Workers`` for runs on real nodes.
 
     Args:
         jobs: the largest number of tasks at once.
+        complain: called with a problem that no reply reports.
         usage: returns the busy and the available CPU seconds since some fixed time.
     """
 
@@ -45,16 +86,17 @@ class ClusterWorkers:
         self,
         jobs: int,
         *,
+        complain: Callable[[str], None] = lambda _: None,
         usage: Callable[[], tuple[float, float]] = cpu_usage,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._pool = LocalWorkers(jobs)
-        self._usage, self._clock = usage, clock
+        self._complain, self._usage, self._clock = complain, usage, clock
         self._samples: deque[tuple[float, float, float]] = deque()
         """The time and the CPU usage of recent polls, since the last task was started."""
         self._lone_task: Task | None = None
         """A task that needs the machine to itself. It is waiting or running."""
-        self._recovering_since_s: dict[int, float] = {}
+        self._jobs: dict[int, _Job] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -81,7 +123,8 @@ class ClusterWorkers:
     def _is_any_slow(self) -> bool:
         now_s = self._clock()
         return any(
-            now_s - since_s > _SLOW_RECOVERY_S for since_s in self._recovering_since_s.values()
+            job.heartbeat.phase == "final" and now_s - job.phase_s > _SLOW_RECOVERY_S
+            for job in self._jobs.values()
         )
 
     def start(self, task: Task) -> None:
@@ -92,20 +135,19 @@ class ClusterWorkers:
 
     def _submit(self, task: Task) -> None:
         self._samples.clear()
+        self._jobs[task.number] = _Job(task, self._clock(), self._clock())
         self._pool.submit(task.number, _perform_in_worker, task)
 
     def replies(self, timeout_s: float) -> list[Reply]:
         """Return the replies to finished tasks. An interrupted run is dropped unless it is invalid."""
-        replies = self._pool.replies(timeout_s)
+        ended = self._pool.replies(timeout_s)
+        for number in tuple(self._pool.running):
+            ended += self._supervise(self._jobs[number])
+        replies = [final for reply in ended if (final := self._final_reply(reply))]
         now_s = self._clock()
         self._samples.append((now_s, *self._usage()))
         while len(self._samples) > 1 and now_s - self._samples[1][0] >= _WINDOW_S:
             self._samples.popleft()
-        self._recovering_since_s = {
-            number: self._recovering_since_s.get(number, now_s)
-            for number in self._pool.running
-            if self._pool.status(number) == "final"
-        }
         if self._lone_task is not None:
             if any(reply.number == self._lone_task.number for reply in replies):
                 self._lone_task = None
@@ -113,17 +155,86 @@ class ClusterWorkers:
                 self._submit(self._lone_task)
         return [reply for reply in replies if not _is_cut_short(reply)]
 
+    def _supervise(self, job: _Job) -> list[Reply]:
+        """Take the next step in stopping a task, if one is due. Return its reply if it was killed."""
+        number, now_s = job.task.number, self._clock()
+        heartbeat = self._pool.status(number) or job.heartbeat
+        if heartbeat.phase != job.heartbeat.phase:
+            job.phase_s = now_s
+        if heartbeat != job.heartbeat:
+            job.heartbeat, job.heard_s = heartbeat, now_s
+        is_silent = now_s - job.heard_s > silence_limit_s(job.task)
+        if job.broken is not None:
+            return [self._kill(number)] if is_silent else []
+        if job.stopped_s is None and is_silent:
+            job.stopped_s, job.is_hung = now_s, True
+        if job.stopped_s is None:
+            return []
+        if now_s - job.stopped_s < _KILL_S:
+            self._pool.forward_signals(1 if now_s - job.stopped_s < _ABORT_S else 2, number)
+            return []
+        self._complain(
+            f"{_name_of(job)} was killed, because it did not stop within {_KILL_S:g} s. A client "
+            "or its driver may be blocked, or the machine may be overloaded"
+        )
+        return [self._kill(number)]
+
+    def _kill(self, number: int) -> Reply:
+        self._pool.kill(number)
+        return Reply(number, BrokenRun.of(Abandoned(""), "its process was killed"))
+
+    def _final_reply(self, reply: Reply) -> Reply | None:
+        """Return the reply for the hunt, or None if the task's history must be checked first."""
+        job = self._jobs[reply.number]
+        if job.broken is not None:
+            reply = self._checked_reply(job, job.broken, reply)
+        elif isinstance(reply.value, BrokenRun):
+            job.broken, job.heard_s = reply, self._clock()
+            self._pool.submit(reply.number, _check_in_worker, job.task, job.heartbeat)
+            return None
+        del self._jobs[reply.number]
+        if job.is_hung and _is_cut_short(reply):
+            text = f"the run made no progress for {silence_limit_s(job.task):g} s"
+            hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
+            return Reply(reply.number, hung, reply.processor_s)
+        return reply
+
+    def _checked_reply(self, job: _Job, broken: Reply, checked: Reply) -> Reply:
+        """Choose between a run's error and the check of its history. A finding takes priority."""
+        error, result = broken.value, checked.value
+        assert isinstance(error, BrokenRun)
+        if isinstance(result, BrokenRun) and (error.interrupted or result.error != error.error):
+            self._complain_unchecked(job, result.sentence)
+        if not (isinstance(result, RunResult) and (result.invalid or result.reason in STUCK)):
+            return broken
+        if not error.interrupted:
+            self._complain(f"{_name_of(job)} ended with an error: {error.sentence}")
+        processor_s = broken.processor_s + checked.processor_s
+        return msgspec.structs.replace(checked, processor_s=processor_s)
+
+    def _complain_unchecked(self, job: _Job, reason: str) -> None:
+        directory = job.heartbeat.directory
+        check = f", and then splitbrain check {directory}" if directory else ""
+        self._complain(
+            f"an abandoned run was not checked: {reason}. Run splitbrain heal{check}"
+        )
+
     def give_up(self) -> Sequence[Reply]:
-        """End the runs as Ctrl-C would, so that they heal their faults and check their histories."""
-        self._lone_task = None
+        """Stop the runs, clean up after them and check their histories, within ``_GIVE_UP_S``."""
+        self._lone_task, began_s = None, self._clock()
+        for job in self._jobs.values():
+            job.stopped_s = job.stopped_s or began_s
         replies: list[Reply] = []
-        for count, wait_s in enumerate(_STOP_WAITS_S, 1):
-            end_s = self._clock() + wait_s
-            while self._pool.running and self._clock() < end_s:
-                self._pool.forward_signals(count)
-                replies += self.replies(_POLL_S)
-        self._pool.give_up()
+        while self._pool.running and self._clock() - began_s < _GIVE_UP_S:
+            replies += self.replies(_POLL_S)
+        self._pool.give_up(0.0)
+        while self._jobs:
+            self._complain_unchecked(self._jobs.popitem()[1], "the hunt ran out of time")
         return replies
+
+
+def _name_of(job: _Job) -> str:
+    return f"the run in {job.heartbeat.directory}" if job.heartbeat.directory else "a run"
 
 
 def _is_cut_short(reply: Reply) -> bool:
@@ -137,16 +248,19 @@ _WORKER_CATALOGS = Catalogs()
 
 
 def _perform_in_worker(task: Task) -> Reply:
-    """Execute a task, and report the phase of its run as the task's status."""
+    """Execute a task, and report its heartbeats as the task's status."""
     # The tasks that a driver leaves behind would print tracebacks between the hunt's lines.
     logging.getLogger("asyncio").disabled = True
     sys.unraisablehook = lambda _: None
-    signals, phase = worker_signals(), "start"
-    report_status(phase)
+    signals = worker_signals()
+    report_status(Heartbeat())
+    observer = ReportingObserver(task.spec.time_limit_s)
+    return perform(task, _WORKER_CATALOGS, signals=signals, observer=observer)
 
-    def on_phase(new_phase: str) -> None:
-        nonlocal phase
-        if new_phase != phase:
-            report_status(phase := new_phase)
 
-    return perform(task, _WORKER_CATALOGS, signals=signals, on_phase=on_phase)
+def _check_in_worker(task: Task, heartbeat: Heartbeat) -> Reply:
+    """Remove what a killed task left behind, and check its history if it has one."""
+    heal()
+    if not isinstance(task, Run) or heartbeat.directory is None:
+        return Reply(task.number, None)
+    return check_abandoned(task, _WORKER_CATALOGS, heartbeat.directory, heartbeat.stall_s)

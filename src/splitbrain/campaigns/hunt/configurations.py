@@ -162,6 +162,10 @@ class Target:
     def simulated(self) -> bool:
         return self.real is None
 
+    def omitted_faults(self) -> list[str]:
+        """Explain why main kinds of faults are never drawn."""
+        return [] if self._draws is None else self._draws.omitted_faults()
+
     def _substrates(self) -> tuple[str, ...]:
         """Return the substrates to consider."""
         settings = self._settings

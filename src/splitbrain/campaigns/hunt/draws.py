@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.contracts.fault import minority_kinds
+from splitbrain.contracts.fault import Fault, minority_kinds
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import RunOptions
@@ -26,7 +26,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.runner.catalog import Catalog, builtin, make_system
-from splitbrain.runner.resolve import resolve
+from splitbrain.runner.resolve import abilities_of, resolve
 from splitbrain.runner.specify import faults_of, make_spec, options_of
 from splitbrain.workloads.keys import KeyCount, KeyWindow
 from splitbrain.workloads.kv import KvOptions
@@ -124,6 +124,33 @@ class Draws(ABC):
         self._outside = {test.spec.workload: test.outside for test in tests}
         """The faults outside the fault model that the user has requested, by workload."""
         self.fault_kinds = len(tests[0].faults)
+
+    def omitted_faults(self) -> list[str]:
+        """Explain why main kinds of faults are never drawn, unless the user has ruled them out.
+
+        The fault model of a bundled system is not mentioned, because the user cannot extend it.
+        """
+        if not self._draws_faults or self._has_endpoints:
+            return []
+        test = resolve(next(iter(self._plain.values())), self._catalog)
+        spec, model = test.spec, fault_model_of(test.system, test.spec)
+        available, reasons = abilities_of(
+            spec, test.system, test.substrate, self._catalog, clocks=False
+        )
+        kinds = [Fault.KILL, Fault.POWER]
+        kinds += [Fault.PARTITION, Fault.PAUSE] if len(spec.nodes) > 1 else []
+        notes = [
+            f"the hunt omits the {kind} fault: {reasons[kind]}"
+            for kind in kinds
+            if kind in model and kind not in available
+        ]
+        undeclared = [kind for kind in kinds if kind not in (*model, *self._named_faults)]
+        if undeclared and spec.system in self._catalog.plugin_systems:
+            notes.append(
+                f"the hunt omits faults that are not in the fault_model of {spec.system}: "
+                f"{', '.join(undeclared)}. To add them, see docs/guides/add-a-database.md"
+            )
+        return notes
 
     def _default_workloads(self) -> tuple[str, ...]:
         """Return the workloads that can run, repeated by weight.

@@ -46,6 +46,7 @@ from splitbrain.campaigns.hunt.findings import (
     finding_of,
     group_of,
     is_violation,
+    tried_in,
     without_numbers,
 )
 from splitbrain.campaigns.hunt.observations import Kind, Observation
@@ -77,7 +78,7 @@ from splitbrain.substrates.sim.python.overload import Overloaded
 _POLL_S = 0.2
 _SAVE_S = 10.0
 _GRACE_S = 20.0
-"""How long follow-ups may continue after the hunt's time limit."""
+"""How long follow-ups and runs on real nodes may continue after the hunt's time limit."""
 _SHRINK_S = 300.0
 _REAL_ATTEMPTS = 5
 """How many times a failing spec is run on real nodes. In simulation, two runs are enough."""
@@ -217,7 +218,7 @@ def run_hunt(
         cluster = None
         if target.real is not None:
             jobs = 1 if target.real.has_existing_nodes else jobs or clusters_here()
-            workers = stack.enter_context(ClusterWorkers(jobs))
+            workers = stack.enter_context(ClusterWorkers(jobs, complain=reporter.complain))
         else:
             workers = pool = stack.enter_context(LocalWorkers(jobs or jobs_here()))
             if dask:
@@ -313,6 +314,8 @@ class Hunt:
         self._reported: set[str] = set()
         self._confirmations: Counter[str] = Counter()
         """The number of doubtful failures that were rerun alone, by finding key."""
+        self._unconfirmed: dict[int, Finding] = {}
+        """Doubtful failures, by the number of the task that reruns them."""
         self._followed_groups: set[Hashable] = set()
         self._complaints: set[str] = set()
         self._broken_runs = 0
@@ -356,10 +359,17 @@ class Hunt:
 
     def _finish(self) -> None:
         self._is_finishing = True
+        if self._is_real:
+            self._save()  # an impatient user may kill the hunt while its runs stop
         for reply in self._workers.give_up() or ():
             self._handle_reply(reply)
         for finding in self._followups.values():
             self._report_finding(finding)
+        for failure in self._unconfirmed.values():
+            report = f"\nreport  {failure.directory}/report.html" if failure.directory else ""
+            self._reporter.complain(
+                f"the hunt ended before it could confirm this failure: {failure.sentence}{report}"
+            )
         self._save()
 
     # --- scheduling -------------------------------------------------------------------------------
@@ -394,7 +404,7 @@ class Hunt:
         ):
             return True
         if self._is_real and (self._running_tasks or self._queued_tasks):
-            return is_grace_over and self._own_knowledge.runs > 0
+            return is_grace_over
         return self._is_time_over()
 
     def _assign_tasks(self) -> None:
@@ -471,6 +481,7 @@ class Hunt:
 
     def _handle_reply(self, reply: Reply) -> None:
         task, value = self._running_tasks.pop(reply.number), reply.value
+        self._unconfirmed.pop(reply.number, None)
         if self._needs_determinism_check and isinstance(value, RunResult):
             self._needs_determinism_check = False
             self._queued_tasks.append(RunTwice(next(self._task_numbers), task.spec))
@@ -548,7 +559,7 @@ class Hunt:
             command = command_of(task.spec, self._catalogs)
             self._reporter.complain(f"{text}\nrepeat  {command}" if command else text)
         tally = Tally(runs=1, configurations=(task.spec,))
-        self._learn(HuntTotals(runs=1, undecided={_TOO_SLOW: tally}))
+        self._learn(HuntTotals(runs=1, undecided={_TOO_SLOW: tally}, tried=tried_in(task.spec)))
 
     def _stop_unsupported(self, spec: TestSpec, run: BrokenRun) -> None:
         command = command_of(spec, self._catalogs)
@@ -571,7 +582,9 @@ class Hunt:
         self._confirmations[failure.key] += 1
         is_new = failure.key not in self._own_knowledge.findings
         if is_new and self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
-            self._queued_tasks.append(self._make_run(failure.spec, alone=True))
+            task = self._make_run(failure.spec, alone=True)
+            self._unconfirmed[task.number] = failure
+            self._queued_tasks.append(task)
 
     def _discard(
         self, run: RunResult | BrokenRun, seen: Observation | None, doubt: str
@@ -590,13 +603,15 @@ class Hunt:
     ) -> None:
         """Record a run's cost, the coverage points it reached, and any unknown verdict."""
         run_tally = Tally(runs=1, configurations=(spec,))
-        counted = HuntTotals(runs=1, processor_s=reply.processor_s)
+        counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried_in(spec))
         run, seen = reply.value, reply.observation
         self._broken_runs += isinstance(run, BrokenRun)
         if seen and seen.obstacle and not seen.unimplemented:
             self._complain_once(f"no operation succeeded in a run: {seen.obstacle}")
-        elif isinstance(run, RunResult) and run.unknown and run.cause:
-            self._complain_once(f"a run had no verdict: {run.cause}")
+        elif isinstance(run, RunResult) and run.unknown:
+            clients = _never_served(run) if seen and not seen.unimplemented else ""
+            for text in filter(None, (clients, run.cause)):
+                self._complain_once(f"a run had no verdict: {text}")
         if seen is not None:
             counted += behaviors_of(spec, seen, self._knowledge)
             if note := self._feedback.learn(spec, seen, reply.processor_s):
@@ -744,7 +759,8 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
         finding,
         tried=finding.tried + 1,
         failed=finding.failed + (failure is not None),
-        identical=failure is not None and failure.digest == finding.digest,
+        # An abandoned run has no digest, because its history is incomplete.
+        identical=failure is not None and finding.digest in ("", failure.digest),
     )
 
 
@@ -753,8 +769,15 @@ def _is_unimplemented(reply: Reply) -> bool:
 
 
 def _reason_of(run: RunResult, seen: Observation | None) -> str:
-    """Return why a run has no verdict, even if it was stopped because nothing succeeded."""
-    return "vacuous" if seen and seen.obstacle else run.reason or ""
+    """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
+    is_stopped = run.reason == "unfinished" and _never_served(run)
+    return "vacuous" if is_stopped or (seen and seen.obstacle) else run.reason or ""
+
+
+def _never_served(run: RunResult) -> str:
+    """Describe the clients that never had a successful operation, or return ""."""
+    earned = run.result.checkers.get("earned")
+    return "" if earned is None else str(earned.stats.get("never_served", ""))
 
 
 def _target_of(spec: TestSpec) -> tuple[object, ...]:

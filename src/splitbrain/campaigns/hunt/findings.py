@@ -150,6 +150,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         behaviors: the runs on real nodes that showed each behavior (see ``observations``), by
             system, kind and text.
         code: the branch coverage of simulated programs, by system.
+        tried: the number of runs with each value of the main settings, by setting.
     """
 
     runs: int = 0
@@ -161,6 +162,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     faults: int = 0
     behaviors: Mapping[str, Mapping[str, Mapping[str, Tally]]] = {}
     code: Mapping[str, CodeCoverage] = {}
+    tried: Mapping[str, Mapping[str, int]] = {}
 
     def __add__(self, newer: HuntTotals) -> HuntTotals:
         return HuntTotals(
@@ -173,7 +175,21 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             faults=self.faults + newer.faults,
             behaviors=_merge(self.behaviors, newer.behaviors, _merge_kinds),
             code=_merge(self.code, newer.code, operator.add),
+            tried=_merge_kinds(self.tried, newer.tried),
         )
+
+
+def tried_in(spec: TestSpec) -> Mapping[str, Mapping[str, int]]:
+    """Return one run's part of ``HuntTotals.tried``."""
+    starts = (fault.f for fault in spec.schedule if fault.f.startswith("start-"))
+    faults = (*spec.nemesis, *(f.removeprefix("start-") for f in starts))
+    return {
+        "systems": {spec.system: 1},
+        "substrates": {spec.substrate: 1},
+        "workloads": {spec.workload: 1},
+        "faults": dict.fromkeys(faults or ("none",), 1),
+        "nodes": {str(len(spec.nodes)): 1},
+    }
 
 
 def _merge_kinds(older: Mapping[str, Any], newer: Mapping[str, Any]) -> dict[str, Any]:

@@ -72,16 +72,20 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observer:
-    """Watches one run. Pass its methods to ``run`` as ``on_directory`` and ``progress``."""
+    """Watches one run. Pass its methods to ``run`` as ``on_directory`` and ``progress``.
 
-    def __init__(self) -> None:
+    Attributes:
+        stall_s: the longest time between two progress reports.
+    """
+
+    def __init__(self, stall_s: float = 0.0) -> None:
         self.directory: Path | None = None
         self._period_sizes: list[Mapping[Path, int]] = []
         """The sizes of the logs at the start of each period. The last one includes the recovery."""
         self._period_end_s = 0.0
         self._last_sizes: Mapping[Path, int] = {}
         self._called_s: float | None = None
-        self._stall_s = 0.0
+        self.stall_s = stall_s
 
     def on_directory(self, directory: Path) -> None:
         self.directory = directory
@@ -93,7 +97,7 @@ class Observer:
         startup and of the shutdown are left out.
         """
         now_s = time.monotonic()
-        self._stall_s = max(self._stall_s, now_s - (self._called_s or now_s))
+        self.stall_s = max(self.stall_s, now_s - (self._called_s or now_s))
         self._called_s = now_s
         assert self.directory is not None
         with contextlib.suppress(OSError):
@@ -128,7 +132,7 @@ class Observer:
                 for kind, texts in behaviors.items()
             },
             recurring=frozenset(text for text, count in counts.items() if count in recurrences),
-            overloaded=self._stall_s > tolerated_s,
+            overloaded=self.stall_s > tolerated_s,
         )
 
     def _log_lines(

@@ -44,6 +44,8 @@ FORMAT = 1
 """The format version of ``hunt.json``. Readers reject newer versions."""
 _COMMANDS_MAX = 10
 """How many of the rarest coverage points are listed with a command that reaches them."""
+_RARE_SHARE = 0.25
+"""Code is rarely reached if at most this fraction of the runs reached it."""
 _GENERATOR = b'<meta name="generator" content="splitbrain'
 
 
@@ -166,6 +168,7 @@ def write_page(
         gone=listed([finding for finding in findings if finding.gone]),
         places=coverage(knowledge, catalog),
         faults=knowledge.faults,
+        tried=knowledge.tried,
         behaviors=_listed_behaviors(knowledge, catalogs),
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
@@ -196,10 +199,13 @@ def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedC
         for path, file in sorted(code.files.items())
     ]
     rarest = sorted(code.rarest_points().items(), key=lambda item: item[1])[:_COMMANDS_MAX]
+    # Every run reaches the start of a file, whose counts begin again when it is edited.
+    file_runs = {path: max(file.runs.values(), default=0) for path, file in code.files.items()}
+    file_runs[""] = max(file_runs.values(), default=0)
     commands = [
         (points[name], command_of(code.configurations[seed], catalogs))
-        for seed, (_, name) in rarest
-        if name in points
+        for seed, (runs, name) in rarest
+        if name in points and runs <= _RARE_SHARE * file_runs[location_of(name)[0]]
     ]
     return ListedCode(system, files, commands)
 

@@ -20,7 +20,7 @@ import signal
 import sys
 import sysconfig
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import ClassVar, Protocol
@@ -35,6 +35,7 @@ from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, Unsupported, error_with_origin
 from splitbrain.harness.driver import Progress
@@ -42,12 +43,12 @@ from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.pool import WorkerExit, WorkerPool
-from splitbrain.runner.report import write_run_report
+from splitbrain.runner.report import with_option_names, write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
-from splitbrain.runner.run import BrokenRun, run
+from splitbrain.runner.run import BrokenRun, check_unfinished, run
 from splitbrain.runner.stop_on_anomaly import has_registers
-from splitbrain.substrates.sim.python.overload import stopping_overloads
+from splitbrain.substrates.sim.python.overload import Overloaded, stopping_overloads
 from splitbrain.systems.program import ProgramSystem
 
 _RUN_CPU_S = 300.0
@@ -142,7 +143,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class HangingRun(BaseException):
-    """A run exceeded its CPU time limit. As a BaseException, it bypasses ``except Exception``."""
+    """A run exceeded its time limit. As a BaseException, it bypasses ``except Exception``."""
 
 
 def perform(
@@ -150,12 +151,12 @@ def perform(
     catalogs: Catalogs,
     *,
     signals: Signals | None = None,
-    on_phase: Callable[[str], None] = lambda _: None,
+    observer: Observer | None = None,
 ) -> Reply:
-    """Execute a task in the main thread. Only real nodes use ``signals`` and ``on_phase``."""
+    """Execute a task in the main thread. Only real nodes use ``signals`` and ``observer``."""
     began_s = _processor_s()
     value: RunResult | Shrunk | SmallRun | str | BrokenRun
-    observer, observation = Observer(), None
+    observer, observation = observer or Observer(), None
     try:
         catalog = catalogs.of(task.spec.load)
         if isinstance(task, Shrink):
@@ -168,7 +169,7 @@ def perform(
             with _limit_processor_time(2 * _RUN_CPU_S), stopping_overloads():
                 value = nondeterminism_of(task.spec, catalog)
         elif task.spec.substrate != "sim":
-            value, observation = _run_on_nodes(task, catalog, observer, signals, on_phase)
+            value, observation = _run_on_nodes(task, catalog, observer, signals)
         elif task.store:
             value = run(task.spec, catalog, store=Path(task.store)).portable()
         else:
@@ -191,7 +192,7 @@ def _processor_s() -> float:
 def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation | None]:
     """Run a spec in memory. Only the run of a program is summarized."""
     test = resolve(spec, catalog)
-    result = run(test, catalog, store=None)
+    result = run(test, catalog, store=None, check_after=(Overloaded,))
     assert result.in_memory is not None
     is_program = isinstance(test.system, ProgramSystem)
     return result.portable(), history_observation(result.in_memory) if is_program else None
@@ -202,34 +203,49 @@ def _run_on_nodes(
     catalog: Catalog,
     observer: Observer,
     signals: Signals | None,
-    on_phase: Callable[[str], None],
 ) -> tuple[RunResult, Observation]:
-    """Run a spec and observe it. Only a run that fails gets a report."""
-    recovery = RecoveryWatch()
-
-    def progress(state: Progress) -> None:
-        observer.progress(state)
-        on_phase(state.phase)
+    """Run a spec and observe it."""
+    test = resolve(task.spec, catalog)
+    recovery = RecoveryWatch(test.spec.concurrency, test.workload.answers)
 
     def stop_reason(state: Progress) -> str:
         assert observer.directory is not None
         return recovery.stop_reason(state, observer.directory)
 
-    test = resolve(task.spec, catalog)
     result = run(
         test,
         catalog,
         store=Path(task.store),
-        progress=progress,
+        progress=observer.progress,
         signals=signals,
         on_directory=observer.on_directory,
         report=False,
         stop_on_anomaly=task.stop_on_anomaly and has_registers(test.workload),
         stop_when=stop_reason,
     )
+    return _observed(result, test, catalog, observer)
+
+
+def check_abandoned(task: Run, catalogs: Catalogs, directory: Path, stall_s: float) -> Reply:
+    """Check the history of a run on real nodes that ended without a verdict."""
+    began_s = _processor_s()
+    try:
+        catalog = catalogs.of(task.spec.load)
+        test = resolve(task.spec, catalog)
+        result = check_unfinished(directory, test, catalog)
+        result, observation = _observed(result, test, catalog, Observer(stall_s))
+    except (Exception, SystemExit) as error:  # noqa: BLE001  # the run's own error may recur
+        return Reply(task.number, broken_run(error))
+    return Reply(task.number, result, _processor_s() - began_s, observation)
+
+
+def _observed(
+    result: RunResult, test: Test, catalog: Catalog, observer: Observer
+) -> tuple[RunResult, Observation]:
+    """Summarize a checked run. Only a run that failed gets a report."""
     recording = result.in_memory
     assert recording is not None
-    if finding_of(result, task.spec) is not None:
+    if finding_of(result, test.spec) is not None:
         report = recording.path / "report.html"
         write_run_report(recording, result.result, parts_of(recording.spec, catalog), report)
     return result.portable(), observer.observation(test, recording)
@@ -287,7 +303,7 @@ def _shrink(task: Shrink, catalog: Catalog) -> Shrunk:
 def command_of(spec: TestSpec, catalogs: Catalogs) -> str:
     """Return the command that reruns a spec, or "" if it cannot be built."""
     with contextlib.suppress(Exception):  # the error that broke the run may recur
-        return catalogs.rerun_command(spec, Path())
+        return catalogs.rerun_command(with_option_names(spec, catalogs.of(spec.load)), Path())
     return ""
 
 
