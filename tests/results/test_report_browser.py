@@ -339,8 +339,11 @@ def test_hostile_values_are_displayed_and_never_executed(
     page.close()
 
 
-def test_repeats_are_collapsed_until_a_link_leads_to_them(visit: Open) -> None:
-    page = visit("lost-write")
+def test_repeats_are_collapsed_until_a_link_leads_to_them(
+    visit: Open, hostile: ReportData, pages: Path
+) -> None:
+    write_report(pages / "many.html", hostile)
+    page = visit("many")
     repeat = page.locator(".repeats .card").first
     assert not repeat.is_visible()
     page.locator(f'a[rel=next][href="#{repeat.get_attribute("id")}"]').click()

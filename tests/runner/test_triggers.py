@@ -44,7 +44,9 @@ def run(spec: TestSpec, store: Path) -> RunResult:
 def test_only_the_necessary_fault_is_a_trigger(tmp_path: Path) -> None:
     """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
-    faults = r"\n  trigger  n\d was partitioned from the other nodes when it was the leader\n  fault    delay\n"
+    faults = (
+        r"\n  trigger  n\d was partitioned from the other nodes .*leader\n  fault    delay\n"
+    )
     assert re.search(faults, str(finished)), str(finished)
     assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()

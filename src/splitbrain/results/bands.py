@@ -38,8 +38,6 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         error: the error, if the nemesis could not inject the fault.
         ops: the indexes of the two events of the start operation.
         tried: the result of repeating the run without this fault, if that was done.
-        leaders: the leaders when the fault began, if ``leaders.with_leaders`` has set them.
-        leader_clause: a clause about them that can follow the fault's description, or "".
     """
 
     fault: str
@@ -54,8 +52,16 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     ops: tuple[int, ...] = ()
     tried: TriedFault | None = None
-    leaders: tuple[str, ...] = ()
-    leader_clause: str = ""
+
+    @property
+    def leaders(self) -> tuple[str, ...]:
+        """The leaders when the fault began. Only the results of ``with_leaders`` have any."""
+        return ()
+
+    @property
+    def leader_clause(self) -> str:
+        """A clause about the leaders that can follow the fault's description, or ""."""
+        return ""
 
     def triggered(self, time_ns: int) -> bool:
         """Whether this fault triggered an anomaly at ``time_ns``.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
 from typing import Any, Final, NamedTuple
 
-from msgspec.structs import replace
+from msgspec.structs import asdict
 
 from splitbrain.results.bands import Application, affected_nodes
 from splitbrain.results.stored_result import SHARD_FIELD
@@ -34,6 +34,21 @@ class _Group(NamedTuple):
     shard: str
 
 
+class _WithLeaders(Application, frozen=True, kw_only=True):
+    """A separate class, because the fields of ``Application`` are part of ``compare --json``."""
+
+    names: tuple[str, ...]
+    clause: str
+
+    @property
+    def leaders(self) -> tuple[str, ...]:
+        return self.names
+
+    @property
+    def leader_clause(self) -> str:
+        return self.clause
+
+
 def with_leaders(
     bands: Sequence[Application], events: Sequence[Mapping[str, Any]], nodes: Sequence[str]
 ) -> list[Application]:
@@ -46,7 +61,7 @@ def with_leaders(
         for event in events
         if event.get("kind") == "fault-leaders" and isinstance(event.get("leaders"), list)
     }
-    described = []
+    described: list[Application] = []
     for band, by_group in zip(bands, _reported_leaders(bands, events), strict=True):
         shards = [node for group, node in by_group.items() if not group.service]
         recorded = band.parameters.get("leader")
@@ -66,7 +81,7 @@ def with_leaders(
             )
         clause = f" when {' and '.join(clauses) or 'the leader was unknown'}" if hit else ""
         described.append(
-            replace(band, leaders=(*leaders, *services.values()), leader_clause=clause)
+            _WithLeaders(**asdict(band), names=(*leaders, *services.values()), clause=clause)
         )
     has_leaders = len(nodes) != 1 and any(band.leaders for band in described)
     return described if has_leaders else list(bands)
