@@ -1,10 +1,12 @@
 """Tests of ``--endpoints``: URL parsing, and errors that must not reveal secrets."""
 
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
-from splitbrain.systems.endpoints import endpoints_of, tls_of
+from splitbrain.systems.endpoints import addresses_of, endpoints_of, tls_of
 
 SCHEMES = {"redis": 6379, "rediss": 6380}
 
@@ -43,3 +45,37 @@ def test_error_does_not_quote_the_rejected_address(text):
         parse(text)
     assert "hunter2" not in str(error.value)
     assert "--endpoints" in str(error.value)
+
+
+@given(
+    st.sampled_from(
+        ["redis://me", "redis://", "me", "redis://a:1,redis://me", "redis://me@corp"]
+    ),
+    st.lists(st.sampled_from([*"?/#@:,;&=%[]()'\\ \né1x", "x://"]), min_size=1).map("".join),
+)
+@example("redis://me", "made?up")
+@example("redis://me", "1234#up")
+@example("redis://me", "1234?a=b")
+@example("me", "12,34")
+def test_password_with_any_character_is_rejected(user, password):
+    if "," in password and "://" in password or (user == "me" and password.startswith("//")):
+        password = f"x{password}"  # otherwise the text can be a valid list of URLs
+    spec = TestSpec(workload="register", options={"endpoints": f"{user}:{password}@hidden:1/0"})
+    for check in (addresses_of, lambda spec: endpoints_of(spec, SCHEMES)):
+        with pytest.raises(RequestError, match="contains a password") as error:
+            check(spec)
+        assert "hidden" not in str(error.value)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "postgresql://a:1,b:2/db?user=me@example.com&passfile=/x",
+        "mongodb://me@a:1/?tls=true&appName=@shop@",
+        "redis://[::1]:1,redis://me@[::2]:1",
+        "https://me@a:1?cafile=ca.pem,https://me@b:1?cafile=ca.pem",
+        "me@tcp(a:1)/db,me@tcp(b:1)/db",
+    ],
+)
+def test_address_without_a_password_is_accepted(text):
+    assert ",".join(addresses_of(TestSpec(workload="set", options={"endpoints": text}))) == text

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -20,11 +20,18 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
-_SECRETS: Final = ("password", "passwd", "pwd", "secret", "token")
-_SECRET: Final = re.compile(
-    rf"(?:[\w+.-]+://)?+[^?]*:[^?]*@|.*({'|'.join(_SECRETS)})\s*=", re.IGNORECASE
+_SECRET_OPTION: Final = re.compile(
+    r"(pass(word|wd|phrase)\d?|\bpass|pwd|secret|token|(api|secret|access|account)[-_]?key)\s*=",
+    re.IGNORECASE,
 )
-"""Matches ``[scheme://]user:password@host``, even if unescaped, and options such as ``token=``."""
+_SCHEME: Final = re.compile(r"^[\w+.-]+://")
+_NOT_A_PORT: Final = re.compile(r":(?!\d+([/,)]|$))")
+_IPV6: Final = re.compile(r"\[[^\]@]*\]")
+_NAME_OPTION: Final = re.compile(
+    r"(?<=[?&;])[\w.-]*(user|name|role|principal|email|account|file|cert|sslkey|host|options)=[^&]*",
+    re.IGNORECASE,
+)
+"""The options whose values can contain ``@``, as in ``?user=me@example.com``."""
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,16 +97,36 @@ def addresses_of(
         RequestError: an address contains a password.
     """
     addresses = addresses_in(RunOptions.of(spec).endpoints or "")
-    if any(map(_SECRET.match, addresses)):
+    if _may_contain_password(addresses):
         raise password_error(noun, remedy)
     return addresses
+
+
+def _may_contain_password(addresses: Sequence[str]) -> bool:
+    """Whether the addresses have an option such as ``token=``, or could mean ``user:password@``.
+
+    A URL parser cannot decide this, because an unescaped password can contain any delimiter,
+    including the comma that separates addresses.
+    """
+    for index, address in enumerate(addresses):
+        text = _SCHEME.sub("", address)
+        servers = _IPV6.sub("", text.partition("?")[0])
+        is_malformed = _NOT_A_PORT.search(servers)
+        if not is_malformed:
+            text = _NAME_OPTION.sub("", text)
+        if ":" in text.rpartition("@")[0] or _SECRET_OPTION.search(unquote(address)):
+            return True
+        is_bare = ":" in servers and "@" not in servers and "://" not in address
+        if (is_malformed or is_bare) and "@" in "".join(addresses[index + 1 :]):
+            return True
+    return False
 
 
 def password_error(noun: str, remedy: str) -> RequestError:
     """Return the error for an address with a password. It omits the address to avoid a leak."""
     return RequestError(
         f"{noun} in --endpoints contains a password, which would be saved with the run. "
-        f"Remove the password, and {remedy}."
+        f"Remove the password, and {remedy}. Write any other @ after a colon as %40."
     )
 
 
@@ -111,7 +138,9 @@ def endpoints_of(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, 
     Raises:
         RequestError: an address is not a URL with one of these schemes, or contains a password.
     """
-    urls = addresses_in(RunOptions.of(spec).endpoints or "")
+    urls = addresses_of(
+        spec, "a URL", "provide the password in an environment variable instead"
+    )
     return tuple(_parse_url(url, schemes) for url in urls)
 
 
@@ -129,8 +158,6 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
             f"{example}://USER@HOST:{schemes[example]}{others and f' (or {others[4:]}...)'}"
         )
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
-    if parts.password is not None or any(name.lower() in _SECRETS for name in options):
-        raise password_error("a URL", "provide the password in an environment variable instead")
     return Endpoint(
         url=url,
         scheme=parts.scheme,

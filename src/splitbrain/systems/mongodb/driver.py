@@ -85,7 +85,7 @@ def client_of(address: str, timeout_s: float, **options: Any) -> Client:
             warnings.simplefilter("error", UserWarning)  # pymongo only warns of invalid options
             return pymongo.AsyncMongoClient(url, **{**defaults, **options})
     except (errors.PyMongoError, ValueError, OSError, UserWarning) as error:
-        raise RequestError(f"cannot use {url} in --endpoints: {error}") from None
+        raise RequestError(f"cannot use a URL in --endpoints: {error}") from None
 
 
 async def close(client: Client) -> None:

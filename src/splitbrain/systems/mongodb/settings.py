@@ -23,8 +23,10 @@ from splitbrain.systems.existing_system import (
 
 MAX_SHARDS: Final = 3
 PASSWORD: Final = "MONGODB_PASSWORD"  # noqa: S105 - the name of an environment variable
+_HOST: Final = r"(\[[^\]]+\]|[^@/?:,]+)(:\d+)?"
 URL: Final = re.compile(
-    r"(?P<scheme>mongodb(\+srv)?://)(?P<user>[^@/]+@)?(?P<hosts>[^@/?]+)"
+    r"(?P<scheme>mongodb(\+srv)?://)(?P<user>[^@/?:]+@)?"
+    rf"(?P<hosts>{_HOST}(,{_HOST})*)"
     r"(/(?P<database>[^/?]*))?(\?(?P<query>.*))?"
 )
 _READ_PREFERENCES: Final = {

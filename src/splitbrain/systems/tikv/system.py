@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
@@ -19,7 +18,7 @@ from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
-from splitbrain.systems.endpoints import addresses_in
+from splitbrain.systems.endpoints import addresses_of
 from splitbrain.systems.existing_system import reject_faults
 from splitbrain.systems.tikv.options import TikvOptions
 
@@ -38,7 +37,7 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     """
     from splitbrain.cluster.connection import is_address
 
-    addresses = addresses_in(RunOptions.of(spec).endpoints or "")
+    addresses = addresses_of(spec, remedy="pass only HOST:PORT")
     for address in addresses:
         if not is_address(address):
             raise RequestError(
