@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import socket
 import subprocess
+from http.client import HTTPConnection
 
 from splitbrain.substrates.tools.procfs import find_program
+from tests.commands.conftest import wait_for
 
 ETCD = find_program("etcd")
 MISSING = "etcd is not installed: apt install etcd-server"
@@ -18,9 +20,18 @@ def free_address():
         return f"127.0.0.1:{sock.getsockname()[1]}"
 
 
+def is_healthy(address):
+    with (
+        contextlib.suppress(OSError),
+        contextlib.closing(HTTPConnection(address)) as connection,
+    ):
+        connection.request("GET", "/health")
+        return b"true" in connection.getresponse().read()
+
+
 @contextlib.contextmanager
-def etcd(data_dir, *flags, scheme="http"):
-    """Yield the member's client address. The member may need a moment to become ready."""
+def etcd(data_dir, *flags, scheme="http", wait=False):
+    """Yield the member's client address. Without ``wait``, it may need a moment to become ready."""
     address, peer = free_address(), f"http://{free_address()}"
     client = f"{scheme}://{address}"
     argv = [
@@ -30,6 +41,8 @@ def etcd(data_dir, *flags, scheme="http"):
     ]  # fmt: skip
     child = subprocess.Popen(argv, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
+        if wait:
+            wait_for(lambda: is_healthy(address), "etcd to start")
         yield address
     finally:
         child.kill()

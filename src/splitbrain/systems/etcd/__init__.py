@@ -2,6 +2,7 @@
 
 system.py    the system, its fault model and its command line
 settings.py  options, and the known bugs of etcd versions
+config.py    the keys of the config file, and the settings that a member logs
 cluster.py   the running cluster, which opens sessions
 member.py    a connection to one member, and error classification
 session.py   keys, transactions and locks

@@ -58,7 +58,8 @@ class Sessions:
 
     async def settings(self) -> Mapping[str, str]:
         """Report the oldest version among the members."""
-        return {"version": min(await self._versions(), key=numbers_of)}
+        versions = await self._versions()
+        return {"version": min(versions, key=numbers_of)} if versions else {}
 
     async def server_versions(self) -> Sequence[str]:
         return [f"etcd {version}" for version in await self._versions()]
@@ -70,11 +71,11 @@ class Sessions:
     async def _versions(self) -> list[str]:
         members = {node: self.member(node) for node in self.test.nodes}
         try:
-            statuses = [await status_of(member, node) for node, member in members.items()]
+            versions = [await _version_of(member, node) for node, member in members.items()]
         finally:
             for member in members.values():
                 await member.close()
-        return [status.version for status in statuses]
+        return list(filter(None, versions))
 
     async def kv(self, node: str) -> Any:
         member = self.member(node)
@@ -111,6 +112,16 @@ async def status_of(member: Member, place: str) -> pb.StatusResponse:
             "later"
         )
     return status
+
+
+async def _version_of(member: Member, place: str) -> str:
+    """Return a member's version, or "" if its release reports it only to the root role."""
+    try:
+        return (await status_of(member, place)).version
+    except (Definite, Undetermined) as error:
+        if error.detail.endswith("permission denied"):
+            return ""
+        raise
 
 
 async def start_first_member(system: ProgramSystem, spec: TestSpec, testbed: Testbed) -> None:
@@ -214,8 +225,8 @@ class Cluster(Sessions, ExistingSystem):
     async def _connect(self, endpoint: Endpoint) -> KvSession:
         member = self._member_at(endpoint)
         try:
-            status = await status_of(member, endpoint.address)
-            await member.ask(pb.RangeRequest(key=self.prefix.encode()))
+            await _version_of(member, endpoint.address)
+            response = await member.ask(pb.RangeRequest(key=self.prefix.encode()))
         except (HostError, Definite, Undetermined) as error:
             await member.close()
             if isinstance(error, Definite) and error.code == "no-login":
@@ -225,7 +236,7 @@ class Cluster(Sessions, ExistingSystem):
                     "ETCD_PASSWORD."
                 ) from None
             raise
-        self._clusters[status.header.cluster_id] = endpoint.address
+        self._clusters[response.header.cluster_id] = endpoint.address
         return KvSession(member, serializable=False)
 
     async def _clear(self, endpoint: Endpoint, prefix: str) -> None:

@@ -22,6 +22,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import has_endpoints
+from splitbrain.systems.etcd.config import for_version
 from splitbrain.systems.etcd.settings import (
     PEER,
     EtcdOptions,
@@ -45,8 +46,7 @@ from splitbrain.workloads.lock import LockOptions
 _SETTINGS: Final = "etcd.yaml"
 _STALE_READ_KINDS: Final = frozenset({"stale-read", "lost-write", "not-linearizable"})
 _PROGRESS_INTERVAL_NS: Final = 100_000_000
-_SNAPSHOT_SETTINGS: Final = ("snapshot-count", "SnapshotCatchUpEntries")
-"""etcd 3.4 has no flag for the second setting, but its config file accepts the Go field's name."""
+_SNAPSHOT_SETTINGS: Final = ("snapshot-count", "snapshot-catchup-entries")
 _MAX_TXN_OPS: Final = 4096
 """Raises etcd's default limit of 128, because a commit compares every key that was read."""
 _HEARTBEATS_PER_ELECTION: Final = 10
@@ -185,7 +185,17 @@ class Etcd(DatabaseSystem):
             "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
             "max-txn-ops": _MAX_TXN_OPS,
         }
-        settings |= {name: _typed(name, text) for name, text in self.settings_for(spec).items()}
+        settings |= for_version(self._for_builtins(spec), self._server_tuning(spec))
+        # A config file makes etcd ignore environment variables meant for the user's own cluster.
+        return Program(
+            name=self.name,
+            argv=("etcd", "--config-file", f"{node.config_dir}/{_SETTINGS}"),
+            files={_SETTINGS: encoded(settings)},
+        )
+
+    def _server_tuning(self, spec: TestSpec) -> dict[str, object]:
+        """Return the settings that follow from the test's options, by their current names."""
+        settings = {name: _typed(name, text) for name, text in self.settings_for(spec).items()}
         if isinstance(election_ms := settings.get("election-timeout"), int):
             settings["heartbeat-interval"] = election_ms // _HEARTBEATS_PER_ELECTION
         if "auto-compaction-retention" in settings:
@@ -196,18 +206,13 @@ class Etcd(DatabaseSystem):
         if options.snapshot_entries:
             settings |= dict.fromkeys(_SNAPSHOT_SETTINGS, options.snapshot_entries)
         if options.compaction_batch_limit:
-            settings["experimental-compaction-batch-limit"] = options.compaction_batch_limit
+            settings["compaction-batch-limit"] = options.compaction_batch_limit
         if spec.vocabulary == "watch":  # the default is 10 minutes
-            settings["experimental-watch-progress-notify-interval"] = _PROGRESS_INTERVAL_NS
+            settings["watch-progress-notify-interval"] = _PROGRESS_INTERVAL_NS
         if "change-members" in fault_names(spec):
             # By default, etcd rejects changes until 5 s after a partition, to stay available.
             settings["strict-reconfig-check"] = False
-        # A config file makes etcd ignore environment variables meant for the user's own cluster.
-        return Program(
-            name=self.name,
-            argv=("etcd", "--config-file", f"{node.config_dir}/{_SETTINGS}"),
-            files={_SETTINGS: encoded(settings)},
-        )
+        return settings
 
     async def server_time(self, address: str) -> int | None:
         """Return the ``Date`` header of an HTTP response."""

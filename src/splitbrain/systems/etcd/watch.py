@@ -38,10 +38,15 @@ class WatchSession(KvSession):
         report_revision((await self._member.ask(pb.TxnRequest(success=steps))).header.revision)
 
     async def watch(self, prefix: str, start: WatchStart) -> AsyncIterator[WatchBatch]:
+        revision = start.revision
+        if revision is None:
+            # The revision of the ``created`` response can be newer than the watch's first event.
+            request = pb.RangeRequest(key=prefix.encode(), serializable=True)
+            revision = (await self._member.ask(request, leaderless=True)).header.revision + 1
         create = pb.WatchCreateRequest(
             key=prefix.encode(),
             range_end=end_of(prefix),
-            start_revision=start.revision or 0,
+            start_revision=revision,
             progress_notify=self._progress != "none",
             prev_kv=True,
         )
@@ -64,9 +69,10 @@ class WatchSession(KvSession):
                     )
                 if response.events:
                     yield WatchBatch([_event_of(event) for event in response.events])
-                elif not response.created or start.revision is None:
-                    # A watch without a start revision begins after the one that confirms it.
+                elif not response.created:
                     yield WatchBatch(progress=response.header.revision)
+                elif start.revision is None:
+                    yield WatchBatch(progress=revision - 1)
 
 
 def _event_of(event: pb.Event) -> WatchEvent:

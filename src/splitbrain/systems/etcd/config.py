@@ -1,0 +1,36 @@
+"""The keys of etcd's config file, which depend on its version. etcd ignores unknown keys."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.binaries import printed_version, selected_program
+from splitbrain.systems.program import ON_THIS_MACHINE
+
+_RENAMED_IN: Final = (3, 6)
+"""This version accepts either name, so one file also serves both versions of an upgrade."""
+_OLD_KEYS: Final = {
+    # Until 3.5.13, the key is the name of the Go field.
+    "snapshot-catchup-entries": (
+        "SnapshotCatchUpEntries",
+        "experimental-snapshot-catch-up-entries",
+    ),
+    "compaction-batch-limit": ("experimental-compaction-batch-limit",),
+    "watch-progress-notify-interval": ("experimental-watch-progress-notify-interval",),
+}
+
+
+def for_version(spec: TestSpec, settings: Mapping[str, object]) -> dict[str, object]:
+    """Translate the current names of settings to the keys that the test's etcd reads."""
+    old = {key: settings[name] for name in settings for key in _OLD_KEYS.get(name, ())}
+    program = selected_program(spec, "etcd") or find_program("etcd")
+    if not (old and program and spec.substrate in ON_THIS_MACHINE):
+        # For an unknown version, write both names. etcd reads keys in any case, and 3.6 rejects
+        # such a pair only if both are in lowercase.
+        return {**settings, **{key.upper(): value for key, value in old.items()}}
+    if printed_version(program)[1] >= _RENAMED_IN:
+        return dict(settings)
+    return {name: settings[name] for name in settings if name not in _OLD_KEYS} | old
