@@ -11,6 +11,7 @@ import pytest
 from splitbrain import TestSpec
 from splitbrain.runner.catalog import builtin, with_variant
 from splitbrain.substrates.tools import procfs
+from splitbrain.systems.mysql import OracleMySql
 from splitbrain.systems.mysql.oracle.launch import find_server
 
 pytest.importorskip("pymysql", reason="pip install 'splitbrain[mysql]'")
@@ -144,3 +145,29 @@ def test_cluster_recovers_from_a_failover_and_a_complete_outage(
     )  # fmt: skip
     assert result["verdict"] == "valid", result["summary"]
     assert tool.labelled() == []
+
+
+@needs_server
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.timeout(300)
+def test_readers_do_not_see_the_commits_that_a_failover_discards(tool: Any) -> None:
+    result = result_of(
+        tool, "append", "--nodes", 3, "--time-limit", 14, "--concurrency", 30,
+        "--faults", Path(__file__).parents[3] / "drills" / "primary-isolated.jsonl",
+        "-o", "replication=semi-synchronous", "-o", "read-from=eventual", "-o", "read-share=0.9",
+        "-o", "key-life=1000", "-o", "op-timeout=1",
+    )  # fmt: skip
+    assert result["verdict"] == "valid", result["summary"]
+
+
+def test_multi_primary_group_promises_only_read_committed_by_default() -> None:
+    options = {"replication": "group", "group-replication-mode": "multi-primary"}
+    default, strict = (
+        TestSpec(workload="predicate", vocabulary="txn", options=options | more)
+        for more in ({}, {"isolation": "serializable"})
+    )
+    assert OracleMySql().level(default) == "read-committed"
+    assert "gap locks" in OracleMySql().explain(strict, "G-single-predicate")
+    for kind in ("lost-write", "G1a", "incompatible-order"):
+        assert OracleMySql().explain(strict, kind) == ""

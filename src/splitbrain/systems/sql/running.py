@@ -287,13 +287,17 @@ class Replicated(Started):
     ``connect`` opens a connection to the primary, regardless of the client's node.
     """
 
+    async def _connect_for_reads(self, node: str) -> Connection:
+        """Open the connection on which a client reads from its own node."""
+        return await self._connect_to_node(node)
+
     async def kv(self, node: str) -> Kv:
         """Open a session with the primary. With read-from=eventual, reads go to the node's server."""
         primary = KvSession(await self._connect(node), self._layout)
         if not reads_own_node(self._spec):
             return primary
         try:
-            replica = await self._connect_to_node(node)
+            replica = await self._connect_for_reads(node)
         except BaseException:
             await primary.close()
             raise
@@ -306,7 +310,7 @@ class Replicated(Started):
             return await primary.open()
         # Some replicas reject the serializable level, which a read-only server does not need.
         isolation = self._isolation.replace("serializable", "repeatable-read")
-        replica = TxnSession(partial(self._connect_to_node, node), self._layout, isolation)
+        replica = TxnSession(partial(self._connect_for_reads, node), self._layout, isolation)
         return _TxnReadWriteSplit(primary, replica)
 
 

@@ -92,6 +92,7 @@ class Replicas(Replicated):
             sources = {name: server(address) for name, address in testbed.links(node).items()}
             own = partial(connect, node, group.patience_s)
             members[node] = _Member(node, own, sources, members, semi_synchronous)
+        self._members = members
         self._controller = Controller(group, members)
         self.switch_over = self._controller.switch_over
 
@@ -103,7 +104,8 @@ class Replicas(Replicated):
             return True
 
         async def is_whole() -> bool:
-            return self._controller.whole()
+            members = self._members.values()
+            return self._controller.whole() and all(each.has_current_copy for each in members)
 
         for node in self._spec.nodes:
             self.awaited = f"{node} to accept connections"
@@ -116,6 +118,21 @@ class Replicas(Replicated):
 
     async def _connect_to_node(self, node: str) -> Connection:
         return await self._open(node, self._system.op_timeout_s(self._spec))
+
+    async def _connect_for_reads(self, node: str) -> Connection:
+        """Connect to a server, unless it may have commits that a failover discards.
+
+        A primary reveals its unacknowledged commits when it restarts, and when it is erased.
+        """
+        if node == self._controller.leader:
+            return await self._connect_to_primary(node)
+        member, promotions = self._members[node], self._controller.promotions
+        if not member.has_current_copy:
+            raise Definite("not-prepared", f"{node} is replacing its data")
+        return Routed(
+            await self._connect_to_node(node),
+            lambda: member.has_current_copy and self._controller.promotions == promotions,
+        )
 
     async def _connect_to_primary(self, node: str) -> Connection:
         """Connect to the primary, regardless of the client's node.
@@ -167,6 +184,17 @@ class _Member(Member):
         self._copy = -1
         self._copying: Copy | None = None
         self._copy_size: int | None = None
+        self._ordered_copy: int | None = None
+
+    def set_step(self, step: Step) -> None:
+        if isinstance(step, Copy):
+            self._ordered_copy = step.number
+        super().set_step(step)
+
+    @property
+    def has_current_copy(self) -> bool:
+        """False from the order to copy another server until that copy is complete."""
+        return self._copy == self._ordered_copy
 
     async def _ask(self, statement: str, *values: object) -> Sequence[Sequence[Any]]:
         if self._connection is None:

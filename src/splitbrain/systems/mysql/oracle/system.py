@@ -9,6 +9,7 @@ import msgspec
 
 from splitbrain import Fault, Limit, Program, RequestError, TestSpec, Unsupported, operation
 from splitbrain.contracts.fault import BETWEEN_NODES
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Testbed
 from splitbrain.contracts.variation import OnlyIf, Values, has_several_nodes
@@ -59,13 +60,30 @@ _SETTINGS: Final = (
 
 
 def _why_no_transfer(spec: TestSpec) -> str | None:
-    if OracleOptions.of(spec).group_replication_mode == "multi-primary":
+    if _is_multi_primary(spec):
         return "needs a single primary, but group-replication-mode is multi-primary"
     return None
 
 
 def _is_group(spec: TestSpec) -> bool:
     return replication_of(spec) == _GROUP
+
+
+def _is_multi_primary(spec: TestSpec) -> bool:
+    return OracleOptions.of(spec).group_replication_mode == "multi-primary"
+
+
+def _allows_multi_primary(spec: TestSpec) -> bool:
+    isolation = ConsistencyOptions.given(spec).isolation
+    return _is_group(spec) and isolation not in ("serializable", "repeatable-read")
+
+
+def _with_default_isolation(spec: TestSpec) -> TestSpec:
+    """Default to the level that MySQL's manual recommends for a multi-primary group."""
+    default = (
+        ConsistencyOptions.named(isolation="read-committed") if _is_multi_primary(spec) else {}
+    )
+    return msgspec.structs.replace(spec, options={**default, **spec.options})
 
 
 class OracleMySql(MySql):
@@ -78,7 +96,7 @@ class OracleMySql(MySql):
     also_withstands = ("transfer",)
     hunt_options: Mapping[str, Values] = {
         "replication": OnlyIf(has_several_nodes, _SEMI, _GROUP),
-        "group-replication-mode": OnlyIf(_is_group, "multi-primary"),
+        "group-replication-mode": OnlyIf(_allows_multi_primary, "multi-primary"),
         "group-replication-consistency": OnlyIf(_is_group, "before-and-after"),
         "failover-after-s": OnlyIf(lambda spec: replication_of(spec) == _SEMI, 1.0),
     }
@@ -122,6 +140,7 @@ class OracleMySql(MySql):
         """
         if replication_of(spec) != _GROUP:
             return super().level(spec)
+        spec = _with_default_isolation(spec)
         level, options = ISOLATION[isolation_of(spec)], OracleOptions.of(spec)
         consistency = options.group_replication_consistency
         if consistency == "eventual" or options.group_replication_mode == "multi-primary":
@@ -163,7 +182,7 @@ class OracleMySql(MySql):
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         """Describe the setting that allows this kind of anomaly, or return ""."""
-        replication = replication_of(spec)
+        spec, replication = _with_default_isolation(spec), replication_of(spec)
         if replication == _GROUP:
             if cause := _group_cause(spec, kind):
                 return cause
@@ -173,6 +192,11 @@ class OracleMySql(MySql):
             is_loss = is_late(kind) or kind == "incompatible-order"
             if is_loss and (cause := _why_failover_loses_writes(spec)):
                 return f"{cause}, so it may be missing from a replica that is promoted"
+            if kind == "incompatible-order" and reads_own_node(spec) and len(spec.nodes) > 3:
+                return (
+                    "with read-from=eventual, a replica can serve a commit that has not reached a "
+                    "majority, and that a failover then discards"
+                )
         allowed = by_isolation(spec, kind, self.level(spec))
         return allowed or cause_of(spec, kind, replication, settings or {"version": "8.0"})
 
@@ -245,6 +269,7 @@ class OracleMySql(MySql):
             server = self._server(testbed.client_address(node))
             return Connection.open(server, timeout_s or self.op_timeout_s(spec))
 
+        spec = _with_default_isolation(spec)
         await self.launch(spec, testbed)
         dialect = msgspec.structs.replace(DIALECT, settings=_SETTINGS)
         common, replication = (self, spec, testbed, dialect, connect), replication_of(spec)
@@ -282,10 +307,14 @@ def _group_cause(spec: TestSpec, kind: str) -> str:
             f"with group_replication_consistency={value}, a member can serve reads before it "
             "has applied all of the group's commits"
         )
-    if options.group_replication_mode == "multi-primary" and kind in ("G2-item", "long-fork"):
+    needs_locks = kind in ("long-fork", "wrong-total") or by_isolation(
+        spec, kind, "read-committed"
+    )
+    if _is_multi_primary(spec) and needs_locks:
         return (
             "with group_replication_single_primary_mode=OFF, only writes are checked for "
-            "conflicts with transactions on other members"
+            "conflicts with transactions on other members, and gap locks are ignored. MySQL "
+            "recommends READ COMMITTED for such a group, and does not support SERIALIZABLE"
         )
     return ""
 
