@@ -128,6 +128,13 @@ def test_stale_reads_are_allowed_only_with_weak_reads(options, allows_stale_read
         ("append", {"read-concern": "linearizable"}, "a MongoDB transaction"),
         ("append", {"read-from": "follower"}, "only on the primary"),
         ("set", {**ELSEWHERE, "shards": 2}, "mongos routers"),
+        (
+            "set",
+            {"endpoints": "mongodb://127.0.0.1:1,mongodb://127.0.0.1:2/shop"},
+            "different databases",
+        ),
+        ("set", {"endpoints": "mongodb://me:made?hunter2@127.0.0.1:1"}, PASSWORD),
+        ("set", {"endpoints": "mongodb://me:hunter2"}, "connection string"),
         ("set", {"endpoints": "127.0.0.1:1"}, "connection string"),
         ("set", {"endpoints": "mongodb://127.0.0.1:1/?w=1"}, "--option write-concern"),
         ("set", {"endpoints": "mongodb://me:hunter2@127.0.0.1:1"}, PASSWORD),
@@ -504,3 +511,60 @@ def test_admin_commands_still_end_after_others_were_canceled(steps):
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         asyncio.run(main(f"127.0.0.1:{unused.getsockname()[1]}"))
+
+
+def test_client_faults_are_rejected_if_an_option_implies_tls():
+    def validate(query):
+        options = {"endpoints": f"mongodb://127.0.0.2:1/?{query}"}
+        MongoDB().validate(spec_of("set", options, nemesis=("lost-reply",)))
+
+    validate("tls=false")
+    validate("tlsCAFile=ca.pem&tlsInsecure=true")
+    with pytest.raises(Unsupported, match="tlsAllowInvalidHostnames"):
+        validate("tlsCAFile=ca.pem")
+
+
+@pytest.mark.processes
+def test_search_for_the_primary_reports_a_tls_error(server):
+    settings = Settings.of(spec_of("set", {}))
+    session = Session(f"mongodb://{server.address}/?tls=true", "data", settings, 2.0, routes={})
+    with pytest.raises(Definite, match="CERTIFICATE_VERIFY_FAILED"):
+        asyncio.run(session.get("key"))
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+def test_urls_of_different_clusters_are_rejected(server, tmp_path, tool):
+    other = Server(tmp_path)
+    try:
+        other.initiate()
+        result = tool.call(
+            "run",
+            "set",
+            "--system",
+            "mongodb",
+            "--time-limit",
+            1,
+            "--endpoints",
+            f"{server.url},{other.url}",
+        )
+        with other.client:
+            for each in (server, other):
+                assert "splitbrain" not in str(each.client.shop.list_collection_names())
+    finally:
+        other.process.kill()
+        other.process.wait()
+    assert result.returncode == 4
+    assert "is not visible" in result.stderr
+
+
+@needs_server
+@pytest.mark.processes
+@pytest.mark.deep
+def test_sharded_change_stream_catches_up_although_shards_are_idle(tool):
+    result = tool.call(
+        "run", "watch", "--system", "mongodb", "--nodes", 1, "--time-limit", 6, "--seed", 2,
+        "-o", "shards=2", "-o", "catch-up-seconds=5", "-o", "ready-seconds=100",
+    )  # fmt: skip
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "warning" not in result.stderr

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import cycle
 from typing import Any, Final, Literal
 
@@ -99,6 +99,16 @@ def reject_faults(spec: TestSpec) -> None:
             "servers given with --endpoints. Use --nemesis none, and cause faults yourself "
             f"while the test runs, or use a fault of the clients: {', '.join(_CLIENT_FAULTS)}."
         )
+
+
+def reject_server_options(spec: TestSpec, names: Iterable[str]) -> None:
+    """Raise RequestError if a test of existing servers has an option that configures servers."""
+    for name in names:
+        if name in spec.options and has_endpoints(spec):
+            raise RequestError(
+                f"the option {name} configures the servers that splitbrain starts, so it cannot "
+                "be combined with --endpoints. Remove the option"
+            )
 
 
 class DatabaseSystem(ProgramSystem):

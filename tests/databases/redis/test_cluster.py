@@ -10,6 +10,9 @@ from typing import Any
 
 import pytest
 
+from splitbrain import TestSpec
+from splitbrain.systems.redis_cluster import RedisCluster
+
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 
 if shutil.which("redis-server") is None:
@@ -144,3 +147,10 @@ def test_interrupted_migration_completes_and_loses_nothing(tool: Any, fault: str
     result = json.loads(completed.stdout)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]["migrate-slots"]["effective"]
+
+
+def test_loss_after_a_power_cut_names_both_possible_causes() -> None:
+    spec = TestSpec(workload="set", nemesis=("power",))
+    cause = RedisCluster().explain(spec, "lost-element", {"replicas": "3", "appendfsync": "no"})
+    assert "failover" in cause
+    assert "appendfsync=no" in cause

@@ -9,8 +9,7 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node
 from splitbrain.errors import RequestError
-from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import may_have_failed
+from splitbrain.systems.existing_system import may_have_failed, reject_server_options
 
 PEER: Final = "peer"
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
@@ -59,12 +58,9 @@ def reject_unused_options(spec: TestSpec) -> None:
             f"the option {name} applies only to watches, which the {spec.workload} workload "
             "does not use. Remove the option, or run the watch workload"
         )
-    if has_endpoints(spec) and (options.snapshot_entries or options.compaction_batch_limit):
-        name = "snapshot-entries" if options.snapshot_entries else "compaction-batch-limit"
-        raise RequestError(
-            f"the option {name} configures the members that splitbrain starts, so it cannot "
-            "be combined with --endpoints. Remove the option"
-        )
+    reject_server_options(
+        spec, ("snapshot-entries", "compaction-batch-limit", "unsafe-no-fsync")
+    )
 
 
 def peer_url(node: Node) -> str:

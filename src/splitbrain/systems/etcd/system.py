@@ -155,7 +155,7 @@ class Etcd(DatabaseSystem):
         from splitbrain.systems.etcd.cluster import access_of, members_of
 
         reject_read_from(spec, "etcd")
-        reject_unused_options(spec)
+        reject_unused_options(self._for_builtins(spec))
         self._reject_unused_settings(spec)
         self.election_timeout_s(spec)
         members = members_of(spec)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -15,7 +16,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems.mongodb.driver import Admin, reading, writing
 from splitbrain.systems.mongodb.servers import CONFIG, SHARDS, member_address, replica_sets
-from splitbrain.systems.mongodb.session import DATABASE
+from splitbrain.systems.mongodb.settings import DATABASE
 
 _TIMEOUTS: Final = {
     "heartbeatIntervalMillis": 250,
@@ -25,6 +26,7 @@ _TIMEOUTS: Final = {
 """These are much shorter than the defaults, so that a short test has many failovers."""
 _CHUNKS: Final = 8
 _POLL_S: Final = 0.05
+_REPLICATION_S: Final = 10.0
 _HELLO_S: Final = 0.7
 _MAJORITY: Final = {"w": "majority"}
 
@@ -63,6 +65,20 @@ async def create_collection(admin: Admin, address: str, name: str) -> None:
         await admin.run(
             address, "shardCollection", database[name].full_name, key={"_id": "hashed"}
         )
+
+
+async def await_collection(admin: Admin, address: str, name: str) -> None:
+    """Raise HostError unless a collection appears. A write would create a separate one."""
+    database = admin.client(address).get_default_database(DATABASE)
+    deadline_s = time.monotonic() + _REPLICATION_S
+    with reading():
+        while not await database.list_collection_names(filter={"name": name}):
+            if time.monotonic() > deadline_s:
+                raise HostError(
+                    f"a collection created through the first URL is not visible at {address}. "
+                    "Pass only the servers of one cluster to --endpoints"
+                )
+            await asyncio.sleep(_POLL_S)
 
 
 async def drop_collection(admin: Admin, address: str, name: str) -> None:

@@ -69,19 +69,27 @@ def program_of(
     return together("mongodb", *members, _launch("mongos", node, shutdown, argv))
 
 
+def parameters_of(replica_set: str, given: Mapping[str, str]) -> dict[str, object]:
+    """Return the server parameters of the members of a replica set."""
+    defaults = {"transactionLifetimeLimitSeconds": _ABANDONED_TXN_S}
+    if replica_set != REPLICA_SET:
+        # A change stream waits for idle replica sets, which by default advance only every 10 s.
+        defaults["periodicNoopIntervalSecs"] = 1
+    if replica_set in SHARDS:
+        # By default, a chunk cannot return to its previous shard for at least 15 minutes.
+        defaults["orphanCleanupDelaySecs"] = 1
+    return {**defaults, **given}
+
+
 def _mongod(node: Node, replica_set: str, parameters: Mapping[str, str]) -> Program:
     argv = ["mongod", f"--replSet={replica_set}", f"--dbpath={node.data_dir}/{replica_set}"]
     argv += [*_listen(member_address(node, replica_set)), *_STORAGE]
-    for name, value in {
-        "transactionLifetimeLimitSeconds": _ABANDONED_TXN_S,
-        **parameters,
-    }.items():
+    for name, value in parameters_of(replica_set, parameters).items():
         argv += ["--setParameter", f"{name}={value}"]
     if replica_set == CONFIG:
         argv.append("--configsvr")
     elif replica_set in SHARDS:
-        # By default, a chunk cannot return to its previous shard for at least 15 minutes.
-        argv += ["--shardsvr", "--setParameter", "orphanCleanupDelaySecs=1"]
+        argv.append("--shardsvr")
     return _launch(replica_set, node, "shutdownTimeoutMillisForSignaledShutdown", argv)
 
 

@@ -21,14 +21,12 @@ from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.mongodb import driver
-from splitbrain.systems.mongodb.settings import Settings
+from splitbrain.systems.mongodb.settings import DATABASE, Settings
 from splitbrain.systems.sessions import WithoutTimestamps
 
 T = TypeVar("T")
 Collection = AsyncCollection[dict[str, Any]]
 
-DATABASE: Final = "splitbrain"
-"""The database of the run's collection, unless the connection string names another."""
 _COUNT: Final = {"$inc": {"n": 1}}
 _RETRY_TIMEOUTS: Final = 2.5
 """The time limit of an operation with all its retries, in multiples of ``op-timeout``."""
@@ -108,8 +106,9 @@ class Session(WithoutTimestamps):
         if self._routes is None:
             self._client = self._client_at(self._address, heartbeatFrequencyMS=500)
             return
+        problems = ["no reachable server is the primary"]
         for seed in driver.hosts_of(self._address):
-            with contextlib.suppress(errors.PyMongoError):
+            try:
                 hello = await self._pin(seed)
                 if not hello["ismaster"] and (primary := hello.get("primary")):
                     hello = await self._pin(await proxied(self._routes.get(primary, primary)))
@@ -117,8 +116,11 @@ class Session(WithoutTimestamps):
                     # A mongos is kept after errors, which preserves the session's causal order.
                     self._is_pinned = "setName" in hello
                     return
+            except errors.PyMongoError as error:
+                code, detail = driver.describe(error)
+                problems.append(detail or code)
         await self.close()
-        raise Definite("no-server", "no reachable server is the primary")
+        raise Definite("no-server", "; ".join(problems))
 
     async def _pin(self, host: str) -> Mapping[str, Any]:
         """Connect to one server only, and return its description of itself."""

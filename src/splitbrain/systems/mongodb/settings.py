@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import Final, Literal
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
@@ -21,6 +21,8 @@ from splitbrain.systems.existing_system import (
     reject_value,
 )
 
+DATABASE: Final = "splitbrain"
+"""The database of the run's collection, unless the connection string names another."""
 MAX_SHARDS: Final = 3
 PASSWORD: Final = "MONGODB_PASSWORD"  # noqa: S105 - the name of an environment variable
 _HOST: Final = r"(\[[^\]]+\]|[^@/?:,]+)(:\d+)?"
@@ -35,6 +37,11 @@ _READ_PREFERENCES: Final = {
     "closest": "nearest",
     "eventual": "secondaryPreferred",
 }
+_ANY_HOST_NAME: Final = (
+    "tlsallowinvalidhostnames",
+    "tlsallowinvalidcertificates",
+    "tlsinsecure",
+)
 _URL_OPTIONS: Final = {
     "w": "write-concern",
     "readconcernlevel": "read-concern",
@@ -128,22 +135,30 @@ def reject_invalid_settings(spec: TestSpec) -> None:
                 "option shards applies only to a cluster that splitbrain starts. To test an "
                 "existing sharded cluster, pass its mongos routers to --endpoints"
             )
-        for url in addresses_of(spec, "a URL", f"set {PASSWORD} instead"):
-            _reject_invalid_url(spec, url)
+        urls = addresses_of(spec, "a URL", f"set {PASSWORD} instead")
+        databases = {unquote(_parse_url(spec, url)["database"] or DATABASE) for url in urls}
+        if len(databases) > 1:
+            raise RequestError(
+                f"the URLs in --endpoints use different databases: {', '.join(sorted(databases))}. "
+                "Name the same database in every URL"
+            )
     elif len(spec.nodes) > 7:
         raise RequestError(
             f"a MongoDB replica set has at most 7 voting members, but --nodes is {len(spec.nodes)}"
         )
 
 
-def _reject_invalid_url(spec: TestSpec, url: str) -> None:
+def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
     parts = URL.fullmatch(url)
     if parts is None:
         raise RequestError(
             "invalid address in --endpoints: expected a connection string such as "
             "mongodb://USER@HOST:27017,HOST:27017/DATABASE"
         )
-    query = {name.lower(): value for name, value in parse_qsl(parts["query"] or "")}
+    query = {
+        name.lower(): value
+        for name, value in parse_qsl((parts["query"] or "").replace(";", "&"))
+    }
     if "token:" in query.get("authmechanismproperties", "").lower():
         raise password_error("a URL", "provide the token in an environment variable instead")
     for name in sorted(query.keys() & _URL_OPTIONS.keys()):
@@ -152,13 +167,18 @@ def _reject_invalid_url(spec: TestSpec, url: str) -> None:
             f"--option {_URL_OPTIONS[name]}=... instead"
         )
     enabled = {name for name, value in query.items() if value == "true"}
-    checks_name = enabled & {"tls", "ssl"} and "tlsallowinvalidhostnames" not in enabled
+    implies_tls = "+srv" in parts["scheme"] or any(
+        name.startswith(("tls", "ssl")) for name in query
+    )
+    has_tls = implies_tls and "false" not in (query.get("tls"), query.get("ssl"))
+    checks_name = has_tls and enabled.isdisjoint(_ANY_HOST_NAME)
     is_local = re.fullmatch(r"((localhost|127\.0\.0\.1):\d+,?)+", parts["hosts"])
     if (faults := client_faults_of(spec)) and checks_name and not is_local:
         raise Unsupported(
             f"the fault {faults[0]!r} connects clients to a proxy on 127.0.0.1, which the "
             "server's TLS certificate would not match. Add tlsAllowInvalidHostnames=true to the URL"
         )
+    return parts
 
 
 def _has_majority_writes(spec: TestSpec) -> bool:

@@ -14,7 +14,7 @@ from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.errors import Definite, Undetermined, Unsupported
-from splitbrain.systems.endpoints import has_endpoints
+from splitbrain.systems.endpoints import addresses_of, has_endpoints
 from splitbrain.systems.existing_system import client_faults_of
 from splitbrain.systems.mongodb import servers
 from splitbrain.systems.mongodb.settings import (
@@ -195,7 +195,11 @@ class MongoDB(NamespacedSystem):
         return bool(hello["ismaster"] or hello.get("secondary"))
 
     async def create_namespace(self, spec: TestSpec, address: str) -> None:
-        from splitbrain.systems.mongodb.cluster import create_collection, is_router
+        from splitbrain.systems.mongodb.cluster import (
+            await_collection,
+            create_collection,
+            is_router,
+        )
 
         if not has_endpoints(spec) and not MongoOptions.of(spec).shards:
             if not (primaries := await self._cluster.primaries()):
@@ -203,6 +207,8 @@ class MongoDB(NamespacedSystem):
             address = self._cluster.client_address(primaries[0])
         self._is_sharded = await is_router(self._admin, address)
         await create_collection(self._admin, address, self.namespace)
+        for other in addresses_of(spec)[1:]:
+            await await_collection(self._admin, other, self.namespace)
         if MongoOptions.of(spec).shards:
             await self._cluster.split(self.namespace)
 

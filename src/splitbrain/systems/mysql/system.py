@@ -36,6 +36,7 @@ from splitbrain.systems.existing_system import (
     may_have_failed,
     reads_own_node,
     reject_faults,
+    reject_server_options,
     reject_value,
 )
 from splitbrain.systems.mysql.endpoints import Server, servers_of
@@ -323,6 +324,7 @@ class MySql(WithVariants, DatabaseSystem):
             )
         self._reject_unused_settings(spec)
         if servers_of(spec):
+            reject_server_options(self._for_builtins(spec), MySqlOptions.declarations())
             reject_faults(spec)
             return
         reject_existing_containers(spec, "MariaDB")

@@ -41,6 +41,7 @@ from splitbrain.systems.existing_system import (
     reads_own_node,
     reject_faults,
     reject_read_from,
+    reject_server_options,
     reject_value,
 )
 from splitbrain.systems.failover import Group
@@ -203,6 +204,7 @@ class Postgres(WithVariants, DatabaseSystem):
 
         self._reject_unused_settings(spec)
         if endpoints_of(spec):
+            reject_server_options(self._for_builtins(spec), PostgresOptions.declarations())
             reject_faults(spec)
             return
         reject_existing_containers(spec, "PostgreSQL")

@@ -34,6 +34,7 @@ _GUEST: Final = "guest"
 """RabbitMQ's default user name and password."""
 
 _POLL_S: Final = 0.1
+_REPLICATION_S: Final = 2.0
 _PROBE_QUEUE: Final = "healed"
 _LOG_LINES: Final = 200
 
@@ -175,19 +176,32 @@ class ExistingBrokers(ExistingSystem):
         """Read from a queue on every broker.
 
         Raises:
-            HostError: a broker does not respond, or rejects the login.
+            HostError: a broker does not respond, rejects the login, or has different queues.
         """
-        for endpoint in self.endpoints.values():
+        first, *_ = servers = self._servers()
+        for endpoint in servers:
             session = await self._open(endpoint)
             try:
                 reject_unsupported_version(
                     endpoint.address, session.version, self._options, started=False
                 )
+                if endpoint is not first and not await self._has_first_queue(session):
+                    raise HostError(
+                        f"a queue declared at {first.url} is not visible at {endpoint.url}. All "
+                        "URLs in --endpoints must name the same cluster and virtual host."
+                    )
                 await session.drain(f"{self.prefix}ready")
             except (Definite, Undetermined) as error:
                 raise HostError(f"cannot open a queue at {endpoint.address}: {error}") from None
             finally:
                 await session.close()
+
+    async def _has_first_queue(self, session: Session) -> bool:
+        for _ in range(round(_REPLICATION_S / _POLL_S)):
+            if await session.knows(f"{self.prefix}ready"):
+                return True
+            await asyncio.sleep(_POLL_S)
+        return False
 
     async def queue(self, node: str) -> Any:
         return Prefixed(await self._open(self.endpoints[node]), self.prefix)

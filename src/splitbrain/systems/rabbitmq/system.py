@@ -18,7 +18,11 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import endpoints_of, has_endpoints
-from splitbrain.systems.existing_system import DatabaseSystem, reject_faults
+from splitbrain.systems.existing_system import (
+    DatabaseSystem,
+    reject_faults,
+    reject_server_options,
+)
 from splitbrain.systems.program import need_driver
 from splitbrain.systems.rabbitmq.settings import RabbitOptions, member_name
 
@@ -126,6 +130,7 @@ class RabbitMQ(DatabaseSystem):
         need_driver("aiormq", "rabbitmq")
         self._reject_unused_settings(spec)
         if endpoints_of(spec, _SCHEMES):
+            reject_server_options(self._for_builtins(spec), ("partition-handling",))
             reject_faults(spec)
             return
         super().validate(spec)

@@ -34,6 +34,7 @@ from splitbrain.systems.existing_system import (
     reads_own_node,
     reject_faults,
     reject_read_from,
+    reject_server_options,
 )
 from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
 from splitbrain.systems.redis import node as nodes
@@ -214,6 +215,12 @@ class Redis(DatabaseSystem):
         reject_read_from(spec, "Redis")
         self._reject_unused_settings(spec)
         if servers_of(spec):
+            if reads_own_node(spec):
+                raise RequestError(
+                    "option read-from=eventual cannot be used with --endpoints, because clients "
+                    "read only from the primaries of existing Redis servers. Remove the option"
+                )
+            reject_server_options(self._for_builtins(spec), RedisOptions.declarations())
             reject_faults(spec)
             return
         reject_existing_containers(spec, self.name)
@@ -335,10 +342,15 @@ def explanation(settings: Mapping[str, str], *, killed: bool) -> str:
     policy = settings.get("maxmemory-policy", "")
     if policy.startswith("allkeys") and settings.get("maxmemory", "0") != "0":
         return f"Redis evicts keys when its memory is full (maxmemory-policy={policy})"
-    if settings.get("replicas", "0") != "0":
-        return _by_failover(settings)
-    if not killed:
-        return ""
+    has_replicas = settings.get("replicas", "0") != "0"
+    causes = (
+        _by_failover(settings) if has_replicas else "",
+        _by_crash(settings) if killed else "",
+    )
+    return "; also, ".join(filter(None, causes))
+
+
+def _by_crash(settings: Mapping[str, str]) -> str:
     if settings.get("appendonly") == "no":
         lost_data = (
             "all writes since its last snapshot" if settings.get("save") else "everything"
