@@ -5,6 +5,7 @@ settings.py  options, and the known bugs of etcd versions
 config.py    the keys of the config file, and the settings that a member logs
 cluster.py   the running cluster, which opens sessions
 member.py    a connection to one member, and error classification
+metrics.py   the metrics of a member
 session.py   keys, transactions and locks
 watch.py     watches
 operations.py  membership changes, leader transfers, compaction and defragmentation

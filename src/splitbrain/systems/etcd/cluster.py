@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
+from http.client import HTTPException
 from typing import Any, Final
 
 import grpc
@@ -18,14 +19,20 @@ from splitbrain.contracts.workload import Transactions
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.substrates.addresses import split_address
-from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
+from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
 from splitbrain.systems.etcd.member import Access, Member
+from splitbrain.systems.etcd.metrics import metrics_of
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, end_of
 from splitbrain.systems.etcd.settings import PEER, EtcdOptions, numbers_of, peer_url
 from splitbrain.systems.etcd.watch import WatchSession
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import ON_THIS_MACHINE, Prefixed, ProgramSystem, Running
 from splitbrain.systems.sessions import closing
+from splitbrain.systems.side_effects import (
+    HEADROOM_BYTES,
+    allows_side_effects,
+    side_effect_error,
+)
 
 _MIN_VERSION: Final = (3, 3)
 """The first version that can compare ranges. Without that, a transaction would miss new keys."""
@@ -212,14 +219,34 @@ class Cluster(Sessions, ExistingSystem):
         """Log in to every member, and check that they all belong to one cluster.
 
         Raises:
-            HostError: the members belong to different clusters, or a member is too old, does not
-                respond or rejects the login.
+            HostError: the members belong to different clusters, or a member is too old, is
+                almost full, does not respond or rejects the login.
         """
         await super().ready()
         if len(self._clusters) > 1:
             raise HostError(
                 f"{' and '.join(self._clusters.values())} are members of different clusters. "
                 "Pass only the members of one cluster to --endpoints."
+            )
+        if not allows_side_effects(self.test):
+            for endpoint in self._servers():
+                await self._reject_full_member(endpoint)
+
+    async def _reject_full_member(self, endpoint: Endpoint) -> None:
+        tls = tls_of(endpoint) if endpoint.scheme == "https" else None
+        try:
+            metrics = await asyncio.to_thread(
+                metrics_of, endpoint.address, self.op_timeout_s, tls
+            )
+        except (OSError, HTTPException):  # the port may serve only gRPC
+            return
+        quota = float(metrics.get("etcd_server_quota_backend_bytes", 0))
+        size = float(metrics.get("etcd_mvcc_db_total_size_in_bytes", 0))
+        if 0 < quota < size + HEADROOM_BYTES:
+            raise side_effect_error(
+                endpoint.address,
+                f"it uses {size:,.0f} of {quota:,.0f} bytes, and a cluster that exceeds its quota "
+                "rejects writes until its alarm is disarmed. Compact and defragment the member",
             )
 
     async def _connect(self, endpoint: Endpoint) -> KvSession:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import closing as closing_now
 from contextlib import contextmanager
-from http.client import HTTPConnection
 from typing import Any, Final
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.member import Access, Member
+from splitbrain.systems.etcd.metrics import metrics_of
 from splitbrain.systems.etcd.settings import peer_url
 from splitbrain.systems.sessions import closing
 
@@ -102,10 +101,6 @@ async def defragment(run: RunContext, node: str) -> None:
 def defragmentations(run: RunContext, node: str) -> int:
     """Return the count in the member's metrics. The file does not shrink unless it has free pages."""
     address = run.testbed.client_address(node)
-    with closing_now(HTTPConnection(address, timeout=_TIMEOUT_S)) as connection:
-        connection.request("GET", "/metrics")
-        lines = connection.getresponse().read().decode().splitlines()
-    for name, _, value in (line.partition(" ") for line in lines):
-        if name == _DEFRAGMENTATIONS:
-            return int(float(value))
+    if count := metrics_of(address, _TIMEOUT_S).get(_DEFRAGMENTATIONS):
+        return int(float(count))
     raise Definite("not-supported", f"etcd does not report the metric {_DEFRAGMENTATIONS}")

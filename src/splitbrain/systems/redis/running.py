@@ -32,6 +32,11 @@ from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession, LockSession, TxnSession
 from splitbrain.systems.redis.switchover import Switchover
 from splitbrain.systems.sessions import closing
+from splitbrain.systems.side_effects import (
+    HEADROOM_BYTES,
+    allows_side_effects,
+    side_effect_error,
+)
 
 _QUERY_TIMEOUT_S: Final = 0.5
 _SWITCHOVER_TIMEOUT_S: Final = 5.0
@@ -308,6 +313,7 @@ class Servers(ExistingSystem):
         self._timeout_s = timeout_s
         self._lease_s = LeaseOptions.of(spec).lease_s
         self._retries = DriverOptions.of(spec).driver_retries
+        self._checks_memory = not allows_side_effects(spec)
 
     async def ready(self) -> None:
         """Check that the servers share one database, by writing to each and reading from the first.
@@ -323,6 +329,8 @@ class Servers(ExistingSystem):
             )
             keys = [f"{self.prefix}{self._txn_prefix}ready-{number}" for number in (1, 2)]
             try:
+                if self._checks_memory and endpoint is first:
+                    await self._reject_full_servers(endpoint)
                 await connection.ask(
                     "MSET", keys[0], endpoint.address, keys[1], endpoint.address
                 )
@@ -342,6 +350,23 @@ class Servers(ExistingSystem):
                 raise HostError(
                     f"a value written to {endpoint.address} is not visible at "
                     f"{first.address}. All addresses in --endpoints must serve the same data."
+                )
+
+    async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
+        return {endpoint.address}
+
+    async def _reject_full_servers(self, endpoint: Endpoint) -> None:
+        for address in await self._primary_addresses(endpoint):
+            connect = partial(connect_as, endpoint, address)
+            async with closing(ReconnectingConnection(connect, self._timeout_s)) as connection:
+                [reply] = await connection.ask_all([("INFO", "memory")])
+            info = info_of(reply) if isinstance(reply, bytes) else {}
+            limit, used = (int(info.get(name, 0)) for name in ("maxmemory", "used_memory"))
+            if 0 < limit < used + HEADROOM_BYTES:
+                raise side_effect_error(
+                    address,
+                    f"it uses {used:,} of {limit:,} bytes, so the test's keys could make it evict "
+                    "other keys or reject writes. Raise maxmemory",
                 )
 
     async def server_versions(self) -> Sequence[str]:

@@ -117,9 +117,13 @@ class ExistingCluster(Servers):
             connect, [endpoint.address], self._timeout_s, retries=self._retries
         )
 
+    async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
+        async with closing(self._connection_to(endpoint)) as cluster:
+            return {address for _, address in await cluster.load_slot_map()}
+
     async def _remove(self, endpoint: Endpoint, prefix: str) -> None:
         async with closing(self._connection_to(endpoint)) as cluster:
-            for primary in {address for _, address in await cluster.load_slot_map()}:
+            for primary in await self._primary_addresses(endpoint):
                 async for keys in scan(cluster.server(primary), f"{prefix}*"):
                     for key in keys:  # one command cannot delete keys in different slots
                         await cluster.ask("DEL", key)

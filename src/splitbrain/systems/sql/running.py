@@ -18,10 +18,15 @@ from splitbrain.systems import program
 from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sessions import closing
+from splitbrain.systems.side_effects import (
+    allows_side_effects,
+    side_effect_error,
+)
 from splitbrain.systems.sql.driver import Connection
 from splitbrain.systems.sql.guarantees import isolation_of
 from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.lock_waits import LockWaits
+from splitbrain.systems.sql.risks import risk_of
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect
 from splitbrain.systems.sql.trial import try_variant
@@ -214,9 +219,18 @@ class ExistingServers(_Running):
         """Log in to every server before anything is written.
 
         Raises:
-            HostError: a server does not respond, or rejects the login.
+            HostError: a server does not respond, rejects the login, or could be harmed.
         """
         await asyncio.gather(*(self._log_in(node) for node in self._addresses))
+        if allows_side_effects(self._system._for_builtins(self._spec)):
+            return
+        for node, address in self._addresses.items():
+            try:
+                risk = await risk_of(partial(self._connect, node), self._layout.variant)
+            except (Definite, Undetermined) as error:
+                risk = f"its replication could not be examined ({error.detail})"
+            if risk:
+                raise side_effect_error(address, risk)
 
     look = check_logins  # the released name of this method
 

@@ -1,0 +1,34 @@
+"""Stops a test before it harms an existing server, unless the user accepts the risk."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import HostError
+
+HEADROOM_BYTES: Final = 16 << 20
+"""A server with less room than this below its limit counts as almost full."""
+
+
+class SideEffectOptions(Options, owner="etcd, mysql, postgres, redis"):
+    allow_side_effects: bool = option(
+        False,
+        "Test an existing server (--endpoints) even if that can stop its replication, evict "
+        "other data or exceed its quota.",
+    )
+
+
+OPTIONS = SideEffectOptions.declarations()
+
+
+def allows_side_effects(spec: TestSpec) -> bool:
+    return SideEffectOptions.of(spec).allow_side_effects
+
+
+def side_effect_error(address: str, risk: str) -> HostError:
+    return HostError(
+        f"the test could harm the server at {address}, so nothing was written: {risk}. To run "
+        "the test anyway, add --option allow-side-effects=true"
+    )
