@@ -33,17 +33,22 @@ runs:
   using: composite
   steps:
     - uses: actions/setup-python@v7
+      id: python
       with:
         python-version: ${{ inputs.python-version }}
+        update-environment: false
 
     - name: Install splitbrain
       shell: bash
       env:
         ACTION_PATH: ${{ github.action_path }}
         EXTRAS: ${{ inputs.extras }}
+        PYTHON: ${{ steps.python.outputs.python-path }}
       run: |
+        # On a self-hosted runner, this Python may not find its shared library by itself.
+        [ -z "$PYTHON" ] || export LD_LIBRARY_PATH="${PYTHON%/bin/*}/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
         # pip only warns about an unknown extra, so the names are checked first.
-        requirement=$(python3 -I -c '
+        requirement=$("${PYTHON:-python3}" -I -c '
         import os, sys, tomllib
         path = os.environ["ACTION_PATH"]
         with open(f"{path}/pyproject.toml", "rb") as file:
@@ -55,7 +60,7 @@ runs:
                 sys.exit(2)
         print(path + ("[" + ",".join(extras) + "]" if extras else ""))
         ')
-        python3 -I -m venv "$RUNNER_TEMP/splitbrain"
+        "${PYTHON:-python3}" -I -m venv "$RUNNER_TEMP/splitbrain"
         "$RUNNER_TEMP/splitbrain/bin/python" -I -m pip install "$requirement"
 
     - name: Drill
@@ -64,22 +69,30 @@ runs:
       env:
         DRILL: ${{ inputs.drill }}
         ARGS: ${{ inputs.args }}
+        PYTHON: ${{ steps.python.outputs.python-path }}
       run: |
+        [ -z "$PYTHON" ] || export LD_LIBRARY_PATH="${PYTHON%/bin/*}/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
         # Python splits args into words and appends them to the command, so no shell interprets them.
-        code=0
-        python3 -I -c '
-        import os, shlex, sys
+        # It also forwards signals, because a canceled job signals only this process.
+        exec "${PYTHON:-python3}" -I -c '
+        import os, shlex, signal, subprocess, sys
         try:
             words = shlex.split(os.environ["ARGS"].replace("\\\n", ""))
         except ValueError as error:
             print(f"args: {error}; check its quotes and backslashes", file=sys.stderr)
-            sys.exit(2)
-        os.execv(sys.argv[1], sys.argv[1:] + words)
+            code = 2
+        else:
+            drill = subprocess.Popen(sys.argv[1:] + words)
+            for kind in (signal.SIGINT, signal.SIGTERM):
+                signal.signal(kind, lambda number, _: drill.send_signal(number))
+            code = drill.wait()
+            code = 128 - code if code < 0 else code
+        with open(os.environ["GITHUB_OUTPUT"], "a") as output:
+            print(f"exit-code={code}", file=output)
+        sys.exit(code)
         ' "$RUNNER_TEMP/splitbrain/bin/splitbrain" drill "$DRILL" \
           --results-dir "$RUNNER_TEMP/splitbrain-store" \
-          --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz" || code=$?
-        echo "exit-code=$code" >> "$GITHUB_OUTPUT"
-        exit "$code"
+          --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz"
 
     - name: Upload the reports
       if: always()

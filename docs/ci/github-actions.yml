@@ -54,7 +54,8 @@ jobs:
       - name: Drill
         run: |
           mkdir -p .splitbrain
-          splitbrain drill "$DRILL" \
+          # With exec, the drill receives the signals of a canceled job.
+          exec splitbrain drill "$DRILL" \
             --shard "$SHARD" \
             --deadline "$DEADLINE" \
             --seeds .splitbrain/seeds.toml \

@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 import tarfile
@@ -209,6 +210,7 @@ def run_action_step(
     } | inputs
     expressions = {f"${{{{ inputs.{key} }}}}": value for key, value in values.items()}
     expressions["${{ github.action_path }}"] = inputs.get("action_path", str(ROOT))
+    expressions["${{ steps.python.outputs.python-path }}"] = sys.executable
     (step,) = [step for step in action_steps() if step.get("name") == name]
     variables = {key: expressions[value] for key, value in step["env"].items()}
     return run(
@@ -254,6 +256,26 @@ def test_the_action_rejects_an_unknown_extra(workspace: Path, extras: str) -> No
     assert done.returncode == 2
     assert done.stderr.startswith("extras: unknown extra")
     assert not (workspace / "ran").exists()
+
+
+def test_the_action_leaves_the_callers_python_unchanged() -> None:
+    assert action_steps()[0]["with"]["update-environment"] is False
+
+
+@pytest.mark.parametrize("name", ["action: Drill", "github: Drill"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_to_the_steps_shell_reaches_the_drill(
+    name: str, number: int, workspace: Path
+) -> None:
+    (workspace / "splitbrain").symlink_to(workspace)
+    (workspace / "bin" / "splitbrain").write_text(
+        f"#!{sys.executable}\nimport os, signal, sys, time\n"
+        f"signal.signal({number:d}, lambda *_: sys.exit(3))\ntime.sleep(0.3)\n"
+        f"os.kill(int(os.environ['STEP']), {number:d})\ntime.sleep(10)\n"
+    )
+    text = f"export STEP=$$\n{script(name)}\ntrue"  # bash -c would exec its last command
+    done = run(workspace, text, RUNNER_TEMP=str(workspace), ARGS="", GITHUB_OUTPUT="out")
+    assert done.returncode == 3, done.stderr
 
 
 def documented_commands() -> list[str]:
