@@ -170,13 +170,18 @@ def _docker_rows() -> list[Row]:
 
 def _local_rows() -> list[Row]:
     """Report on the means to pause and kill nodes, simulate power loss, and change clocks."""
-    from splitbrain.substrates.clocks.client import problems_here
+    from splitbrain.substrates.clocks.client import can_patch_other_users, problems_here
     from splitbrain.substrates.lossy_disk.client import why_impossible
 
     problem = why_impossible()
     rows = [_cgroup_row(), ("local: FUSE", "no" if problem else "yes", problem or _LOSES_POWER)]
     for method, problem in problems_here().items():
         note = problem or _CLOCK_METHODS[method]
+        if method == "vdso" and not problem and not can_patch_other_users():
+            note = (
+                "clock faults work only with programs that stay root; PostgreSQL, MariaDB and "
+                "others that change their user require CAP_SYS_PTRACE"
+            )
         rows.append((f"local: {method}", "no" if problem else "yes", note))
     return rows
 

@@ -34,6 +34,7 @@ from splitbrain.errors import (
     describe_origin,
 )
 from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import selected_program
 
@@ -309,7 +310,7 @@ class ProgramSystem(System):
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
         await asyncio.gather(
             *(
-                node.start(self.program(spec, node, _links_of(self, testbed, name)))
+                node.start(program_on(self, spec, testbed, name))
                 for name, node in testbed.nodes.items()
             )
         )
@@ -320,8 +321,36 @@ class ProgramSystem(System):
         To change it, define ``joining_program`` and decorate it with ``operation``.
         """
         routine = self.routine_operations().get("joining_program")
-        program = routine.method if routine else self.program
-        return program(spec, testbed.node(name), _links_of(self, testbed, name))
+        return program_on(self, spec, testbed, name, routine.method if routine else None)
+
+
+def program_on(
+    system: ProgramSystem,
+    spec: TestSpec,
+    testbed: Testbed,
+    name: str,
+    build: Callable[[TestSpec, Node, Links], Program] | None = None,
+) -> Program:
+    """Return a node's program from ``build``, or else from the system's ``program`` method.
+
+    A bundled server starts in its data directory. A user's program may have relative paths.
+    """
+    node, build = testbed.node(name), build or system.program
+    program = build(spec, node, _links_of(system, testbed, name))
+    is_bundled = _starts_bundled_server(system) and _is_bundled(build)
+    if not is_bundled or spec.substrate not in ON_THIS_MACHINE:
+        return program
+    environment = {**program.environment, WORKING_DIRECTORY: node.data_dir}
+    return msgspec.structs.replace(program, environment=environment)
+
+
+def _starts_bundled_server(system: ProgramSystem) -> bool:
+    """False for plugins that build their own command, and for systems that run a user's program."""
+    return bool(system.needs) and _is_bundled(system.program)
+
+
+def _is_bundled(method: object) -> bool:
+    return getattr(method, "__module__", "").startswith("splitbrain.systems.")
 
 
 def _links_of(system: ProgramSystem, testbed: Testbed, name: str) -> Links:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import functools
 import json
+import os
 import subprocess
 import sys
 import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Literal
 
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
@@ -29,6 +31,7 @@ RELEASE_S = 600.0
 Problems = Mapping[str, str]
 """For each method, the reason why it is unavailable on a machine, or "" if it works."""
 
+_CAP_SYS_PTRACE = 19
 _CALL_S = 30.0
 _READING_S = 2.0
 _POLL_S = 0.002
@@ -88,6 +91,27 @@ def impossible_faults(spec: TestSpec, problems: Problems) -> Mapping[Fault, str]
         else "Remove the option clock-method"
     )
     return {Fault.CLOCK_DRIFT: f"libfaketime cannot make clocks drift. {remedy}"}
+
+
+def can_patch_other_users() -> bool:
+    """False for root without CAP_SYS_PTRACE, as in Docker. Other users cannot switch users."""
+    status = Path("/proc/self/status").read_bytes()
+    capabilities = int(status.partition(b"CapEff:")[2].split()[0], 16)
+    return os.geteuid() != 0 or bool(capabilities >> _CAP_SYS_PTRACE & 1)
+
+
+def impossible_as_nobody(spec: TestSpec) -> Mapping[Fault, str]:
+    """Return the clock faults that are impossible here for a server that gives up root."""
+    if spec.substrate not in ("local", "netns") or can_patch_other_users():
+        return {}
+    if choose_method(spec, problems_here()) != "vdso":
+        return {}
+    return dict.fromkeys(
+        CLOCK_FAULTS,
+        f"{spec.system} runs as the user nobody, whose clocks root can change only with "
+        "CAP_SYS_PTRACE. Add that capability (docker run --cap-add SYS_PTRACE), or run "
+        "splitbrain as an ordinary user",
+    )
 
 
 class ProgramClocks:

@@ -365,6 +365,8 @@ class Tracer:
             raise
         except OSError as error:
             failure = f"the clock of {_name_of(pid)} cannot be changed: {error}"
+            if isinstance(error, PermissionError):
+                failure += "; a process that has changed its user requires CAP_SYS_PTRACE"
             self._failures[pid] = failure
             sys.stderr.write(f"{failure}\n")
 

@@ -32,6 +32,11 @@ from pathlib import Path
 from typing import IO, Any
 
 CACHED_INIT = "SPLITBRAIN_CACHED_INIT"
+CACHE_KEY = "SPLITBRAIN_CACHE_KEY"
+"""A launch script sets this variable to the server's version, which a wrapper's file does not show.
+
+The cache cannot run ``--version`` itself, because an installer may ignore that flag and install.
+"""
 
 BYTES_MAX = 1 << 30
 """The least recently used entries are removed when the cache exceeds this size."""
@@ -39,7 +44,16 @@ BYTES_MAX = 1 << 30
 _LOCK_WAIT_S = 30.0
 """How long to wait for another node's initialization. That node may have been paused."""
 _POLL_S = 0.02
-_VARIABLES = ("LANG", "LC_ALL", "LD_LIBRARY_PATH", "LD_PRELOAD", "TZ", "UMASK", "UMASK_DIR")
+_VARIABLES = (
+    CACHE_KEY,
+    "LANG",
+    "LC_ALL",
+    "LD_LIBRARY_PATH",
+    "LD_PRELOAD",
+    "TZ",
+    "UMASK",
+    "UMASK_DIR",
+)
 """The environment variables that can affect an initialization."""
 
 

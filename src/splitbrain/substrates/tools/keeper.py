@@ -26,6 +26,9 @@ KEEPER_CGROUP = "SPLITBRAIN_KEEPS"
 CLOCK_AGENT = "SPLITBRAIN_CLOCK_AGENT"
 """An environment variable with the socket of the clock agent that must trace the program."""
 
+WORKING_DIRECTORY = "SPLITBRAIN_WORKING_DIRECTORY"
+"""An environment variable with the directory in which the program starts, instead of the keeper's."""
+
 _PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_PTRACER = 0x59616D61
 
@@ -34,6 +37,10 @@ def main() -> None:
     """Run the program given by the arguments."""
     cgroup = os.environ.pop(KEEPER_CGROUP, "")
     clock_agent = os.environ.pop(CLOCK_AGENT, "")
+    if directory := os.environ.pop(WORKING_DIRECTORY, None):
+        for name in filter(os.environ.get, ("PATH", "LD_LIBRARY_PATH", "JAVA_HOME")):
+            paths = os.environ[name].split(":")
+            os.environ[name] = ":".join(os.path.join(os.getcwd(), path) for path in paths)
     if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
     if cgroup:
@@ -50,6 +57,7 @@ def main() -> None:
     try:
         program = subprocess.Popen(
             sys.argv[1:],
+            cwd=directory,
             stdin=subprocess.DEVNULL,
             stdout=2,
             stderr=2,

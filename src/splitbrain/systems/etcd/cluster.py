@@ -14,7 +14,7 @@ import grpc
 import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Inhabited, Links, Testbed
+from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.contracts.workload import Transactions
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
@@ -26,7 +26,13 @@ from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, 
 from splitbrain.systems.etcd.settings import PEER, EtcdOptions, numbers_of, peer_url
 from splitbrain.systems.etcd.watch import WatchSession
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
-from splitbrain.systems.program import ON_THIS_MACHINE, Prefixed, ProgramSystem, Running
+from splitbrain.systems.program import (
+    ON_THIS_MACHINE,
+    Prefixed,
+    ProgramSystem,
+    Running,
+    program_on,
+)
 from splitbrain.systems.sessions import closing
 from splitbrain.systems.side_effects import (
     HEADROOM_BYTES,
@@ -140,7 +146,7 @@ async def start_first_member(system: ProgramSystem, spec: TestSpec, testbed: Tes
     if spec.substrate not in ON_THIS_MACHINE:
         return
     node = min(testbed.nodes.values(), key=peer_url)
-    await node.start(system.program(spec, node, Links.direct(testbed.nodes, node.name)))
+    await node.start(program_on(system, spec, testbed, node.name))
 
     async def responds() -> bytes:
         reader, writer = await asyncio.open_connection(*split_address(node.ports[PEER]))

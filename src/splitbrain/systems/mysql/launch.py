@@ -61,6 +61,7 @@ if [ ! -d database ] && [ "$first" != {JOIN} ]; then
         "$0" --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve {_LOG_SIZE} \\
             >new.log 2>&1 || {{ cat new.log; exit 1; }}'
     if [ -n "$SPLITBRAIN_CACHED_INIT" ]; then
+        export SPLITBRAIN_CACHE_KEY="$(mariadbd --no-defaults --version)"
         sh -c "$SPLITBRAIN_CACHED_INIT" init new "$install" "$(command -v mariadbd)" -- \\
             sh -c "$script" "$install"
     else

@@ -26,6 +26,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.clocks.client import impossible_as_nobody
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import selected_program
 from splitbrain.systems.endpoints import has_endpoints
@@ -300,7 +301,7 @@ class MySql(WithVariants, DatabaseSystem):
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         """Allow partitions on every substrate, unless Galera requires fixed peer addresses."""
-        reasons = super().impossible(spec)
+        reasons = {**impossible_as_nobody(self._for_builtins(spec)), **super().impossible(spec)}
         if replication_of(spec) == _GALERA:
             return reasons
         return {

@@ -218,7 +218,11 @@ def initialize_from_cache(binaries: str, data_path: str) -> bool:
         return False
     command = ["sh", "-c", script, "init", "new", f"{binaries}/initdb", f"{binaries}/postgres"]
     command += ["--", *initdb_command(binaries, data_path)]
-    return not subprocess.run(command, cwd=data_path, close_fds=False).returncode
+    version = subprocess.run(
+        [f"{binaries}/initdb", "--version"], cwd=data_path, capture_output=True, text=True
+    )
+    variables = {**os.environ, "SPLITBRAIN_CACHE_KEY": version.stdout}
+    return not subprocess.run(command, cwd=data_path, env=variables, close_fds=False).returncode
 
 
 def create_database(

@@ -31,6 +31,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
 from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.clocks.client import impossible_as_nobody
 from splitbrain.substrates.tools.procfs import LAUNCHER
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
@@ -167,6 +168,9 @@ class Postgres(WithVariants, DatabaseSystem):
         if len(spec.nodes) > 1:
             return self.fault_model
         return {**self.fault_model, **dict.fromkeys((Fault.POWER, *DISK_FAULTS), Limit())}
+
+    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
+        return {**impossible_as_nobody(self._for_builtins(spec)), **super().impossible(spec)}
 
     def level(self, spec: TestSpec) -> str:
         """Return the consistency model that transactions guarantee with the test's options.

@@ -51,6 +51,7 @@ if [ ! -d database ]; then
             {{ cat new.log; exit 1; }}
         rm new/auto.cnf'
     if [ -n "$SPLITBRAIN_CACHED_INIT" ]; then
+        export SPLITBRAIN_CACHE_KEY="$("$server" --no-defaults --version)"
         sh -c "$SPLITBRAIN_CACHED_INIT" init new "$server" -- sh -c "$script" "$server" $common
     else
         sh -c "$script" "$server" $common
