@@ -58,7 +58,7 @@ def test_error_does_not_quote_the_rejected_address(text):
 @example("redis://me", "1234?a=b")
 @example("me", "12,34")
 def test_password_with_any_character_is_rejected(user, password):
-    if "," in password and "://" in password or (user == "me" and password.startswith("//")):
+    if ("," in password and "://" in password) or (user == "me" and password.startswith("//")):
         password = f"x{password}"  # otherwise the text can be a valid list of URLs
     spec = TestSpec(workload="register", options={"endpoints": f"{user}:{password}@hidden:1/0"})
     for check in (addresses_of, lambda spec: endpoints_of(spec, SCHEMES)):

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import logging
 import re
 import subprocess
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from http.client import HTTPConnection
 from typing import Any, Final, Literal
 
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Program
+from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.contracts.variation import OnlyIf, Values
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, NotInstalled, Undetermined
@@ -23,6 +25,7 @@ from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import selected_program
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
+from splitbrain.systems.read_back import GO_UNITS, QUERY_TIMEOUT_S, Setting
 from splitbrain.systems.sessions import decoded, encoded
 
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
@@ -140,6 +143,13 @@ async def _connect(address: str) -> Any:
     return await nats.connect(f"nats://{address}", allow_reconnect=False)
 
 
+def _varz(address: str) -> Any:
+    connection = HTTPConnection(address, timeout=QUERY_TIMEOUT_S)
+    with contextlib.closing(connection), outcome(Definite):
+        connection.request("GET", "/varz")
+        return json.load(connection.getresponse())
+
+
 def _version(program: str) -> tuple[int, ...]:
     """Parse the version that the program prints, such as ``nats-server: v2.10.1``."""
     version = subprocess.run(
@@ -165,7 +175,7 @@ class Nats(ProgramSystem):
 
     simulated = False
     name, client, vocabularies, election_s = "nats", Session, frozenset({"queue"}), 2.0
-    ports, same_addresses, data_files = ("routes",), True, ("**/*.blk",)
+    ports, same_addresses, data_files = ("routes", "monitor"), True, ("**/*.blk",)
     needs: Mapping[str, str] = {"nats-server": "nats-server"}
     drivers: Mapping[str, str] = {"nats": "splitbrain[nats]"}
     hunt_options: Mapping[str, Values] = {
@@ -226,6 +236,8 @@ class Nats(ProgramSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         lines = [f"server_name: {node.name}", f'listen: "{node.address}"']
+        if "monitor" in node.ports:  # a plugin may declare its own ports
+            lines.append(f'http: "{node.ports["monitor"]}"')
         jetstream = [f'store_dir: "{node.data_dir}"']
         if (interval := NatsOptions.of(spec).sync_interval) is not None:
             jetstream.append(f"sync_interval: {interval}")
@@ -239,6 +251,25 @@ class Nats(ProgramSystem):
             lines.append(f"cluster {{ name: test, {listen}, routes: [{', '.join(routes)}] }}")
         argv = ("nats-server", "-c", f"{node.config_dir}/nats.conf")
         return Program(name="nats", argv=argv, files={"nats.conf": "\n".join(lines).encode()})
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        """Return the intervals that ``/varz`` reports, in nanoseconds."""
+        if "monitor" not in self.ports:
+            return ()
+        varz = await asyncio.to_thread(_varz, testbed.client_address(node, port="monitor"))
+        reported = varz | varz.get("jetstream", {}).get("config", {})
+        wanted, settings = self.settings_for(spec), []
+        if (interval := NatsOptions.of(spec).sync_interval) == "always":
+            settings.append(Setting("sync_always", True, reported.get("sync_always", False)))
+        elif interval:
+            wanted["sync_interval"] = interval
+        return settings + [
+            Setting(name, wanted[name], f"{reported[name]}ns", units=GO_UNITS)
+            for name in wanted
+            if name in reported
+        ]
 
     async def serves(self, address: str) -> bool:
         with outcome(Definite):

@@ -37,6 +37,7 @@ from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import selected_program
+from splitbrain.systems.read_back import Setting, verify_settings
 
 if TYPE_CHECKING:
     from splitbrain.systems.simulated.client_process import ClientProcess
@@ -239,6 +240,12 @@ class ProgramSystem(System):
 
         answers = await asyncio.gather(*map(leads, testbed.nodes))
         return [node for node, leads in zip(testbed.nodes, answers, strict=True) if leads]
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        """Return the settings that a bundled server was given, with the values that it reports."""
+        return ()
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return 2.0 * self.election_s
@@ -492,6 +499,15 @@ class Running:
             await self._wait_for_listeners()
             await self._initialize(routine.method)
         await self._wait_for_nodes(self._probes.serves)
+        await self._verify_settings()
+
+    async def _verify_settings(self) -> None:
+        """Raise HostError if a bundled server has ignored an essential setting."""
+        system, testbed = self._system, self._testbed
+        if _starts_bundled_server(system) and not isinstance(testbed, Inhabited):
+            self.awaited = "the servers to report their settings"
+            read = functools.partial(system._read_back_settings, self._spec, testbed)
+            await verify_settings(testbed, read)
 
     async def _wait_for_listeners(self) -> None:
         if self._simulated is not None:

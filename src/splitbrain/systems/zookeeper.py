@@ -7,18 +7,19 @@ import contextlib
 import logging
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Program
+from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.contracts.variation import Values
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.existing_system import may_have_failed, reads_own_node
 from splitbrain.systems.program import ProgramSystem, outcome
+from splitbrain.systems.read_back import Setting
 from splitbrain.systems.sessions import OTHER_VERSION, Versioned, after_retry, decoded, encoded
 
 _LAUNCH: Final = """echo "$1" >"$2/myid"
@@ -36,6 +37,7 @@ _SETTINGS: Final = {
     "maxClientCnxns": 0,
     "preAllocSize": 1024,
     "admin.enableServer": "false",
+    "4lw.commands.whitelist": "srvr,conf",
 }
 _STALE_KINDS: Final = ("stale-", "value-went-back", "version-order")
 _STATUS_TIMEOUT_S: Final = 3.0
@@ -202,6 +204,17 @@ class ZooKeeper(ProgramSystem):
             files={"zoo.cfg": "\n".join(lines).encode()},
         )
 
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        """Return the few settings that ``conf`` reports. It omits Java system properties."""
+        text = await _server_status(testbed.client_address(node), b"conf")
+        reported = dict(re.findall(r"(\w+)=(.*)", text.decode()))
+        wanted = {**_SETTINGS, **self.settings_for(spec)}
+        return [
+            Setting(name, wanted[name], reported[name]) for name in wanted if name in reported
+        ]
+
     async def serves(self, address: str) -> bool:
         return b"Mode: " in await _server_status(address)
 
@@ -213,9 +226,9 @@ class ZooKeeper(ProgramSystem):
         return b"Mode: leader" in await _server_status(address)
 
 
-async def _server_status(address: str) -> bytes:
+async def _server_status(address: str, command: bytes = b"srvr") -> bytes:
     reader, writer = await asyncio.open_connection(*split_address(address))
-    writer.write(b"srvr")
+    writer.write(command)
     try:
         async with asyncio.timeout(_STATUS_TIMEOUT_S):
             return await reader.read()

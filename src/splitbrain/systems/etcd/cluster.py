@@ -182,6 +182,7 @@ class Started(Sessions, Running):
         for node, member in self._members.items():
             await self.wait_until(partial(status_of, member, node))
             await self.wait_until(partial(member.ask, pb.RangeRequest(key=b"ready")))
+        await self._verify_settings()
 
     async def primaries(self) -> Sequence[str]:
         terms = await asyncio.gather(*(self._leader_term(name) for name in self._members))

@@ -1,14 +1,18 @@
-"""The keys of etcd's config file, which depend on its version. etcd ignores unknown keys."""
+"""The keys of etcd's config file, and the settings that it logs. etcd ignores unknown keys."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import contextlib
+import json
+import re
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.binaries import printed_version, selected_program
 from splitbrain.systems.program import ON_THIS_MACHINE
+from splitbrain.systems.read_back import GO_UNITS, Setting
 
 _RENAMED_IN: Final = (3, 6)
 """This version accepts either name, so one file also serves both versions of an upgrade."""
@@ -21,6 +25,39 @@ _OLD_KEYS: Final = {
     "compaction-batch-limit": ("experimental-compaction-batch-limit",),
     "watch-progress-notify-interval": ("experimental-watch-progress-notify-interval",),
 }
+_PLAIN_LINE: Final = re.compile(r"embed: (heartbeat|election|snapshot count) = (\w+)")
+_PLAIN_NAMES: Final = {
+    "heartbeat": "heartbeat-interval",
+    "election": "election-timeout",
+    "snapshot count": "snapshot-count",
+}
+_UNITS: Final = {
+    "heartbeat-interval": 0.001,
+    "election-timeout": 0.001,
+    "auto-compaction-retention": 3600,
+}
+
+
+def logged_settings(wanted: Mapping[str, object], log: Sequence[str]) -> list[Setting]:
+    """Return the settings that a member logged at startup: as JSON, or before 3.5 as plain text."""
+    logged: dict[str, object] = {}
+    for line in log:
+        if match := _PLAIN_LINE.search(line):
+            logged[_PLAIN_NAMES[match[1]]] = match[2]
+        elif '"starting an etcd server"' in line:
+            with contextlib.suppress(ValueError):  # the line may be incomplete
+                logged |= json.loads(line)
+    return [
+        Setting(
+            name,
+            value,
+            logged[name],
+            name.startswith("snapshot-"),
+            {**GO_UNITS, "": _UNITS.get(name, 1)},
+        )
+        for name, value in wanted.items()
+        if name in logged
+    ]
 
 
 def for_version(spec: TestSpec, settings: Mapping[str, object]) -> dict[str, object]:

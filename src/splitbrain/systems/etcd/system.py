@@ -22,7 +22,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.etcd.config import for_version
+from splitbrain.systems.etcd.config import for_version, logged_settings
 from splitbrain.systems.etcd.settings import (
     PEER,
     EtcdOptions,
@@ -40,6 +40,7 @@ from splitbrain.systems.existing_system import (
     reject_read_from,
 )
 from splitbrain.systems.program import fault_names
+from splitbrain.systems.read_back import Setting
 from splitbrain.systems.sessions import encoded
 from splitbrain.workloads.lock import LockOptions
 
@@ -49,6 +50,7 @@ _PROGRESS_INTERVAL_NS: Final = 100_000_000
 _SNAPSHOT_SETTINGS: Final = ("snapshot-count", "snapshot-catchup-entries")
 _MAX_TXN_OPS: Final = 4096
 """Raises etcd's default limit of 128, because a commit compares every key that was read."""
+_STARTUP_LINES: Final = 1000
 _HEARTBEATS_PER_ELECTION: Final = 10
 
 
@@ -213,6 +215,12 @@ class Etcd(DatabaseSystem):
             # By default, etcd rejects changes until 5 s after a partition, to stay available.
             settings["strict-reconfig-check"] = False
         return settings
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        log = await testbed.node(node).log_tail(_STARTUP_LINES)
+        return logged_settings(self._server_tuning(spec), log)
 
     async def server_time(self, address: str) -> int | None:
         """Return the ``Date`` header of an HTTP response."""

@@ -15,8 +15,15 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems.mongodb.driver import Admin, reading, writing
-from splitbrain.systems.mongodb.servers import CONFIG, SHARDS, member_address, replica_sets
+from splitbrain.systems.mongodb.servers import (
+    CONFIG,
+    SHARDS,
+    member_address,
+    parameters_of,
+    replica_sets,
+)
 from splitbrain.systems.mongodb.settings import DATABASE
+from splitbrain.systems.read_back import Setting
 
 _TIMEOUTS: Final = {
     "heartbeatIntervalMillis": 250,
@@ -143,6 +150,17 @@ class Cluster:
         is_formed = all(hello.get("ismaster") or hello.get("secondary") for hello in hellos)
         if not is_formed or not any(hello["ismaster"] for hello in hellos):
             raise Definite("not-ready", f"the members of {name} are still starting")
+
+    async def read_back(self, node: str, parameters: Mapping[str, str]) -> list[Setting]:
+        """Return the parameters and the replica set settings of each of the node's members."""
+        settings = []
+        for name in self._sets:
+            wanted = parameters_of(name, parameters)
+            reported = await self._run(node, name, "getParameter", **dict.fromkeys(wanted, 1))
+            reported |= (await self._run(node, name, "replSetGetConfig"))["config"]["settings"]
+            for key, value in (wanted | self._settings).items():
+                settings.append(Setting(key, value, reported.get(key)))
+        return settings
 
     # --- primaries --------------------------------------------------------------------------------
 

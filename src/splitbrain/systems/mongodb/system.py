@@ -26,6 +26,7 @@ from splitbrain.systems.mongodb.settings import (
 )
 from splitbrain.systems.namespaced import NamespacedSystem
 from splitbrain.systems.program import ON_THIS_MACHINE
+from splitbrain.systems.read_back import Setting
 
 if TYPE_CHECKING:
     from splitbrain.systems.mongodb.cluster import Cluster
@@ -141,10 +142,17 @@ class MongoDB(NamespacedSystem):
         if spec.substrate in ON_THIS_MACHINE:
             servers.reject_unusable_servers(spec)
 
-    def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
+    def _server_parameters(self, spec: TestSpec) -> Mapping[str, str]:
         settings, timeouts = self.settings_for(spec), self._timeouts_ms(spec)
-        parameters = {name: value for name, value in settings.items() if name not in timeouts}
-        return servers.program_of(spec, node, links, parameters)
+        return {name: value for name, value in settings.items() if name not in timeouts}
+
+    def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
+        return servers.program_of(spec, node, links, self._server_parameters(spec))
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        return await self._cluster.read_back(node, self._server_parameters(spec))
 
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
         from splitbrain.systems.mongodb.cluster import Cluster

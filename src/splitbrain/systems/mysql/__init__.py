@@ -2,6 +2,7 @@
 
 system.py       the system, its options and fault model, and explanations of anomalies
 launch.py       the script that a node runs
+variables.py    matches a server's flags with the variables that it reports
 endpoints.py    the URLs of existing servers
 session.py      connections, error classification and the SQL dialect
 replication.py  a primary with replicas, or a Galera cluster

@@ -40,6 +40,7 @@ from splitbrain.systems.existing_system import (
     reject_server_options,
     reject_value,
 )
+from splitbrain.systems.mysql import variables
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.oracle.launch import find_server
@@ -55,8 +56,11 @@ from splitbrain.systems.mysql.replication import (
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
     need_driver,
+    program_on,
     reject_existing_containers,
 )
+from splitbrain.systems.read_back import QUERY_TIMEOUT_S, Setting
+from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
     SINGLE_KEYS,
@@ -359,8 +363,6 @@ class MySql(WithVariants, DatabaseSystem):
         ]
         if (snapshots := options.innodb_snapshot_isolation) is not None:
             settings.append(f"--innodb-snapshot-isolation={snapshots}")
-        if (flush := options.innodb_flush_log_at_trx_commit) is not None:
-            settings.append(f"--innodb-flush-log-at-trx-commit={flush}")
         if options.log_bin == "on":
             settings.append("--log-bin=binlog")
         first_start = ""
@@ -372,11 +374,25 @@ class MySql(WithVariants, DatabaseSystem):
             index = spec.nodes.index(node.name)
             semi_synchronous = replication == "semi-synchronous"
             settings += replica_settings(index, semi_synchronous=semi_synchronous)
+        # This follows Galera's settings, so that it overrides their default.
+        if (flush := options.innodb_flush_log_at_trx_commit) is not None:
+            settings.append(f"--innodb-flush-log-at-trx-commit={flush}")
         settings += self._setting_flags(spec)
         return Program(
             name="mariadb",
             argv=command(node.data_dir, self._password, settings, first=first_start),
         )
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        from splitbrain.systems.mysql.session import Connection
+
+        server = self._server(testbed.client_address(node))
+        async with closing(await Connection.open(server, QUERY_TIMEOUT_S)) as connection:
+            rows = (await connection.ask("SHOW GLOBAL VARIABLES")).rows
+        argv = program_on(self, spec, testbed, node).argv
+        return variables.settings_of(argv, {row[0]: row[1] for row in rows})
 
     def _sql_dialect(self, spec: TestSpec) -> Dialect:
         need_driver("pymysql", "mysql")

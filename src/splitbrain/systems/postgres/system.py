@@ -54,6 +54,7 @@ from splitbrain.systems.program import (
     need_driver,
     reject_existing_containers,
 )
+from splitbrain.systems.read_back import QUERY_TIMEOUT_S, Setting
 from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
@@ -77,6 +78,9 @@ _ISOLATION: Final[Mapping[str, str]] = {
 }
 """Maps each isolation level to the consistency model that it guarantees."""
 _REPLICATION: Final = ("synchronous", "asynchronous")
+_EFFECTIVE_SETTINGS: Final = "SELECT name, current_setting(name), unit FROM pg_settings"
+_UNITS: Final = {"ms": 0.001, "min": 60, "kB": 1024, "8kB": 8192, "MB": 1 << 20}
+_ESSENTIAL: Final = ("fsync", "synchronous_commit", "synchronous_standby_names")
 _RETRY_MS: Final = 100
 _MAINTENANCE_TIMEOUT_S: Final = 60.0
 _CHECKPOINTER_VIEW_SINCE: Final = 170000
@@ -239,8 +243,8 @@ class Postgres(WithVariants, DatabaseSystem):
             merge=number >= _MERGE_SINCE,
         )
 
-    def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
-        """Return the node's command. A restart reuses the database from the first start."""
+    def _server_arguments(self, spec: TestSpec, node: str) -> list[str]:
+        """Return the settings of a node's server as NAME=VALUE. The last value of a name applies."""
         options = PostgresOptions.of(spec)
         settings = [
             f"synchronous_commit={options.synchronous_commit}",
@@ -252,13 +256,36 @@ class Postgres(WithVariants, DatabaseSystem):
         if SqlOptions.given(self._for_builtins(spec)).sql_access:
             settings.append("seq_page_cost=100")  # or the planner would scan such small tables
         settings += [f"{name}={value}" for name, value in self.settings_for(spec).items()]
+        if len(spec.nodes) > 1:
+            settings += settings_of(group_of(spec), node)
+        return settings
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        from splitbrain.systems.postgres.session import Connection
+
+        server = self._server(testbed.client_address(node))
+        async with closing(await Connection.open(server, QUERY_TIMEOUT_S)) as connection:
+            rows = (await connection.ask(_EFFECTIVE_SETTINGS)).rows
+        reported = {name: (value, _UNITS.get(unit, 1)) for name, value, unit in rows}
+        wanted = dict(each.split("=", 1) for each in self._server_arguments(spec, node))
+        settings = []
+        for name, value in wanted.items():
+            actual, unit = reported.get(name, (None, 1))
+            if (name, actual) == ("wal_compression", "pglz") and value.lower() != "pglz":
+                actual = "on"  # a synonym since version 15
+            settings.append(Setting(name, value, actual, name in _ESSENTIAL, {"": unit}))
+        return settings
+
+    def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
+        """Return the node's command. A restart reuses the database from the first start."""
         argv = [node.python, "-I", "-S", f"{node.config_dir}/launch.py"]
         if len(spec.nodes) > 1:
             argv.append(launch.MANAGED)
-            settings += settings_of(group_of(spec), node.name)
         return Program(
             name="postgres",
-            argv=(*argv, node.data_dir, node.address, *settings),
+            argv=(*argv, node.data_dir, node.address, *self._server_arguments(spec, node.name)),
             environment={
                 PASSWORD: self._password,
                 LAUNCHER: "1",

@@ -81,6 +81,7 @@ class Cluster(Running):
                     self._check_version(node, logged_version("\n".join(log)))
                     raise
                 await asyncio.sleep(_POLL_S)
+        await self._verify_settings()
 
     async def _serves(self, node: str) -> bool:
         session = Session([self._broker_at(node)], self._ledger)

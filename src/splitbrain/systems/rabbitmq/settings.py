@@ -34,6 +34,8 @@ end,
 Policies = [proplists:get_value(definition, Policy) || Policy <- Ask(rabbit_policy, list, [])],
 Mirrored = lists:any(fun(Policy) -> proplists:is_defined(<<"ha-mode">>, Policy) end, Policies),
 io:format("partition-handling=~w~nmirrored=~w~n", [Handling, Mirrored]),
+io:format("net_ticktime=~w~n", [Ask(net_kernel, get_net_ticktime, [])]),
+[io:format("raft.~w=~w~n", [K, V]) || {K, V} <- Ask(application, get_all_env, [ra]), is_integer(V)],
 halt().
 """
 
@@ -114,7 +116,7 @@ def reject_unsupported_version(
 
 
 async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
-    """Query how a broker handles partitions, and whether a policy mirrors its classic queues.
+    """Query a broker's partition handling, tick time and Raft settings, and whether it mirrors queues.
 
     Args:
         node: the broker's node, which has the Erlang cookie in its data directory.

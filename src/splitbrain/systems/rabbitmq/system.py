@@ -24,7 +24,8 @@ from splitbrain.systems.existing_system import (
     reject_server_options,
 )
 from splitbrain.systems.program import need_driver
-from splitbrain.systems.rabbitmq.settings import RabbitOptions, member_name
+from splitbrain.systems.rabbitmq.settings import RabbitOptions, member_name, settings_of
+from splitbrain.systems.read_back import Setting
 
 _SCHEMES: Final = {"amqp": 5672, "amqps": 5671}
 _USER: Final = "splitbrain"
@@ -195,6 +196,29 @@ class RabbitMQ(DatabaseSystem):
                 "definitions.json": json.dumps(self._definitions(options)).encode(),
             },
         )
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        """Query only the first node, because each query starts an Erlang VM."""
+        if node != spec.nodes[0]:
+            return ()
+        first, essential = testbed.node(node), _initial_settings(spec)
+        port = str(split_address(first.ports["dist"])[1])
+        reported = await settings_of(
+            first, name=member_name(node, first.address, spec), port=port
+        )
+        wanted: dict[str, object] = {**essential, **self.settings_for(spec)}
+        wanted["net_ticktime"] = RabbitOptions.of(spec).net_ticktime_s
+        if (wanted["partition-handling"], reported["partition-handling"]) == (
+            "pause_minority",
+            "none",
+        ):
+            del wanted["partition-handling"]  # Khepri always requires a majority
+        return [
+            Setting(name, wanted[name], reported.get(name), name in essential)
+            for name in wanted
+        ]
 
     def _definitions(self, options: RabbitOptions) -> Mapping[str, Any]:
         """Return the initial definitions: the test's user, and the policy that mirrors queues."""

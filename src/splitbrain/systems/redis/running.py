@@ -184,6 +184,7 @@ class Started(StartedServers):
         """Wait until every replica is in sync, and the sentinels have a quorum for failover."""
         for name in self._testbed.nodes:
             await self.wait_until(partial(self._serves, name))
+        await self._verify_settings()
         self._listeners = [
             asyncio.create_task(sentinel_client.listen())
             for sentinel_client in self._sentinel_clients.values()

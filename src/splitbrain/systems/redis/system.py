@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, cast
 
 from splitbrain.contracts.clients import LeaseOptions
@@ -36,8 +37,15 @@ from splitbrain.systems.existing_system import (
     reject_read_from,
     reject_server_options,
 )
-from splitbrain.systems.program import ON_THIS_MACHINE, need_driver, reject_existing_containers
+from splitbrain.systems.program import (
+    ON_THIS_MACHINE,
+    need_driver,
+    program_on,
+    reject_existing_containers,
+)
+from splitbrain.systems.read_back import QUERY_TIMEOUT_S, Setting
 from splitbrain.systems.redis import node as nodes
+from splitbrain.systems.sessions import closing
 from splitbrain.workloads.lock import LockOptions
 
 if TYPE_CHECKING:
@@ -48,6 +56,8 @@ NOT_CAUSED_BY_LOSS: Final = frozenset({
     "write-applied-twice",
 })  # fmt: skip
 """Anomaly kinds that a lost write does not explain."""
+_NOT_READ_BACK: Final = ("requirepass", "masterauth", "dir", "replicaof")
+_UNITS: Final = {"k": 10**3, "m": 10**6, "g": 10**9}
 _MIN_SWITCHOVER_FAILOVER_S: Final = 2
 
 
@@ -264,6 +274,24 @@ class Redis(DatabaseSystem):
                 failover_s=options.failover_after_s,
             ),
         )
+
+    async def _read_back_settings(
+        self, spec: TestSpec, testbed: Testbed, node: str
+    ) -> Sequence[Setting]:
+        from splitbrain.systems.redis.connection import ReconnectingConnection, connected
+
+        lines = program_on(self, spec, testbed, node).files["redis.conf"].decode().splitlines()
+        pairs = (line.partition(" ") for line in lines)
+        wanted = {name: value for name, _, value in pairs if name not in _NOT_READ_BACK}
+        essential = ("appendonly", *RedisOptions.of(spec).server_settings())
+        connect = partial(connected, testbed.client_address(node), password=self._password)
+        settings = []
+        async with closing(ReconnectingConnection(connect, QUERY_TIMEOUT_S)) as connection:
+            for name, value in wanted.items():
+                reply = await connection.ask("CONFIG", "GET", name)
+                reported = reply[1].decode() if reply else None
+                settings.append(Setting(name, value, reported, name in essential, _UNITS))
+        return settings
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer

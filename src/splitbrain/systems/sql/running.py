@@ -209,7 +209,8 @@ class Started(_Running):
                 self.raise_crash()
                 await asyncio.sleep(_POLL_S)
             else:
-                return
+                break
+        await self._verify_settings()
 
 
 class ExistingServers(_Running):
