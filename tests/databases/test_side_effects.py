@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 
 import pytest
 
+from splitbrain.systems.mysql.oracle.launch import server_program
 from tests.databases.etcd.server import ETCD, MISSING, etcd
-from tests.databases.mysql import test_mariadb
+from tests.databases.mysql import test_mariadb, test_oracle
 from tests.databases.postgres import test_server as test_postgres
 from tests.databases.redis import test_client as test_redis
 
@@ -45,13 +47,12 @@ def test_publication_of_all_tables_requires_consent(postgres, run):
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("rule", ["--binlog-do-db=shop", "--replicate-do-db=shop"])
-def test_filtered_replica_keeps_replicating(rule, run, tmp_path, wait_for):
+def test_filtered_replica_keeps_replicating(run, tmp_path, wait_for):
     with contextlib.ExitStack() as stack:
         servers = []
         for number in "12":
             (tmp_path / number).mkdir()
-            flags = (f"--server-id={number}", "--log-bin=binlog", rule)
+            flags = (f"--server-id={number}", "--log-bin=binlog", "--replicate-do-db=shop")
             servers.append(test_mariadb.Running(tmp_path / number, *flags))
             stack.callback(servers[-1].end)
             servers[-1].wait()
@@ -67,6 +68,33 @@ def test_filtered_replica_keeps_replicating(rule, run, tmp_path, wait_for):
         for read_only in ("OFF", "ON"):  # the user is privileged
             replica.ask(f"SET GLOBAL read_only = {read_only}")
             assert_stopped(run("mysql", f"{source.url},{replica.url}"), "is a replica")
+
+
+@test_oracle.needs_server
+@pytest.mark.deep
+def test_filtered_binary_log_gets_no_table_without_its_database(run, tmp_path, wait_for):
+    port, pymysql = test_mariadb.free_port(), test_mariadb.pymysql
+    login = {"user": test_mariadb.USER, "password": test_mariadb.PASSWORD}
+    flags = (f"--port={port}", "--bind-address=127.0.0.1", "--binlog-do-db=shop")
+    program = server_program(str(tmp_path), login["password"], flags)
+
+    def events():
+        with (
+            contextlib.suppress(pymysql.Error),
+            pymysql.connect(host="127.0.0.1", port=port, **login) as connection,
+        ):
+            cursor = connection.cursor()
+            cursor.execute("SHOW BINLOG EVENTS")
+            return cursor.fetchall()
+
+    with subprocess.Popen(program.argv, env={**os.environ, **program.environment}) as server:
+        try:
+            wait_for(events, "MySQL to start", 100)
+            before, url = events(), f"mysql://{login['user']}@127.0.0.1:{port}"
+            assert run("mysql", url, "-o", "sql-access=mixed").exit_code == 0
+            assert events() == before
+        finally:
+            server.kill()
 
 
 def test_almost_full_redis_requires_consent(run, tmp_path, wait_for):

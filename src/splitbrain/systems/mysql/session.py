@@ -80,6 +80,7 @@ _UNDETERMINED: Final[Mapping[int, str]] = {
 
 _COLUMNS: Final = "(k VARBINARY(255) PRIMARY KEY, v LONGBLOB NOT NULL)"
 """The columns are binary, because text comparisons ignore case and trailing spaces."""
+_INDEX: Final = "ALTER TABLE KV ADD sk KEYTYPE GENERATED ALWAYS AS (k) STORED, ADD INDEX (sk)"
 _IS_GALERA: Final = "SHOW VARIABLES LIKE 'wsrep_on'"
 _NO_RETRY: Final = "SET SESSION wsrep_retry_autocommit = 0"
 _MEMBERSHIP: Final = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_conf_id'"
@@ -135,14 +136,16 @@ DIALECT: Final = Dialect(
     system="MySQL",
     rights="the server must accept writes, and the user needs GRANT CREATE, DROP, SELECT, INSERT, "
     "UPDATE, DELETE",
-    make=("CREATE DATABASE PLACE", f"CREATE TABLE KV {_COLUMNS}"),
+    # Replication filters apply to the default database of a table's DDL. Without USE, a replica
+    # could receive the table but not its database, and would stop.
+    make=("CREATE DATABASE PLACE", "USE PLACE", f"CREATE TABLE KV {_COLUMNS}"),
     drop="DROP DATABASE IF EXISTS PLACE",
     begin=("SET TRANSACTION ISOLATION LEVEL {}", "START TRANSACTION"),
     put="INSERT INTO KV (k, v) VALUES (%s, %s) ON DUPLICATE KEY UPDATE v = VALUES(v)",
     append="INSERT INTO KV (k, v) VALUES (%s, %s) ON DUPLICATE KEY UPDATE "
     "v = CONCAT(SUBSTRING(v, 1, LENGTH(v) - 1), %s)",
     integer="INT",
-    index=("ALTER TABLE KV ADD sk KEYTYPE GENERATED ALWAYS AS (k) STORED, ADD INDEX (sk)",),
+    index=("USE PLACE", _INDEX),
     server_name=_server_name,
     time="SELECT UNIX_TIMESTAMP(NOW(6))",
     settings="SHOW VARIABLES WHERE variable_name IN ('version', 'innodb_flush_log_at_trx_commit', "
@@ -154,6 +157,7 @@ IN_DATABASE: Final = msgspec.structs.replace(
     DIALECT,
     table="PLACE",
     make=(f"CREATE TABLE KV {_COLUMNS}",),
+    index=(_INDEX,),
     drop="DROP TABLE IF EXISTS KV",
 )
 """The dialect for creating the table in an existing database."""
