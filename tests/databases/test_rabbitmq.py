@@ -287,3 +287,20 @@ def test_invalid_settings_are_rejected(
     result = invoke("run", *args, "--system", "rabbitmq")
     assert (result.exit_code, message in result.stderr) == (code, True), result.stderr
     assert "secret" not in result.stderr
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+def test_existing_brokers_must_share_their_queues(
+    server: Any, invoke: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    broker, knows = server.broker, Session.knows
+    urls = [f"amqp://{broker.user}@{host}:{broker.port}" for host in ("127.0.0.1", "localhost")]
+    flags = ("--system", "rabbitmq", "--endpoints", ",".join(urls), "--time-limit", 1)
+    monkeypatch.setenv(PASSWORD, broker.password)
+    assert invoke("run", "queue", *flags).exit_code == 0
+    # Another cluster would not have the queue.
+    monkeypatch.setattr(Session, "knows", lambda self, queue: knows(self, f"{queue}-absent"))
+    result = invoke("run", "queue", *flags)
+    assert result.exit_code == 4
+    assert "is not visible" in result.stderr
