@@ -107,3 +107,18 @@ SYSTEMS = {{"old-shop": Named}}
         results_dir=tmp_path,
     )
     assert result.valid, str(result)
+
+
+def test_a_model_can_use_the_names_of_newer_methods():
+    class Total(sb.SequentialObject):
+        initial, has_plain_values = 0, "mine"
+
+        def as_value(self, state):
+            return f"{state} {self.has_plain_values}"
+
+        def apply(self, state, f, value):
+            return state + value, self.as_value(state + value)
+
+    model = Total()
+    assert model.step(model.init(), ("add", 2, "2 mine")) == 2
+    assert model.step(model.init(), ("add", 2, "3 mine")) is None

@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 
 from splitbrain.checkers.linearizable.model import NIL, Action, State
 from splitbrain.checkers.result_text import excerpt, show, unknown_function
+from splitbrain.env.plugin_attributes import BaseAttributes, declarations
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text
 from splitbrain.history.history import Frozen, History, freeze
@@ -48,6 +49,13 @@ class _Any:
 
 ANY: Final = _Any()
 """The result of an indeterminate call.  ``apply`` can also return it to accept any result."""
+
+_ATTRIBUTES: Final = BaseAttributes(
+    original="""
+        action apply describe family functions init initial name observing ordered_by split step
+    """,
+    helpers="as_value has_plain_values",
+)
 
 
 class SequentialObject:
@@ -76,6 +84,10 @@ class SequentialObject:
     ordered_by: str | None = None
     family: str | None = None
     _swaps_values = False
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        super().__init_subclass__(**keywords)
+        _ATTRIBUTES.separate(cls)
 
     def __init__(self, *, initial: Any = None) -> None:
         """Create the model.  ``initial`` overrides the initial state of the class."""
@@ -347,7 +359,9 @@ def reads_values(model: type) -> bool:
 @cache
 def takes_plain_values(model: type) -> bool:
     """Return whether a model's values are read by custom code that does not expect markers."""
-    members = [member for base in custom_classes(model) for member in vars(base).values()]
+    members = [
+        member for base in custom_classes(model) for member in declarations(base).values()
+    ]
     return reads_values(model) and not _refers_to_markers(members, set())
 
 
