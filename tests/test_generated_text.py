@@ -176,3 +176,20 @@ def test_a_server_setting_cannot_change_other_lines(text):
         for name in system.setting_options():
             with pytest.raises(sb.RequestError, match="one line"):
                 system().settings_for(sb.TestSpec(workload="set", options={name: text}))
+
+
+@few
+@given(NAME)
+@example("a=b")
+def test_programs_that_share_a_node_keep_their_arguments(text):
+    with tempfile.TemporaryDirectory(suffix=text) as directory:
+        server, result = Path(directory, "server"), Path(directory, "result")
+        server.write_text('#!/bin/sh\nprintf %s "$TEXT" >"$1"')
+        server.chmod(0o700)
+        argv = (str(server), str(result))
+        output(
+            *sb.together(
+                "all", sb.Program(name=text, argv=argv, environment={"TEXT": text})
+            ).argv
+        )
+        assert result.read_bytes() == text.encode()

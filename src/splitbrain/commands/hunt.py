@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shlex
 from collections.abc import Callable, Hashable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -364,5 +365,5 @@ def finding_text(finding: Finding) -> str:
         and finding.directory
         and not finding.test
     ):
-        lines.append(f"shrink  splitbrain shrink {finding.directory}")
+        lines.append(f"shrink  splitbrain shrink {shlex.quote(str(finding.directory))}")
     return "\n".join(lines)

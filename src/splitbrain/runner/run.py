@@ -12,6 +12,7 @@ import asyncio
 import hashlib
 import os
 import secrets
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -173,7 +174,8 @@ def run(
             return execution.check(recording, find_triggers=find_triggers, report=report)
     except KeyboardInterrupt as error:
         raise Abandoned(
-            f"interrupted; to check the partial history, run splitbrain check {directory}"
+            "interrupted; to check the partial history, run "
+            + shlex.join(("splitbrain", "check", str(directory)))
         ) from error
     except (BadOperation, CannotError, HarnessError) as error:
         error.add_note(f"the partial history was saved in {directory}")

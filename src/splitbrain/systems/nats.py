@@ -150,6 +150,12 @@ def _varz(address: str) -> Any:
         return json.load(connection.getresponse())
 
 
+def _quoted(text: str) -> str:
+    """Quote a string for the configuration file."""
+    escaped = re.sub(r'["\\\0-\x1f]', lambda match: rf"\x{ord(match[0]):02x}", text)
+    return f'"{escaped}"'
+
+
 def _version(program: str) -> tuple[int, ...]:
     """Parse the version that the program prints, such as ``nats-server: v2.10.1``."""
     version = subprocess.run(
@@ -238,12 +244,12 @@ class Nats(ProgramSystem):
         lines = [f"server_name: {node.name}", f'listen: "{node.address}"']
         if "monitor" in node.ports:  # a plugin may declare its own ports
             lines.append(f'http: "{node.ports["monitor"]}"')
-        jetstream = [f'store_dir: "{node.data_dir}"']
+        jetstream = [f"store_dir: {_quoted(node.data_dir)}"]
         if (interval := NatsOptions.of(spec).sync_interval) is not None:
-            jetstream.append(f"sync_interval: {interval}")
+            jetstream.append(f"sync_interval: {_quoted(interval)}")
         for name, value in self.settings_for(spec).items():
             block, _, key = name.rpartition(".")
-            text = value if value.removesuffix("KB").isdecimal() else f'"{value}"'
+            text = value if value.removesuffix("KB").isdecimal() else _quoted(value)
             (jetstream if block else lines).append(f"{key}: {text}")
         lines.append(f"jetstream {{ {', '.join(jetstream)} }}")
         if routes := [f'"nats-route://{address}"' for address in links.at("routes").values()]:

@@ -58,8 +58,10 @@ def together(name: str, *programs: Program) -> Program:
     lines = [_SUPERVISOR]
     for program in programs:
         variables = [f"{key}={value}" for key, value in program.environment.items()]
+        # env would take a path with "=" for a variable, and execute the program's first argument.
+        start = ("sh", "-c", 'exec "$@"', "sh") if "=" in program.argv[0] else ()
         lines.append(
-            f"supervise {shlex.join((program.name, 'env', *variables, *program.argv))} &"
+            f"supervise {shlex.join((program.name, 'env', *variables, *start, *program.argv))} &"
         )
     argv = ("sh", "-c", "\n".join((*lines, "wait")))
     return Program(name=name, argv=argv, files=files, image=next(iter(images), ""))

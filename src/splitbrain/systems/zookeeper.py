@@ -22,7 +22,7 @@ from splitbrain.systems.program import ProgramSystem, outcome
 from splitbrain.systems.read_back import Setting
 from splitbrain.systems.sessions import OTHER_VERSION, Versioned, after_retry, decoded, encoded
 
-_LAUNCH: Final = """echo "$1" >"$2/myid"
+_LAUNCH: Final = """cd "$2" && echo "$1" >myid || exit
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
 _JVM_FLAGS: Final = "-Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xbootclasspath/a:"
 _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simple.jar"
@@ -186,7 +186,8 @@ class ZooKeeper(ProgramSystem):
         init_ticks = max(4, _INITIAL_SYNC_MS // self._milliseconds(spec, "tickTime", _TICK_MS))
         settings = {**_SETTINGS, "initLimit": init_ticks, **self.settings_for(spec)}
         lines = [f"{name}={value}" for name, value in settings.items()]
-        lines.append(f"dataDir={node.data_dir}")
+        # Java and zkServer.sh disagree on how to escape a path, and "." crashes the server.
+        lines.append("dataDir=./.")
         lines += [f"clientPort={port}", f"clientPortAddress={host}"]
         quorum, election = (
             {node.name: node.ports[port_name], **links.at(port_name)}
