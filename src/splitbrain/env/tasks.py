@@ -4,9 +4,35 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Coroutine
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 _RETRY_S = 1.0
+_SHUTDOWN_S = 5.0
+
+
+def run_loop(main: Coroutine[Any, Any, T]) -> T:
+    """Run ``main`` like ``asyncio.run``, but abandon the tasks and threads that do not end.
+
+    ``asyncio.run`` would wait forever for a client library's task that ignores its cancellation.
+    """
+    loop = asyncio.new_event_loop()
+    asyncio.set_event_loop(loop)
+    try:
+        return loop.run_until_complete(main)
+    finally:
+        try:
+            loop.run_until_complete(_shut_down(asyncio.all_tasks(loop)))
+        finally:
+            asyncio.set_event_loop(None)
+            loop.close()
+
+
+async def _shut_down(tasks: Collection[asyncio.Task[Any]]) -> None:
+    loop = asyncio.get_running_loop()
+    for step in (end_tasks(tasks), loop.shutdown_asyncgens()):
+        await asyncio.wait([loop.create_task(step)], timeout=_SHUTDOWN_S)
 
 
 def start_task(work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:

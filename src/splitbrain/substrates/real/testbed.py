@@ -32,6 +32,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
+from splitbrain.env.tasks import run_loop
 from splitbrain.errors import HostError, UnknownName
 from splitbrain.substrates.clocks.client import impossible_faults, problems_here
 from splitbrain.substrates.real.clock_faults import RealClocks
@@ -493,7 +494,7 @@ class RealSubstrate(abc.ABC):
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:
         """Run ``main`` to completion on a new asyncio event loop."""
-        return asyncio.run(cast("Coroutine[Any, Any, T]", main()))
+        return run_loop(cast("Coroutine[Any, Any, T]", main()))
 
     async def open(self, run: RunInfo) -> RealTestbed[Any]:
         """Create and open the testbed. Call ``heal`` first, to clean up after dead runs.
