@@ -77,7 +77,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "write-applied-twice": _Entry(
             "write applied twice",
-            "One write took effect twice, for example because it was retried after a timeout.",
+            "A value that was written once was read both before and after another write. The "
+            "write may have been retried, or a read returned an uncommitted or outdated value.",
         ),
         "not-linearizable": _Entry(
             "linearizability violation",
@@ -572,6 +573,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "refused": UnknownReason(
         "too many operations failed while no fault was active",
+        "check the clients' errors and the nodes' logs; if the system is overloaded, "
         "lower `--rate` or raise `--option op-timeout`; if these failures are expected, lower "
         "`--option min-response-fraction`",
     ),

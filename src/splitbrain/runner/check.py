@@ -313,7 +313,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         from splitbrain.runner.report import write_run_report
 
         write_run_report(run, result, parts_of(run.spec, catalog), options.report)
-    text = verdict_text(result, run.history, run.spec, run.faults)
+    text = verdict_text(result, run.history, run.spec, run.faults, run.events)
     return Checked(
         path=path,
         result=result,

@@ -37,7 +37,7 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.linearizable.model import NIL, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, soonest_ends
-from splitbrain.checkers.result_text import counted, show, step
+from splitbrain.checkers.result_text import because, counted, show, step
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import INVALID, Step
 from splitbrain.history.history import History
@@ -367,7 +367,8 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     if newer_read is not None:
         return _stale_read(observer, model, (origin, first_read, last_write), newer_read)
     text = (
-        f"the only write of {show(value)}, by process {origin.invoke.process}, took effect twice. "
+        f"the only write of {show(value)}, by process {origin.invoke.process}, appears to have "
+        "taken effect twice. "
         f"Process {first_read.invoke.process} read that value at {when(first_read.last)}, and "
         f"{call_text(last_write, model)} at {when(last_write.last)}. After that, at "
         f"{when(observer.last)}, {call_text(observer, model)}"
@@ -379,7 +380,11 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
         ),
         call_step(first_read, model),
         _acknowledged_step(last_write, model),
-        call_step(observer, model, f", so the write of {show(value)} took effect twice"),
+        call_step(observer, model, f", as if the write of {show(value)} took effect twice"),
+        because(
+            "the write was repeated, a read returned an uncommitted or outdated value, or the "
+            "later write was lost"
+        ),
     )
     return Diagnosis(
         "write-applied-twice", text, (origin, first_read, last_write, observer), steps
