@@ -6,6 +6,8 @@ from hypothesis import strategies as st
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.endpoints import addresses_of, endpoints_of, tls_of
 
 SCHEMES = {"redis": 6379, "rediss": 6380}
@@ -79,3 +81,9 @@ def test_password_with_any_character_is_rejected(user, password):
 )
 def test_address_without_a_password_is_accepted(text):
     assert ",".join(addresses_of(TestSpec(workload="set", options={"endpoints": text}))) == text
+
+
+def test_password_is_rejected_even_if_the_system_ignores_the_address():
+    spec = TestSpec(workload="queue", system="nats", options={"endpoints": "nats://me:x@a:1"})
+    with pytest.raises(RequestError, match="contains a password"):
+        resolve(spec, builtin())

@@ -53,6 +53,7 @@ from splitbrain.runner.trigger_points import trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.binaries import binaries_of, missing_binaries
+from splitbrain.systems.endpoints import addresses_of
 from splitbrain.systems.program import reject_missing_methods
 from splitbrain.systems.sql.variants import check_variant
 
@@ -115,6 +116,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             raise UnknownName("bug", bug, system.bugs, if_empty=no_bugs)
     binaries = binaries_of(catalog.spec_for_builtins(spec), system)
     not_installed = _not_installed(system, spec)
+    addresses_of(spec)  # rejects a password, even if the system has not looked at the addresses
     not_installed = missing_binaries(spec, binaries) or not_installed
     if not_installed is None:
         check_variant(catalog.spec_for_builtins(spec), system)
