@@ -284,12 +284,12 @@ def test_ordinary_commands_never_load_old_names(
         "check store/latest",
         "report store/latest",
         "drill quick.toml --jobs 2",
-        "hunt register --minutes 0.05 --jobs 2 --seed 1",
+        "hunt register --bug ack-on-append --first --no-shrink --jobs 2 --seed 1",
         *(f"list {kind}" for kind in ("workloads", "systems", "nemeses", "bugs", "options")),
     ):
         arguments = [sys.executable, "-m", "splitbrain", *command.split()]
         process = subprocess.run(arguments, capture_output=True, cwd=tmp_path, check=False)
-        assert process.returncode == 0, (command, process.stderr)
+        assert process.returncode == int("--bug" in command), (command, process.stderr)
         assert not log.read_text(), command
     python("-m", "pytest", "test_user.py", cwd=tmp_path)
     assert not log.read_text()

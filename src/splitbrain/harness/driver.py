@@ -360,7 +360,11 @@ class _Driver:
     async def _final_operations(self, generator: Generator) -> FinalProgress:
         """Run a generator for periods of ``recovery_s``, until it ends or stops making progress."""
         limit = self._spec.concurrency * self._interpreter.count
-        progress = FinalProgress(self.setup.test.workload.answers, limit)
+        # Stored simulations must replay identically, and their operations were not paced.
+        pause_ns = (
+            0 if self._spec.substrate == "sim" else round(self.setup.recovery_s * 1e9 / 200)
+        )
+        progress = FinalProgress(self.setup.test.workload.answers, limit, pause_ns)
         generator = Tracked(generator, progress)
         while True:
             begin_ns = self._now()

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Container, Mapping
-from typing import Any
+from typing import Any, Final
+
+import msgspec
 
 from splitbrain.contracts.generator import Context, Emit, Generator, Offer
 from splitbrain.harness.generator.lift import Wrapper
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
+
+_QUICK_FAILURES_MAX: Final = 20
+"""After this many failures in a row, the operations are paced."""
 
 
 class FinalProgress:
@@ -17,12 +22,14 @@ class FinalProgress:
     Args:
         answers: the error codes that count as success.
         limit: the number of successes that count as progress, which stops an endless generator.
+        pause_ns: the time between operations while they all fail. Without it, a short outage could
+            use up a generator's retries.
 
     Attributes:
         is_exhausted: whether the generator had no operation left when it was last polled.
     """
 
-    def __init__(self, answers: Container[str], limit: int) -> None:
+    def __init__(self, answers: Container[str], limit: int, pause_ns: int) -> None:
         self.is_exhausted = False
         self._answers, self._limit = answers, limit
         self._requests: dict[int, Any] = {}
@@ -30,6 +37,12 @@ class FinalProgress:
         """For each attempted request, a bit for each worker that has succeeded with it."""
         self._progress_ns = -1
         self._is_advancing = False
+        self._pause_ns, self._invoked_ns, self._failures = pause_ns, 0, 0
+
+    @property
+    def next_ns(self) -> int:
+        """The earliest time for the next operation."""
+        return self._invoked_ns + self._pause_ns if self._failures > _QUICK_FAILURES_MAX else 0
 
     def observe(self, event: Op, thread: int) -> None:
         if event.index < 0:  # a sleep or a log message
@@ -37,11 +50,14 @@ class FinalProgress:
         if event.type == "invoke":
             request = self._requests[thread] = freeze([event.f, event.key, event.value])
             self._succeeded.setdefault(request, 0)
+            self._invoked_ns = event.time_ns
         elif (request := self._requests.pop(thread, None)) is not None:
             code = (event.error or "").partition(":")[0]
             workers = self._succeeded[request]
+            self._failures += 1
             if event.type == "ok" or code in self._answers or code == "no-dump":
                 self._succeeded[request] |= 1 << thread
+                self._failures = 0
             self._is_advancing = self._succeeded[request] != workers and self._limit > 0
             if self._is_advancing:
                 self._progress_ns, self._limit = event.time_ns, self._limit - 1
@@ -71,7 +87,10 @@ class Tracked(Wrapper, frozen=True):
         return offer
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
-        return Emit(offer.op, Tracked(offer.next, self.progress))
+        op = msgspec.structs.replace(
+            offer.op, time_ns=max(offer.op.time_ns, self.progress.next_ns)
+        )
+        return Emit(op, Tracked(offer.next, self.progress))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         if event.process >= 0:

@@ -29,7 +29,7 @@ from typing import Any, Literal
 import msgspec
 import msgspec.inspect
 
-from splitbrain.checkers.verdict import Anomaly, Result, Verdict
+from splitbrain.checkers.verdict import Anomaly, Observation, Result, Verdict
 from splitbrain.contracts.documents import describe
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.drill.record import DrillRecord
@@ -69,6 +69,8 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
             all results.
         missing_writes: for ``check --txn``, the number of acknowledged writes missing from the
             final reads.
+        observations: for ``check`` on a file, what the checker had to observe and what it did
+            observe. For a run, each of ``checkers`` has its own.
         problems: for an invalid drill file, each error with its line number.
     """
 
@@ -91,6 +93,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     undecided: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     witness: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET
     missing_writes: int | msgspec.UnsetType = msgspec.UNSET
+    observations: tuple[Observation, ...] | msgspec.UnsetType = msgspec.UNSET
     problems: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET
 
 

@@ -35,6 +35,7 @@ from splitbrain.checkers.first_write import NO_WRITE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
@@ -159,6 +160,7 @@ def verdict_text(
     elif result.verdict == VALID:
         lines += _injected_lines(bands_of(history, faults))
         lines += _labeled("assumed", result.assumed)
+        lines += [("skipped", text) for text in unchecked(result)]
     elif result.verdict == UNKNOWN:
         lines += [("advice", advice_for(result, spec))]
     lines += _skipped_lines(spec, history)
@@ -611,7 +613,7 @@ def _discarded_data(band: Application) -> list[str]:
 
 
 _ROUTINE_CHECKERS: Final = frozenset(
-    {"availability", "earned", "node-crash", "stats", "undecodable", "unhandled"}
+    {"availability", "earned", "final-reads", "node-crash", "stats", "undecodable", "unhandled"}
 )
 """Checkers that every run has.  A valid verdict lists only those of the workload."""
 _OLD_LINEARIZABLE: Final = re.compile(r"^linearizable: \d+ operations on \d+ keys?")

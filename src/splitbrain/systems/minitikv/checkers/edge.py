@@ -36,6 +36,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, quantiles, result, step, unknown
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result, Step, sort_anomalies
@@ -104,18 +105,14 @@ class EdgeChecker:
             "reads": len(ages),
             "ages_s": quantiles(ages, _QUANTILES),
         }
-        if unread and not anomalies:
-            text = (
-                f"{len(unread)} of {len(acknowledged)} acknowledged writes could not be "
-                "verified"
-            )
-            return unknown(
-                "unread",
-                f"{text}, because no read of the cluster succeeded after those writes",
-                stats=stats,
-            )
+        problem = (
+            "could not be verified, because no read of the cluster succeeded after those writes"
+        )
+        observed = all_of(
+            "acknowledged writes", len(acknowledged), len(unread), problem, "unread"
+        )
         summary = "every acknowledged write is in the cluster, exactly once and in order"
-        return result("edge", anomalies, stats, summary)
+        return result("edge", anomalies, stats, summary, observations=[observed])
 
 
 def _first_of_each_element(problems: Sequence[Anomaly]) -> Sequence[Anomaly]:

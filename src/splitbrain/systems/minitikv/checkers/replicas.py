@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NOT_RECOVERED, REPLICAS
+from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, result, step, unknown
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
@@ -75,7 +76,9 @@ class ReplicaChecker:
             text = f"fewer than two replicas {''.join(regions_not_compared[:1])}were compared"
             return unknown("not-compared", text, stats=stats, kernel=REPLICAS)
         summary = "all compared replicas are identical"
-        return result(REPLICAS, anomalies, stats, summary)
+        total = stats["compared"] + stats["skipped"]
+        observed = all_of("replicas", total, stats["skipped"], "could not be compared")
+        return result(REPLICAS, anomalies, stats, summary, observations=[observed])
 
 
 def _missing_recovery(history: History) -> str | None:
