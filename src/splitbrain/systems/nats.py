@@ -57,9 +57,12 @@ class Session:
         self._declared: set[str] = set()
 
     async def enqueue(self, queue: str, element: Any) -> None:
+        await self._publish(queue, element)
+
+    async def _publish(self, queue: str, element: Any) -> int:
         await self._prepare(queue)
         with outcome(Undetermined, refusals={"NoStreamResponseError": "no-leader"}):
-            await self._js.publish(f"queues.{queue}", encoded(element))
+            return int((await self._js.publish(f"queues.{queue}", encoded(element))).seq)
 
     async def dequeue(self, queue: str) -> Any:
         await self._prepare(queue)
@@ -87,14 +90,14 @@ class Session:
         """Publish a marker, then take every message before it and every unacknowledged message.
 
         A server that lost messages in a power loss may never deliver the marker, because its
-        consumer is already past the marker's sequence number. The queue therefore also counts as
+        consumer is already past the marker's sequence number. In that case, the queue counts as
         empty after a period without pending messages.
         """
         elements: list[Any] = []
         pending_count, self._saw_marker, start_s = 1, False, time.monotonic()
         deadline_s, last_pending_s = start_s + 2 * self._timeout_s, start_s
         try:
-            await self.enqueue(queue, None)
+            marker = await self._publish(queue, None)
             while pending_count or not self._saw_marker:
                 # Cancelling could interrupt an acknowledgement
                 if time.monotonic() > deadline_s:
@@ -103,7 +106,7 @@ class Session:
                     elements.append(await self.dequeue(queue))
                 consumer = await self._js.consumer_info("queues", queue)
                 pending_count = consumer.num_pending + consumer.num_ack_pending
-                if pending_count:
+                if pending_count or consumer.delivered.stream_seq < marker:
                     last_pending_s = time.monotonic()
                 elif time.monotonic() > last_pending_s + self._timeout_s:
                     break
