@@ -23,6 +23,9 @@ END_TO_END = (
     "sim_campaign/",
     "campaigns/drill/test_parallel.py",
     "campaigns/drill/test_process.py",
+    "campaigns/hunt/test_programs.py",
+    "campaigns/test_shrink.py::test_lost_write_shrinks",
+    "env/test_invariants.py",
     "cluster/store/test_under_faults.py",
     "workloads/test_sabotage.py",
 )

@@ -25,7 +25,8 @@ PUBLIC = {
         ANY Agreement Anomaly Budget CannotError Checker Definite Dialect EndpointSystem Fault
         DriverOptions proxied NamespacedSystem together
         Compacted WatchBatch WatchEvent WatchStart report_revision always sometimes
-        FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker Op
+        FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker
+        Observation Op
         Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome

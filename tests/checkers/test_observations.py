@@ -41,6 +41,11 @@ def test_final_reads_of_replicas(model, state):
         assert check(call(2, -1, fault), call(3, -1, heal), read(30, 0)).verdict == "invalid"
     late = check(call(11, 2, "add", 5, "info"), read(11.1, 0, 4, 5), read(11.2, 1, 4))
     assert late.verdict == ("unknown" if model == "g-set" else "valid")
+    assert check(read(20, 0, 4, ext=FINAL), read(21, 0)).verdict == "invalid"
+    assert (
+        check(call(2, 2, "add", 5, "info"), read(20, 0, 4, 5), read(40, 0, 4)).verdict
+        == "invalid"
+    )
     partial = check(read(20, 0, 4, ext=FINAL), call(21, 1, "read", None, "info", ext=FINAL))
     assert partial.verdict == "valid"
     assert partial.summary.startswith("1 of 2 clients had")
@@ -80,3 +85,17 @@ def test_a_transfer_may_report_details_and_a_counter_may_read_nil():
     )
     history = call(1, 0, "add", 1) + call(30, 0, "read")
     assert sb.check(history, model="g-counter").anomalies[0].kind == "wrong-sum"
+
+
+def test_a_transfer_that_no_read_follows_is_stated():
+    history = call(1, 0, "read", [5, 5]) + call(
+        2, 0, "transfer", {"from": 0, "to": 1, "amount": 2}
+    )
+    assert "no final read" in unchecked(sb.check(history, model="bank", total=10))[0]
+
+
+def test_a_register_level_is_violated_if_a_weaker_one_is():
+    history = call(1, 0, "txn", [["w", 1, 1], ["w", 2, 1]]) + call(
+        2, 1, "txn", [["r", 1, None], ["r", 2, 1]]
+    )
+    assert sb.check(history, txn="rw-register", level="update-atomic").verdict == "invalid"

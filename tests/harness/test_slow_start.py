@@ -20,10 +20,11 @@ S = 10**9
 def run(tmp_path):
     """Test a store whose first start is slow, and which loses its data when it restarts."""
 
-    def run(start_s, faults, on="sim", **script):
+    def run(start_s, faults, on="sim", forgets=True, **script):
         directory = tmp_path / str(start_s)
         directory.mkdir(exist_ok=True)
         start = f"os.remove('state') if os.path.exists('state') else time.sleep({start_s})"
+        start = start if forgets else f"time.sleep({start_s})"
         server = SERVER.replace("lock, values =", f"import time\n{start}\nlock, values =")
         plugin = directory / "forgetful.py"
         plugin.write_text(f"SERVER, STYLE = {server!r}, 'rewrite'\n{PLUGIN}")
@@ -44,6 +45,11 @@ def test_a_kill_that_is_due_during_startup_still_follows_writes(run):
     result = run(2, [(1.5, 3, "kill", "n1")], on="local")
     assert lead_s(result) >= 1.5
     assert result.invalid, str(result)
+
+
+def test_a_restart_may_take_as_long_as_the_first_start(run):
+    result = run(8, [(1, 2, "kill", "n1")], forgets=False)
+    assert result.valid, str(result)
 
 
 def test_a_saved_schedule_keeps_its_lead_with_any_startup_time(run):

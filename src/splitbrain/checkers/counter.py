@@ -17,7 +17,7 @@ correct sums), nodes and settle_s.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
@@ -145,6 +145,14 @@ class CounterChecker:
             *self._overlapping_reads(reads, acknowledged_adds, unknown_adds),
             *_divergence(right_reads if self.final is None else (), unknown_sums),
         ]
+        if self.final is not None and settle_s:
+            quiet_ns = max(
+                (op.time_ns for op in (*add_ends, *history.nemesis_ops())), default=0
+            )
+            possible = (read for read in reads if read[1].value - total in unknown_sums)
+            anomalies += _reverted(
+                possible, right_reads, quiet_ns, round(settle_s * 1e9), unknown_sums
+            )
         agree = len({read[1].value for read in last_reads}) <= 1
         if not anomalies and (wrong_reads or (not agree and self.final is None)):
             read = (wrong_reads or last_reads)[0]
@@ -247,6 +255,21 @@ def _wrong_sum(read: Read, total: int, unknown_sums: Sums) -> Anomaly:
             )
         )
     return anomaly_from_steps("wrong-sum", steps, *read)
+
+
+def _reverted(
+    reads: Iterable[Read], final_reads: Sequence[Read], quiet_ns: int, wait_ns: int, sums: Sums
+) -> list[Anomaly]:
+    """Report a final read that omits an indeterminate add which a settled read saw long before."""
+    first_reads: dict[int, Read] = {}
+    for read in reads:
+        if read[0].time_ns >= quiet_ns + wait_ns:
+            first_reads.setdefault(read[1].value, read)
+    for earlier, later in product(first_reads.values(), final_reads):
+        is_due = later[0].time_ns >= earlier[1].time_ns + wait_ns
+        if is_due and (found := list(_divergence([earlier, later], sums))):
+            return found
+    return []
 
 
 def _divergence(settled_reads: Sequence[Read], unknown_sums: Sums) -> Iterator[Anomaly]:

@@ -192,6 +192,10 @@ class Earned:
         # The rate covers only the main phase.  Before it, nodes are starting and clients are idle.
         marks = phase_marks(history)
         main_begin_ns, main_end_ns = marks.get("main", 0), marks.get("heal", end_ns)
+        # A restarted node may need as long to start as the system did at first.
+        restart_ns = main_begin_ns + int(self._expectation.recovery_s * 1e9)
+        crashes = [band for band in bands if band.fault in _CRASHES]
+        restarts = merge(crashes, recovery_ns=restart_ns, end_ns=end_ns)
         answered = attempted = ok_outside = 0
         for op, completion in history.invocations():
             until_ns = end_ns if completion is None else completion.time_ns
@@ -203,6 +207,8 @@ class Earned:
                 attempted += 1
                 if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
                     answered += 1
+                elif inside(restarts, op.time_ns, until_ns):
+                    attempted -= 1
                 elif completion is not None:
                     unanswered.append(completion)
                 ok_outside += outcome == "ok" and op.time_ns <= main_end_ns

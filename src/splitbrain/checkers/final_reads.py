@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, Literal
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.observations import all_of, require_observed
+from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, show
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.history.history import History, freeze
@@ -90,6 +92,13 @@ def keys_read(is_read: Mapping[Any, object], reason: str | None = None) -> Obser
     example = f" (such as key {show(unread[0])})" if unread and unread[0] is not None else ""
     problem = f"had no final read{example}, so a lost write could go unnoticed"
     return all_of("written keys", len(is_read), len(unread), problem, reason)
+
+
+def with_keys_read(result: Result, history: History) -> Result:
+    """Make the verdict on a file state the writes that no read followed, or that none succeeded."""
+    readers = LastAccesses(history).final_readers()
+    written = at_least_one("acknowledged writes", len(readers), "no write was acknowledged")
+    return require_observed(result, keys_read(readers), replace(written, reason=None))
 
 
 def keys_read_by(parts: Mapping[Any, History], reads: Collection[str]) -> Observation:

@@ -108,6 +108,21 @@ def logs_of_run(history: History) -> dict[Any, Log]:
     return logs
 
 
+def _final_reads(log: Log) -> Iterator[bool]:
+    """For each read that found the end of the log, yield whether an earlier send lies beyond it."""
+    for poll in log.polls:
+        is_final = poll.invoke.f == "read" or (poll is log.polls[-1] and not poll.messages)
+        if is_final and poll.start is not None:
+            last = max((offset for offset, _ in poll.messages), default=poll.start - 1)
+            yield any(
+                send.end.type == "ok"
+                and send.end.index < poll.invoke.index
+                and send.offset > last
+                for send in log.sends
+                if send.end is not None and send.offset is not None
+            )
+
+
 def check_logs(logs: Mapping[Any, Log]) -> Result:
     """Check the given logs and return one verdict for all of them."""
     deliveries = [each for key, log in logs.items() for each in _deliveries(key, log)]
@@ -120,18 +135,7 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
         "polled": sum(len(log.polled) for log in analyses),
         "unobserved": sum(len(log.sent.keys() - log.polled) for log in analyses),
     }
-    # A ``read`` returns a whole log, so it should reach every message that was sent before it.
-    is_short = [
-        any(
-            send.end.index < poll.invoke.index and send.offset > last
-            for last in [max((offset for offset, _ in poll.messages), default=-1)]
-            for send in log.sends
-            if send.end is not None and send.offset is not None
-        )
-        for log in logs.values()
-        for poll in log.polls
-        if poll.invoke.f == "read"
-    ]
+    is_short = [short for log in logs.values() for short in _final_reads(log)]
     observed = [
         all_of(
             "acknowledged messages",

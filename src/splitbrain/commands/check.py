@@ -154,8 +154,9 @@ TALLY_ABOVE = 10
     old_flag="--promise",
     type=click.Choice(get_args(Guarantee)),
     metavar="NAME",
-    help="Guarantee to check. For the total-queue model: at-least-once (the default), "
-    "exactly-once or fifo. For the watch model: ordered (the default), linearizable or atomic.",
+    help="Guarantee to check. For the total-queue model: at-least-once, "
+    "exactly-once or fifo. For the watch model: ordered, linearizable or atomic. "
+    "Default: the first of each.",
 )
 @click.option(
     "--initial",

@@ -21,7 +21,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
 _SECRET_OPTION: Final = re.compile(
-    r"(pass(word|wd|phrase)\d?|\bpass|pwd|secret|token|(api|secret|access|account)[-_]?key)\s*=",
+    r"(pass(word|wd|phrase)\d?|\bpass|\bauth|pwd|secret|token|(api|secret|access|account)[-_]?key)\s*=",
     re.IGNORECASE,
 )
 _SCHEME: Final = re.compile(r"^[\w+.-]+://")
@@ -114,7 +114,7 @@ def _may_contain_password(addresses: Sequence[str]) -> bool:
         is_malformed = _NOT_A_PORT.search(servers)
         if not is_malformed:
             text = _NAME_OPTION.sub("", text)
-        if ":" in text.rpartition("@")[0] or _SECRET_OPTION.search(unquote(address)):
+        if ":" in unquote(text.rpartition("@")[0]) or _SECRET_OPTION.search(unquote(address)):
             return True
         is_bare = ":" in servers and "@" not in servers and "://" not in address
         if (is_malformed or is_bare) and "@" in "".join(addresses[index + 1 :]):

@@ -103,8 +103,8 @@ def reject_faults(spec: TestSpec) -> None:
 
 def reject_server_options(spec: TestSpec, names: Iterable[str]) -> None:
     """Raise RequestError if a test of existing servers has an option that configures servers."""
-    for name in names:
-        if name in spec.options and has_endpoints(spec):
+    for name in sorted(set(names).intersection(spec.options)):
+        if has_endpoints(spec):
             raise RequestError(
                 f"the option {name} configures the servers that splitbrain starts, so it cannot "
                 "be combined with --endpoints. Remove the option"

@@ -24,6 +24,7 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
+from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import level_of
 from splitbrain.checkers.observations import (
     at_least_one,
@@ -141,6 +142,7 @@ class Bank(FileModel):
             context.notes.append(
                 "negative balances count as anomalies; use --negative-balances to allow them"
             )
+        result = with_keys_read(result, history)
         if self._total is not None:
             return result
         problem = (

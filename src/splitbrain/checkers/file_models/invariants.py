@@ -17,6 +17,7 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
+from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
@@ -41,7 +42,7 @@ class _ReadInvariant(FileModel):
         context.notes.append(
             "reads are checked only against the invariant, not against the writes"
         )
-        return self._checker.check(history, {}, context.budget)
+        return with_keys_read(self._checker.check(history, {}, context.budget), history)
 
 
 class WriteSkew(_ReadInvariant):

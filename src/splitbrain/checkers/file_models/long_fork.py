@@ -25,6 +25,7 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
+from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.long_fork import LongForkChecker, written
 from splitbrain.checkers.result_text import excerpt
@@ -96,7 +97,8 @@ class LongFork(FileModel):
             for op in (invoke, end) if end else (invoke,):
                 changed[op.index] = msgspec.structs.replace(op, f=f, key=key, value=value)
         checker = LongForkChecker(lawful=self._allows_forks)
-        return checker.check(with_replaced(history, changed), {}, context.budget)
+        history = with_replaced(history, changed)
+        return with_keys_read(checker.check(history, {}, context.budget), history)
 
     def _groups(self, reads: Sequence[tuple[Any, Any, Op]], context: Context) -> dict[Any, Any]:
         """Return the group name of each key that was read."""

@@ -66,7 +66,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             f"reads marked :final? are treated as final reads; {len(final)} of {len(marked)} "
             "succeeded"
         )
-        return FinalReads(final | last, settled=True, early=last - final)
+        early = frozenset(index for index in last if index < marked[0][0].index)
+        return FinalReads(final | last, settled=True, early=early)
     has_times = all(op.time_ns >= 0 for op in history)
     if wait_s and not has_times:
         raise RequestError(

@@ -255,6 +255,9 @@ class RegisterDecider(LevelDecider):
             for higher_level in reversed([*SEARCHES]):
                 if level in weaker(higher_level) and level not in self.evidence.proven:
                     self._decide(higher_level)
+            for lower_level in reversed([*_VIOLATION_KINDS]):
+                if lower_level in weaker(level) and not self.evidence.decides([level]):
+                    self._decide(lower_level)
 
     def _search(self, level: str) -> None:
         snapshot, time = SEARCHES[level]
