@@ -213,6 +213,26 @@ CASES = {
             "(a VARCHAR(3) COLLATE utf8mb4_bin KEY) CHARSET=utf8 COLLATE=utf8_unicode_ci",
         )
     },
+    **{
+        column: f"""CREATE TABLE v (a INT KEY, b {column})
+            INSERT INTO v (a) VALUES (1)
+            SELECT * FROM v
+            DESCRIBE v"""
+        for column in (
+            "INT DEFAULT ABS(-03) NOT NULL",
+            "DOUBLE DEFAULT ((LENGTH('é')))",
+            r"""TEXT DEFAULT CONCAT('a''b"\\', 1, -0, LCASE("X"), '')""",
+            "CHAR(5) DEFAULT (UPPER(LOWER('a')))",
+            "BLOB DEFAULT SUBSTRING('abc' FROM -2 FOR 1)",
+            "BINARY(4) DEFAULT SUBSTR('abc', 2)",
+            "INT DEFAULT IFNULL(NULL, COALESCE(NULL, 2))",
+        )
+    },
+    "values in parentheses": """INSERT INTO t (id, b) (VALUES (7, 7), (8, 1.5))
+        INSERT INTO t (id, b) (VALUES (7, 'x')) ON DUPLICATE KEY UPDATE b = VALUES(b)
+        INSERT IGNORE INTO t (id) (VALUES (8), (9))
+        INSERT INTO t (id) (VALUES (10), (9))
+        SELECT * FROM t""",
     "many wildcards": f"SELECT '{'a' * 200}' LIKE '{'%a' * 40}%b' AS n",
     "deep nesting": f"SELECT {'(' * 25}id{' BETWEEN 0 AND 1e0)' * 25} AS n FROM t",
     "long chains": f"SELECT id FROM t WHERE {' OR '.join(f'id = {n}' for n in range(2, 2000))}",

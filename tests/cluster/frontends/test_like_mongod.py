@@ -167,6 +167,9 @@ SUPPORTED = [
             {"$regexMatch": {"input": "999", "regex": "|".join(map(str, range(100, 1000)))}},
         )
     ),
+    update({"$set": {"a": 2}}, {"_id": 1}, sort={}, multi=False),
+    {"insert": "system.js", "documents": [{"_id": "f", "value": 1}]},
+    {"create": "system.js"},
     {"create": "c"},
     {"listCollections": 1, "filter": {"name": {"$in": ["c"]}}},
 ]
@@ -216,3 +219,22 @@ def test_an_expensive_pattern_is_rejected_without_an_effect(
         ours.reset([{"_id": 1, "a": "a"}, {"_id": 2, "a": ["a" * length + "!"] * count}])
         assert is_rejection(ours.run({"delete": "c", "deletes": deletes}))
         assert ours.run({"count": "c", "query": {"a": Regex("^a")}})["n"] == 2
+
+
+@pytest.mark.processes
+def test_an_empty_sort_fails_in_an_update_of_many_documents(comparison: Comparison) -> None:
+    command = update({"$set": {"a": 2}}, sort={}, multi=True)
+    comparison.play(Scenario(DOCUMENTS, [command]))
+    assert not comparison.differences
+
+
+@pytest.mark.processes
+def test_current_timestamps_increase(comparison: Comparison, mongod: Connection) -> None:
+    for server in (comparison.ours, mongod):
+        server.reset([{"_id": 1}, {"_id": 2}])
+        stamps = []
+        for _ in range(2):
+            server.run(update({"$currentDate": {"t": {"$type": "timestamp"}}}, multi=True))
+            found = server.run({"find": "c", "filter": {"t": {"$type": "timestamp"}}})
+            stamps += [document["t"] for document in found["cursor"]["firstBatch"]]
+        assert stamps[0] < stamps[1] < stamps[2] < stamps[3]

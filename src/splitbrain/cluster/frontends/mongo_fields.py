@@ -24,6 +24,8 @@ WRITE_BATCH_MAX: Final = 10_000
 WRITES: Final = {"insert": "documents", "update": "updates", "delete": "deletes"}
 """Maps each write command to the field that holds its items."""
 
+_SCRIPTS: Final = "system.js"
+"""The only system collection that MongoDB lets clients write and drop like any other."""
 _DEPTH_MAX: Final = 190
 _DATABASE_BYTES_MAX: Final = 63
 _NAMESPACE_BYTES_MAX: Final = 255
@@ -209,7 +211,7 @@ _UPDATE: Final = _document(
         "upsert": _nullable(_BOOLEAN),
         "multi": _nullable(_BOOLEAN),
         "arrayFilters": _nullable(_NO_ITEMS),
-        "sort": _NULL,
+        "sort": _NULL_OR_EMPTY,
         "c": _NULL,
         **_NO_OPTIONS,
     },
@@ -341,6 +343,8 @@ def validated(command: Command) -> Command:
     for field, needed in _DEPENDENCIES.items():
         if field in command and needed not in command:
             raise Unsupported(f"setting {field!r} without also setting {needed!r}")
+    if any("sort" in item and item.get("multi") for item in command.get("updates", ())):
+        raise Unsupported("setting both sort and multi in an update", "remove sort")
     _check_namespace(command, name)
     _check_concerns(command)
     if "autocommit" in command:
@@ -363,6 +367,8 @@ def _check_namespace(command: Command, name: str) -> None:
     if "autocommit" in command and (collection := collection_of(command)) is not None:
         if database == "admin":
             raise Unsupported("running a transaction in the admin database")
+        if collection == _SCRIPTS:
+            raise Unsupported(f"using the collection {_SCRIPTS} in a transaction")
         if error := name_error(database, collection):
             raise error
 
@@ -387,7 +393,7 @@ def name_error(database: str, collection: str | None) -> Unsupported | None:
         )
     if collection is None:
         return None
-    if not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
+    if collection != _SCRIPTS and not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
         return Unsupported(
             f"the collection name {collection!r:.80}",
             "a collection name cannot contain $, and cannot begin with '.' or 'system.'",

@@ -108,9 +108,24 @@ def _extreme(choose: Callable[..., Any], operand: Any) -> Modifier:
     return lambda value: operand if value is MISSING else choose(value, operand, key=sort_key)
 
 
+def _timestamps() -> Iterator[bson.Timestamp]:
+    """Yield current timestamps, which increase even if the clock is set back."""
+    last = (0, 0)
+    while True:
+        last = max((int(datetime.now(UTC).timestamp()), 1), (last[0], last[1] + 1))
+        yield bson.Timestamp(*last)
+
+
+_TIMESTAMPS: Final = _timestamps()
+
+
 def _current_date(operand: Any) -> Modifier:
+    if operand == {"$type": "timestamp"}:
+        return lambda _: next(_TIMESTAMPS)
     if not isinstance(operand, bool) and operand != {"$type": "date"}:
-        raise bad_operand("$currentDate", operand, "true or {$type: 'date'}")
+        raise bad_operand(
+            "$currentDate", operand, "true, {$type: 'date'} or {$type: 'timestamp'}"
+        )
     now = datetime.now(UTC)
     return lambda _: now.replace(tzinfo=None, microsecond=now.microsecond // 1000 * 1000)
 

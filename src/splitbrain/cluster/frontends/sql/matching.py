@@ -60,9 +60,10 @@ count: &integer literal | parameter
 lock: FOR UPDATE | LOCK IN SHARE MODE
 
 insert: INSERT [IGNORE] [~INTO] "INTO" table
-  (['(' name {',' name} ')'] ~(VALUES | VALUE) "VALUES" list {',' list}
+  (['(' name {',' name} ')'] (~(VALUES | VALUE) lists | ~('(' VALUES) lists ~')')
     | SET inserted '=' operand {',' inserted '=' operand})
   [ON DUPLICATE KEY UPDATE assignments]
+lists: "VALUES" list {',' list}
 inserted: [~(qualifier=name '.')] name
 update: UPDATE source SET assignments [where]
 delete: DELETE FROM table [where]
@@ -114,7 +115,10 @@ type: type=(TINYINT | SMALLINT | MEDIUMINT | INT | INTEGER | BIGINT | INT1 | INT
     | type=(TINYTEXT | MEDIUMTEXT | LONGTEXT)) [charset_keyword charset=word]
 length: '(' length=integer ')'
 attribute: null=([NOT] NULL) | primary=([PRIMARY] KEY) | COMMENT comment=string
-  | COLLATE collation=word | DEFAULT default=(constant | calculation=calculation)
+  | COLLATE collation=word | DEFAULT default=(constant | calculation=calculation | &call call=unary)
+call: '(' call ')' | ((ABS | LENGTH | LOWER | LCASE | UPPER | UCASE | CONCAT | COALESCE | IFNULL) '('
+  | 'SUBSTRING(' | 'SUBSTR(') argument {(',' | FROM | FOR) argument} ')'
+argument: ['-'] integer | string | NULL | !'(' call
 calculation: '(' integer {('+' | '-' | '*') integer} ')'
 constant: ['-' | ~'+'] &number literal | literal | NULL | TRUE | FALSE | '(' constant ')'
 table_option: ENGINE ['='] engine=word | COMMENT ['='] comment=string | encoding

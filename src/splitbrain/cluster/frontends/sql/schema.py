@@ -52,6 +52,15 @@ _SYNONYMS: Final = {
     "char varying": "varchar",
     "character varying": "varchar",
 }
+_DISPLAYED_WORDS: Final = {
+    "LENGTH": "octet_length",
+    "LOWER": "lcase",
+    "UPPER": "ucase",
+    "SUBSTRING(": "substr(",
+    "FROM": ",",
+    "FOR": ",",
+    "NULL": "NULL",
+}
 _PADS: Final = {"utf8mb4_bin": True, "utf8mb4_nopad_bin": False, "utf8mb4_0900_bin": False}
 _FURTHER_RULES: Final = {
     **dict.fromkeys(("utf8mb4", "utf8mb3", "utf8"), ("unicode_ci", "unicode_520_ci")),
@@ -183,9 +192,38 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
     if default.get("calculation"):
         terms = (str(token.key or int(token.value)) for token in default.tokens[1:-1])
         column = msgspec.structs.replace(column, default_sql=f"({' '.join(terms)})")
+    elif default.get("call"):
+        if result is None:
+            raise unsupported(
+                f"a function that returns NULL as the default of the column '{column.name}'",
+                "write DEFAULT NULL",
+            )
+        column = msgspec.structs.replace(column, default_sql=_call_sql(default))
     elif isinstance(result, str | bytes) and capacity(column)[1]:
         column = msgspec.structs.replace(column, default_sql=_default_sql(default, value))
     return msgspec.structs.replace(column, default=result)
+
+
+def _call_sql(default: Part) -> str:
+    """Return how DESCRIBE displays a default that calls a function of constants."""
+    tokens, words = default.tokens, list[str]()
+    while tokens[0].key == "(":
+        tokens = tokens[1:-1]
+    for token in tokens:
+        if token.kind == "string":
+            if token.prefix or not all(c.isprintable() and c <= "\uffff" for c in token.value):
+                raise unsupported(
+                    f"the string {token.value!r:.60} as a function argument in DEFAULT",
+                    "write the function's result as the default value",
+                )
+            words.append("'" + re.sub(r"['\\]", r"\\\g<0>", token.value) + "'")
+        elif token.key:
+            words.append(_DISPLAYED_WORDS.get(token.key, token.key.lower()))
+        else:
+            if words[-1] == "-" and not int(token.value):
+                words.pop()
+            words.append(str(int(token.value)))
+    return "".join(words)
 
 
 def _default_sql(default: Part, value: Expression) -> str:
