@@ -1,6 +1,8 @@
 """Custom systems that connect to an existing cluster, with each vocabulary."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
@@ -91,3 +93,18 @@ def test_transaction_client_needs_only_the_whole_method_and_the_server_version_i
     run = tmp_path / "store" / "latest"
     assert json.loads((run / "result.json").read_text())["server"] == "Shop <b>1.2</b>"
     assert "Shop &lt;b&gt;1.2" in (run / "report.html").read_text()
+
+
+@pytest.mark.processes
+def test_a_failed_cleanup_prints_a_warning_and_keeps_the_verdict(tmp_path):
+    (tmp_path / "shop.py").write_text(
+        SHOP.replace("del KEYS[key]", "raise OSError('read-only')")
+    )
+    command = (
+        "run append --system shop --load shop.py --endpoints shop.example:1 --time-limit 1"
+    )
+    argv = [sys.executable, "-m", "splitbrain", *command.split()]
+    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert "read-only" in (tmp_path / "store/latest/events.jsonl").read_text()
+    assert "splitbrain: warning: stopping the system failed" in done.stderr
+    assert "read-only" in done.stderr

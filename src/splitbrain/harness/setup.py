@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -29,6 +30,8 @@ FAULT_LEADERS = "fault-leaders"
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.25
+
+_logger = logging.getLogger(__name__)
 
 
 class Interrupted(Exception):
@@ -316,25 +319,34 @@ class Setup:
         )
         return list(log or ())
 
-    async def _try_step(
-        self,
-        description: str,
-        step: Callable[[], Awaitable[Any]],
-        limit_s: float = _STEP_TIMEOUT_S,
-    ) -> Any:
+    async def _try_step(self, description: str, step: Callable[[], Awaitable[Any]]) -> Any:
         """Run a best-effort step. If it fails, record the error and return None."""
         try:
-            async with asyncio.timeout(limit_s):
+            async with asyncio.timeout(_STEP_TIMEOUT_S):
                 return await step()
         except Exception as exc:  # noqa: BLE001  # the remaining steps must still run
             self.record_message(f"{description}: {one_line(exc)}")
             return None
 
+    async def _clean_up(
+        self,
+        description: str,
+        step: Callable[[], Awaitable[Any]],
+        limit_s: float = _STEP_TIMEOUT_S,
+    ) -> None:
+        """Run a cleanup step. A failure can leave something behind, so it also prints a warning."""
+        try:
+            async with asyncio.timeout(limit_s):
+                await step()
+        except Exception as exc:  # noqa: BLE001  # the remaining steps must still run
+            self.record_message(f"{description}: {one_line(exc)}")
+            _logger.warning("splitbrain: warning: %s failed: %s", description, one_line(exc))
+
     async def force_heal(self) -> None:
         """Heal everything after a failure, without recording it in the history."""
         if self._nemesis_ready:
-            await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
-        await self._try_step(
+            await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
+        await self._clean_up(
             "healing", lambda: heal_and_restart(self.testbed, self.testbed.time_ns())
         )
 
@@ -342,7 +354,7 @@ class Setup:
         """Call ``teardown`` on the first open client, and then close all clients."""
         clients = [worker.client for worker in self._clients if worker.client is not None]
         if clients:
-            await self._try_step("client teardown", clients[0].teardown)
+            await self._clean_up("client teardown", clients[0].teardown)
         for worker in self._clients:
             await worker.close()
 
@@ -362,15 +374,15 @@ class Setup:
         if self._nemesis_ready and not failed:
             if cause := await self._diagnose_links():
                 self._record(LINK_DIAGNOSIS, text=cause)
-            await self._try_step("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
+            await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         if self._client_proxy is not None:
-            await self._try_step("stopping the client proxies", self._client_proxy.close)
+            await self._clean_up("stopping the client proxies", self._client_proxy.close)
         if self._leader_watcher is not None:
             await self._try_step(
                 "polling for the leader", partial(_end_task, self._leader_watcher)
             )
         if self._system_started:
-            await self._try_step("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
+            await self._clean_up("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
         await self.testbed.close()
 
 
