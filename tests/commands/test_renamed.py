@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
+from splitbrain.campaigns.shrink.execution import with_test
 from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.errors import RequestError
+from splitbrain.runner.catalog import builtin, load
 
 SHORT = {"on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
 VALUES = {
@@ -125,3 +128,25 @@ def test_old_list_kind_keeps_its_output_and_json_key(old, new, invoke):
 def test_help_hides_the_old_names(command, invoke):
     text = invoke(command, "--help").stdout
     assert not re.search(r"--store\b|--promise|nemeses|places|moments", text)
+
+
+@pytest.mark.parametrize(
+    ("own", "name"),
+    [
+        ("other", "min-response-fraction"),
+        ("min-response-fraction", "answered-share"),
+    ],
+)
+def test_a_shrunk_test_uses_standard_names_unless_its_plugin_has_them(own, name, tmp_path):
+    plugin = tmp_path / "mine.py"
+    plugin.write_text(f"OPTIONS = {{{own!r}: 'A setting of the plugin.'}}\n")
+    run = splitbrain.run(
+        "register",
+        load=str(plugin),
+        options={"answered-share": 0.5},
+        results_dir=tmp_path,
+        **SHORT,
+    )
+    catalog = load(run.spec.load, builtin())
+    with_test(SimpleNamespace(spec=run.spec), "bug", catalog, run, failed=1, tried=1)
+    assert f'"{name}": 0.5' in (run.directory / "test_no_bug.py").read_text()

@@ -92,6 +92,7 @@ def with_test(
         system,
         kind,
         str(finished),
+        catalog=catalog,
         failed=failed,
         tried=tried,
         seeded=seeded,

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.campaigns.shrink.spec import faults_of
-from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
+from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
 from splitbrain.runner.specify import with_checks
@@ -40,6 +40,7 @@ def python_test(
     kind: str,
     verdict: str,
     *,
+    catalog: Catalog | None = None,
     failed: int = 1,
     tried: int = 1,
     seeded: bool = True,
@@ -53,6 +54,7 @@ def python_test(
         spec: a test that produces the anomaly.
         kind: the anomaly kind, from which the test's name is derived.
         verdict: the whole text of the verdict, which becomes the docstring.
+        catalog: the catalog with the spec's plugins, which determines the names of options.
         failed: the number of runs that produced the anomaly.
         tried: the total number of runs, or 0 if the failure rate was not measured.
         seeded: whether the test uses the spec's seed, instead of a new one for each run.
@@ -61,8 +63,9 @@ def python_test(
     """
     name = file_name(kind).removesuffix(".py")
     is_simulated = spec.substrate == "sim"
+    settings = settings_of(spec, system, catalog)
     arguments = list(
-        _arguments(spec, system, seeded=seeded, width=_WIDTH - (4 if is_simulated else 12))
+        _arguments(spec, settings, seeded=seeded, width=_WIDTH - (4 if is_simulated else 12))
     )
     if is_simulated:
         lines = ["import pytest", "", "", "@pytest.mark.splitbrain("]
@@ -121,10 +124,12 @@ def _docstring_line(line: str) -> str:
     return re.sub('"(?=")', r'\\"', escaped)
 
 
-def _arguments(spec: TestSpec, system: System, *, seeded: bool, width: int) -> Iterable[str]:
+def _arguments(
+    spec: TestSpec, settings: Mapping[str, Any], *, seeded: bool, width: int
+) -> Iterable[str]:
     """Yield the source lines of the arguments that differ from their defaults."""
     yield f"{_literal(spec.workload)},"
-    for name, value in settings_of(spec, system).items():
+    for name, value in settings.items():
         if value != ARGUMENTS[name]:
             is_single = isinstance(value, tuple) and len(value) == 1
             yield f"{name}={_literal(value[0] if is_single else value)},"
@@ -141,12 +146,12 @@ def _arguments(spec: TestSpec, system: System, *, seeded: bool, width: int) -> I
         yield from _table("operations", map(_operation_row, spec.operations), width)
 
 
-def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
+def settings_of(
+    spec: TestSpec, system: System, catalog: Catalog | None = None
+) -> Mapping[str, Any]:
     """Return the ``splitbrain.run`` arguments for a spec, except its script and seed."""
     added_nodes = system.further_nodes(spec)
-    default_options = standard_options(
-        with_checks(msgspec.structs.replace(spec, options={}), system)
-    )
+    default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     return {
         "system": spec.system,
         "on": spec.substrate,
@@ -159,8 +164,8 @@ def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
         "nemesis_interval": spec.nemesis_interval_s,
         "bugs": spec.bugs,
         "options": {
-            name: value
-            for name, value in standard_options(spec).items()
+            catalog.option_name(name) if catalog else name: value
+            for name, value in spec.options.items()
             if name not in default_options or default_options[name] != value
         },
         "load": tuple(str(Path(path).resolve()) for path in spec.load),
