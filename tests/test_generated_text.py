@@ -16,6 +16,7 @@ import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
+import paramiko
 import pytest
 import yaml
 from hypothesis import example, given, settings
@@ -31,7 +32,11 @@ from splitbrain.runner.catalog import builtin, parts_of
 from splitbrain.runner.specify import rerun_command
 from splitbrain.skeletons.writer import write_system
 from splitbrain.substrates.real.binaries import with_binaries
-from splitbrain.substrates.ssh.connection import command_script
+from splitbrain.substrates.ssh.connection import (
+    _connect_problem,
+    _proxy_problem,
+    command_script,
+)
 from splitbrain.substrates.ssh.install import _unpack_script
 from splitbrain.substrates.tools.data_cache import shell_command
 
@@ -193,3 +198,14 @@ def test_programs_that_share_a_node_keep_their_arguments(text):
             ).argv
         )
         assert result.read_bytes() == text.encode()
+
+
+@few
+@given(NAME)
+@example("a b")
+def test_ssh_advice_keeps_its_arguments(text):
+    login = SimpleNamespace(host=text, port=22, known=text, gate=text)
+    advice = _connect_problem(login, paramiko.SSHException("not found in known_hosts"))
+    assert words(advice.partition("-p 22 ")[2].replace(" >> ", " ")) == [text, text]
+    advice = _proxy_problem(login, "refused").partition("Check that ssh ")[2]
+    assert words(advice.partition(" works.")[0]) == [text]

@@ -9,6 +9,7 @@ after it and checks its history.
 from __future__ import annotations
 
 import logging
+import shlex
 import sys
 import time
 from collections import deque
@@ -214,7 +215,9 @@ class ClusterWorkers:
 
     def _complain_unchecked(self, job: _Job, reason: str) -> None:
         directory = job.heartbeat.directory
-        check = f", and then splitbrain check {directory}" if directory else ""
+        check = (
+            f", and then splitbrain check {shlex.quote(str(directory))}" if directory else ""
+        )
         self._complain(
             f"an abandoned run was not checked: {reason}. Run splitbrain heal{check}"
         )

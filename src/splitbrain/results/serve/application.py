@@ -14,6 +14,7 @@ security policy allows by its hash.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import cache
@@ -281,7 +282,7 @@ def _policy() -> str:
 def _templates() -> Any:
     functions = (
         mark, moment, age, address, query, term, facts, clock, span, count, describe,
-        fault_names, size_text,
+        fault_names, size_text, path_argument,
     )  # fmt: skip
     templates = templates_of(_HERE, functions)
     templates.globals |= {
@@ -376,3 +377,8 @@ def age(time_s: float, now_s: float) -> str:
     if passed_s < 3600:
         return f"{passed_s // 60} min"
     return f"{passed_s // 3600} h" if passed_s < 172_800 else plural(passed_s // 86_400, "day")
+
+
+def path_argument(path: str) -> str:
+    """Format a relative path as an argument of a shell command."""
+    return shlex.quote(f"./{path}" if path.startswith("-") else path)

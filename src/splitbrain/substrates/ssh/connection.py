@@ -366,7 +366,7 @@ class Connection:
 def _connect(login: Login) -> tuple[paramiko.SSHClient, _Proxy | None]:
     client = paramiko.SSHClient()
     proxy = _Proxy(login.proxy) if login.proxy else None
-    destination, login_at = login.place, f"{login.user}@{login.host}"
+    destination, login_at = login.place, shlex.quote(f"{login.user}@{login.host}")
     try:
         _load_known_hosts(client, login)
         client.connect(
@@ -386,11 +386,11 @@ def _connect(login: Login) -> tuple[paramiko.SSHClient, _Proxy | None]:
         transport.set_keepalive(15)
         return client, proxy
     except paramiko.BadHostKeyException:
-        known_name = login.host if login.port == 22 else f"'[{login.host}]:{login.port}'"
+        known_name = login.host if login.port == 22 else f"[{login.host}]:{login.port}"
         reason = (
             f"the host key differs from the one in {login.known}. Either the host was "
             "reinstalled, or a different machine is responding. If the new key is "
-            f"legitimate, remove the old one with: ssh-keygen -R {known_name}"
+            f"legitimate, remove the old one with: ssh-keygen -R {shlex.quote(known_name)}"
         )
     except paramiko.PasswordRequiredException:
         reason = (
@@ -469,7 +469,7 @@ def _load_known_hosts(client: paramiko.SSHClient, login: Login) -> None:
 def _proxy_problem(login: Login, error_text: str) -> str:
     if not login.gate:
         return f"the proxy command failed: {error_text}"
-    last = login.gate.rpartition(",")[2]
+    last = shlex.quote(login.gate.rpartition(",")[2])
     return (
         f"cannot connect through the jump host {login.gate}: {error_text}. Check that ssh "
         f"{last} works. If your key has a passphrase, add it to an SSH agent with ssh-add"
@@ -478,7 +478,7 @@ def _proxy_problem(login: Login, error_text: str) -> str:
 
 def _connect_problem(login: Login, error: BaseException) -> str:
     if isinstance(error, paramiko.SSHException) and "known_hosts" in str(error):
-        scan = f"ssh-keyscan -p {login.port} {login.host} >> {login.known}"
+        scan = f"ssh-keyscan -p {login.port} {shlex.quote(login.host)} >> {shlex.quote(login.known)}"
         return (
             f"the host key is not in {login.known}. Add accept-new to the host's line in the "
             f"hosts file, or verify the key and add it with: {scan}"
