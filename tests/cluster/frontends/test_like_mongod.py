@@ -164,6 +164,11 @@ SUPPORTED = [
                     "[^a]|[^b]",
                 )
             ],
+            [
+                {"$regexMatch": {"input": text, "regex": pattern}}
+                for text in ("aba", "abba", "abx", "")
+                for pattern in (r"^(a.?)(b)*?\1?$", "^b?(?P<n>.)+b{1,2}(?:(?P=n).?)?$")
+            ],
             {"$regexMatch": {"input": "999", "regex": "|".join(map(str, range(100, 1000)))}},
         )
     ),
@@ -222,9 +227,13 @@ def test_an_expensive_pattern_is_rejected_without_an_effect(
 
 
 @pytest.mark.processes
-def test_an_empty_sort_fails_in_an_update_of_many_documents(comparison: Comparison) -> None:
-    command = update({"$set": {"a": 2}}, sort={}, multi=True)
-    comparison.play(Scenario(DOCUMENTS, [command]))
+def test_rare_commands_agree_or_are_rejected(comparison: Comparison) -> None:
+    for command in (
+        update({"$set": {"a": 2}}, sort={}, multi=True),
+        {"find": "c", "filter": {"a": Regex(r"^(.*?)*?\1$")}},
+        {"find": "c", "filter": {"a": Regex("^((?(1)b)+a??b??)+b+$")}},
+    ):
+        comparison.play(Scenario([{"_id": 1, "a": "a"}, {"_id": 2, "a": "bab"}], [command]))
     assert not comparison.differences
 
 

@@ -60,6 +60,10 @@ _TRANSLATIONS: Final = {
 }
 _NEGATION: Final = r"^\ud800"
 """No text contains a surrogate. Without it, older versions of ``regex`` read [^a]|[^b] as [^ab]."""
+_BACKREFERENCE: Final = re.compile(r"\\[1-9]|\(\?P=")
+_FULL_BACKTRACKING: Final = "|(?!)x{e<=1}"
+"""A fuzzy alternative that never matches. Unless a pattern is fuzzy, ``regex`` skips positions at
+which a repeat has failed before, although a backreference may have another value by then."""
 _LINE_START: Final = r"(?:\A|(?<=\n)(?!\Z))"
 _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
@@ -138,6 +142,7 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
         raise re.error(f"the pattern has more than {_GROUPS_MAX} groups")
     position, previous = 0, "open"
     groups = [[1]]  # the expanded sizes of the items in each open group
+    tokens = []
     while position < len(pattern):
         if "x" in letters and (blank := re.match(r"\s+|#.*", pattern[position:])):
             if not blank[0].isascii() or re.search("[\x1c-\x1f]", blank[0]):
@@ -155,6 +160,7 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
             continue
         previous = str(token.lastgroup)
         _count(token, groups)
+        tokens.append(token)
         if previous == "set":
             yield _translate_set(token[0])
         elif token[0] == "^" and "m" in letters:
@@ -165,6 +171,36 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
             yield _TRANSLATIONS.get(token[0], token[0])
     if sum(groups[0]) > _EXPANDED_MAX:
         raise re.error("the pattern is too large when its repeats are expanded")
+    if any(_BACKREFERENCE.match(token[0]) for token in tokens):
+        _reject_empty_repeats(tokens)
+        yield _FULL_BACKTRACKING
+
+
+def _reject_empty_repeats(tokens: list[re.Match[str]]) -> None:
+    """Reject a repeated group that can be empty, because ``regex`` and PCRE capture it differently."""
+    groups = [
+        [[False]]
+    ]  # whether each item of each alternative of each open group consumes text
+    previous = ""
+    for token in tokens:
+        text, items = token[0], groups[-1][-1]
+        if token.lastgroup == "open":
+            is_lookaround = text[-1] in "=!"
+            groups.append([[], []] if is_lookaround else [[]])
+        elif text == "|":
+            groups[-1].append([])
+        elif text == ")" and len(groups) > 1:
+            consumes = all(map(any, groups.pop()))
+            groups[-1][-1].append(consumes)
+        elif token.lastgroup == "repeat":
+            if previous == ")" and text[0] != "?" and not items[-1]:
+                raise re.error(
+                    "a pattern with a backreference cannot repeat a group that may be empty"
+                )
+            items[-1] &= int(token["low"] or text[0] == "+") > 0
+        else:
+            items.append(token.lastgroup != "anchor" and not _BACKREFERENCE.match(text))
+        previous = text
 
 
 def _count(token: re.Match[str], groups: list[list[int]]) -> None:
