@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Collection, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -19,6 +21,8 @@ def run_loop(main: Coroutine[Any, Any, T]) -> T:
     """
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
+    executor = ThreadPoolExecutor(thread_name_prefix="asyncio")
+    loop.set_default_executor(executor)
     try:
         return loop.run_until_complete(main)
     finally:
@@ -27,6 +31,9 @@ def run_loop(main: Coroutine[Any, Any, T]) -> T:
         finally:
             asyncio.set_event_loop(None)
             loop.close()
+            joiner = threading.Thread(target=executor.shutdown, daemon=True)
+            joiner.start()
+            joiner.join(_SHUTDOWN_S)
 
 
 async def _shut_down(tasks: Collection[asyncio.Task[Any]]) -> None:
