@@ -70,6 +70,7 @@ def own_kv(spec):
         name="own-kv",
         vocabulary="kv",
         generator=sb.kv_ops(read=8, write=1, cas=1, keys=50),
+        final_generator=sb.bundled("workload", "register")(spec).final_generator,
         client=sb.KvClient,
         checkers={"linearizable": sb.LinearizableChecker("cas-register")},
         functions=("read", "write", "cas"),

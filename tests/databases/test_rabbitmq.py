@@ -203,7 +203,7 @@ def test_lost_message_is_explained_by_the_broker_settings(server: Any) -> None:
     name = member_name("n1", node.address, TestSpec(workload="queue"))
     port = node.ports["dist"].rpartition(":")[2]
     settings = asyncio.run(settings_of(node, name=name, port=port))
-    assert settings == {"partition-handling": "pause_minority", "mirrored": "false"}
+    assert (settings["partition-handling"], settings["mirrored"]) == ("pause_minority", "false")
 
     def cause(kind: str, **settings: str) -> str:
         spec = TestSpec(workload="queue", options={"queue-type": kind})

@@ -10,12 +10,12 @@ A process that holds a lock releases it in its next operation. There are two imp
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal
 
 import msgspec
 
-from splitbrain.checkers.durability import Access, Register
+from splitbrain.checkers.durability import Access, DataType, KeyHistory, Write
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.locks import Lock
@@ -58,7 +58,6 @@ class LockOptions(TxnWorkloadOptions, TxnWindow):
 OPTIONS = LockOptions.declarations()
 _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
-_FREE: Final = "free"
 _CONTENTION: Final = 4
 """While a holder is paused, one in this many acquisitions requests its lock."""
 
@@ -227,14 +226,28 @@ def lock(spec: TestSpec) -> Workload:
     )
     if guarantee.reads_are_current or guarantee.timestamps:
         return workload
-    return with_durability(workload, spec, Register(_FREE), _accesses, "lock {}".format)
+    return with_durability(workload, spec, _Holder(), _accesses, "lock {}".format)
+
+
+class _Holder(DataType):
+    """The token in a lock, for the durability check. A write acquires or releases its token."""
+
+    def missing(self, key: KeyHistory, value: Any) -> Sequence[Write]:
+        last_writes = {write.value: write for write in key.writes}
+        return [
+            write
+            for token, write in last_writes.items()
+            if write.end and (write.invoke.f == "acquire") != (value == token)
+        ]
+
+    def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
+        found = "no holder" if value is None else f"token {value}"
+        return f"{write.invoke.f}d the lock with token {write.value}", f"returned {found}"
 
 
 def _accesses(op: Op) -> list[Access]:
-    if op.f == "read":
-        return [("r", op.key, _FREE if op.value is None else op.value)]
-    written = {"acquire": op.value, "release": _FREE}
-    return [("w", op.key, written[op.f])] if op.f in written else []
+    kinds = {"read": "r", "acquire": "w", "release": "w"}
+    return [(kinds[op.f], op.key, op.value)] if op.f in kinds else []
 
 
 WORKLOADS = {"lock": lock}
