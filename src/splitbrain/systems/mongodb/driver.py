@@ -90,8 +90,11 @@ def client_of(address: str, timeout_s: float, **options: Any) -> Client:
 
 async def close(client: Client) -> None:
     """Close a client, without waiting for an unresponsive server to end its sessions."""
-    with contextlib.suppress(TimeoutError), pymongo.timeout(0.2):
-        await asyncio.wait_for(client.close(), _CLOSE_S)
+    # A timeout leaves the client open, but without sessions, so the second attempt sends nothing.
+    for _ in range(2):
+        with contextlib.suppress(TimeoutError), pymongo.timeout(0.2):
+            await asyncio.wait_for(client.close(), _CLOSE_S)
+            return
 
 
 def describe(error: BaseException) -> tuple[str, str]:
