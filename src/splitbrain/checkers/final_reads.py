@@ -161,7 +161,7 @@ class FinalReadsChecker:
 
 def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]:
     # A generator may repeat its reads forever, so being stopped is not a failure in itself.
-    problem = "had more operations when it was stopped for lack of progress"
+    problem = "was stopped before its end, because it made no progress"
     return [
         all_of("final operations", attempted, failed, "never succeeded", "unread"),
         Observation(
