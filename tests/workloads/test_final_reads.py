@@ -83,3 +83,13 @@ def test_a_custom_checker_only_has_to_count(reason, verdict):
     result = run("register", checkers={"orders": Orders()})
     assert result.verdict == verdict
     assert "only 3 of 5 orders" in str(result)
+
+
+def test_a_repeated_request_continues_while_its_results_are_new(monkeypatch):
+    async def next_element(session, key):
+        return await session.transact(lambda txn: txn.push("elements", 0))
+
+    monkeypatch.setattr(Session, "get", next_element)
+    reads = sb.generators.limit(300, repeat({"f": "read", "key": -1}))
+    result = run("register", final_reads="", final_generator=reads, checkers={})
+    assert sum(op.key == -1 and op.type == "ok" for op in result.history) == 300

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.contracts.generator import Context, Emit, Generator, Offer
 from splitbrain.harness.generator.lift import Wrapper
 from splitbrain.history.history import freeze
@@ -17,7 +18,9 @@ _QUICK_FAILURES_MAX: Final = 20
 
 
 class FinalProgress:
-    """Tracks the final operations. It is progress when a worker first succeeds with a request.
+    """Tracks the final operations.
+
+    It is progress when a worker first succeeds with a request, or repeats it with a new result.
 
     Args:
         answers: the error codes that count as success.
@@ -35,6 +38,7 @@ class FinalProgress:
         self._requests: dict[int, Any] = {}
         self._succeeded: dict[Any, int] = {}
         """For each attempted request, a bit for each worker that has succeeded with it."""
+        self._results: set[Any] = set()
         self._progress_ns = -1
         self._is_advancing = False
         self._pause_ns, self._invoked_ns, self._failures = pause_ns, 0, 0
@@ -45,7 +49,7 @@ class FinalProgress:
         return self._invoked_ns + self._pause_ns if self._failures > _QUICK_FAILURES_MAX else 0
 
     def observe(self, event: Op, thread: int) -> None:
-        if event.index < 0:  # a sleep or a log message
+        if event.index < 0 or event.f == REPLICAS:  # not an operation of the workload
             return
         if event.type == "invoke":
             request = self._requests[thread] = freeze([event.f, event.key, event.value])
@@ -58,7 +62,12 @@ class FinalProgress:
             if event.type == "ok" or code in self._answers or code == "no-dump":
                 self._succeeded[request] |= 1 << thread
                 self._failures = 0
-            self._is_advancing = self._succeeded[request] != workers and self._limit > 0
+            is_new = self._succeeded[request] != workers
+            if event.type == "ok" and not is_new:
+                result = request, freeze(event.value)
+                is_new = result not in self._results
+                self._results.add(result)
+            self._is_advancing = is_new and self._limit > 0
             if self._is_advancing:
                 self._progress_ns, self._limit = event.time_ns, self._limit - 1
 
