@@ -245,6 +245,8 @@ async def stores_of_region(up: Up, region: str) -> list[int]:
         answer = await caller.call("pd1", request, timeout_s=5)
     finally:
         await caller.close()
+    if answer.region is None:  # only the other half of a split has been reported so far
+        return []
     return [peer.store_id for peer in answer.region.region.peers]
 
 
