@@ -99,7 +99,12 @@ class Queue:
         self._damage = ""
         self._has_receipts_table = False
         try:
-            self._database = sqlite3.connect(self._path, isolation_level=None, timeout=0.0)
+            self._database = sqlite3.connect(
+                self._path,
+                isolation_level=None,
+                timeout=0.0,
+                check_same_thread=False,  # a finalizer may close the queue in any thread
+            )
             for statement in (
                 "PRAGMA locking_mode = EXCLUSIVE",
                 "PRAGMA journal_mode = TRUNCATE",  # a damaged WAL loses writes silently
@@ -113,6 +118,8 @@ class Queue:
             self._damage = "" if state == "ok" else " ".join(state.split())
         except sqlite3.DatabaseError as error:
             if self._is_host_error(error):
+                if hasattr(self, "_database"):
+                    self.close()
                 is_busy = error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_BUSY
                 raise HostError(
                     f"cannot open the queue {self._path}: "

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import count
@@ -123,6 +124,7 @@ class _Device:
         self._node = node
         self._fleet = fleet
         self._queue = Queue(":memory:")
+        weakref.finalize(self, self._queue.close)  # the queue outlives each client and proxy
         self._names = (f"{number}-{name}" for name in count(1))
         self._session: Transactions | None = None
         self._restart_lock = asyncio.Lock()  # only one proxy may use the queue at a time
