@@ -77,15 +77,15 @@ class _Status(msgspec.Struct, frozen=True):
     value: Any
 
 
-class _Worker:
-    """A child process and the connection to it."""
+class WorkerProcess:
+    """A child process that runs the ``serve`` function of a module, and the connection to it."""
 
-    def __init__(self) -> None:
+    def __init__(self, module: str = __name__) -> None:
         self.status: Any = None
         self.signals_sent = 0
         self.connection, child_end = Pipe()
         with child_end:
-            arguments = [list(map(str, sys.path)), sys.argv, __name__, child_end.fileno()]
+            arguments = [list(map(str, sys.path)), sys.argv, module, child_end.fileno()]
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-c", _BOOT, json.dumps(arguments)],
                 stdin=subprocess.DEVNULL,
@@ -103,7 +103,7 @@ class _Worker:
             return self.process.wait()
 
 
-def _stop_all(workers: Collection[_Worker], timeout_s: float) -> None:
+def _stop_all(workers: Collection[WorkerProcess], timeout_s: float) -> None:
     """Stop the processes, with one timeout for all of them."""
     end_s = time.monotonic() + timeout_s
     for worker in workers:
@@ -120,8 +120,8 @@ class WorkerPool(Generic[Key]):
 
     def __init__(self, jobs: int) -> None:
         self.jobs = jobs
-        self._idle: list[_Worker] = []
-        self._busy: dict[Key, _Worker] = {}
+        self._idle: list[WorkerProcess] = []
+        self._busy: dict[Key, WorkerProcess] = {}
 
     @property
     def free(self) -> int:
@@ -141,7 +141,7 @@ class WorkerPool(Generic[Key]):
         request = pickle.dumps((function, arguments))
         while self._idle and self._idle[-1].process.poll() is not None:
             self._idle.pop().stop()
-        worker = self._busy[key] = self._idle.pop() if self._idle else _Worker()
+        worker = self._busy[key] = self._idle.pop() if self._idle else WorkerProcess()
         worker.status = None
         with contextlib.suppress(OSError):  # if the process has died, ``results`` reports it
             worker.connection.send_bytes(request)

@@ -22,10 +22,11 @@ from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import dask_workers
+from splitbrain.campaigns.hunt import dask_connection
 from splitbrain.campaigns.hunt.code_digest import local_code
 from splitbrain.campaigns.hunt.configurations import Choice, Target
-from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
+from splitbrain.campaigns.hunt.dask_connection import check_address
+from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
 from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
@@ -103,7 +104,7 @@ def test_tasks_of_a_lost_worker_are_completed_by_another(
         wait_until(lambda: all(workers._client.processing().values()))
         cluster.workers[0].kill()
         wait_until(lambda: len(workers._client.nthreads()) == 1)
-        workers._counted_s = 0
+        workers._dask._counted_s = 0
         assert workers.free == 0, "two tasks share one thread"
         workers.start(Shrink(3, FAILING, "lost-write", 5.0))
         workers.start(Run(4, FAILING, str(tmp_path / "store")))
@@ -299,11 +300,11 @@ def test_cluster_with_different_versions_is_rejected(
             return versions
 
     with pytest.raises(HostError, match=re.escape(message)):
-        dask_workers._check_versions(Client(), "tls://a:1")
+        dask_connection._check_versions(Client(), "tls://a:1")
 
 
 def test_unreachable_scheduler_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dask_workers, "_CONNECT_S", 0.5)
+    monkeypatch.setattr(dask_connection, "_CONNECT_S", 0.5)
     with (
         LocalWorkers(1) as local_workers,
         pytest.raises(HostError, match="cannot connect to a Dask scheduler at tcp"),
