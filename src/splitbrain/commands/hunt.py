@@ -118,7 +118,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--dask",
     metavar="tls://HOST:PORT",
-    help="Run the simulations on the cluster of this Dask scheduler. Default: on this machine.",
+    help="Run the tests on the cluster of this Dask scheduler. Default: on this machine.",
 )
 @JOBS
 @_test_settings
@@ -173,9 +173,10 @@ def command(
         shrink=shrink,
         stop_on_anomaly=arguments["stop_on_anomaly"],
     )
-    if dask and not target.simulated:
+    if dask and target.real is not None and target.real.has_existing_nodes:
         raise RequestError(
-            "--dask supports only simulated hunts, but this hunt uses real nodes. Remove --dask"
+            "--dask cannot be used with existing servers, containers or SSH hosts, because all "
+            "workers would share them. Remove --dask"
         )
     system = target.configuration(Choice(0)).system
     print_default_system_note(catalog, system, err=True)

@@ -12,7 +12,7 @@ feedback        steers toward the configurations whose summaries or coverage wer
 cluster_workers runs several clusters of real nodes at once
 recovery_watch  ends a run on real nodes early if waiting for its recovery is pointless
 tasks           the tasks (simulate, rerun with a report, shrink) and the local workers
-dask_workers    runs tasks on a Dask cluster
+dask_workers    runs simulations on a Dask cluster, and dask_clusters runs real nodes there
 code_digest     verifies that Dask workers have the same code as this machine
 findings        failed runs, grouped by cause
 records         the hunt directory, from which a later hunt resumes, and its HTML page

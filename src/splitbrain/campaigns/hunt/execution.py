@@ -29,6 +29,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt.dask_clusters import DaskClusters
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
 from splitbrain.campaigns.hunt.draws import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.feedback import (
@@ -210,13 +211,18 @@ def run_hunt(
 
     Args:
         jobs: the largest number of runs at once. The default is as many as this machine allows.
-        dask: the address of a Dask scheduler. Only simulated targets can use one.
+        dask: the address of a Dask scheduler.
     """
     with ExitStack() as stack:
         signals = stack.enter_context(Signals(own_process=True).campaign())
         workers: Workers
-        cluster = None
-        if target.real is not None:
+        cluster: DaskClusters | DaskWorkers | None = None
+        if target.real is not None and dask:
+            cluster = DaskClusters(
+                dask, target.load, catalogs, jobs=jobs, complain=reporter.complain
+            )
+            workers = stack.enter_context(cluster)
+        elif target.real is not None:
             jobs = 1 if target.real.has_existing_nodes else jobs or clusters_here()
             workers = stack.enter_context(ClusterWorkers(jobs, complain=reporter.complain))
         else:
