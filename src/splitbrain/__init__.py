@@ -47,6 +47,8 @@ if TYPE_CHECKING:
     from splitbrain.nemesis.base import FaultInjector
     from splitbrain.nemesis.custom import fault
     from splitbrain.nemesis.ledger import Harm
+    from splitbrain.nemesis.sequences.definition import sequence
+    from splitbrain.nemesis.sequences.play import Play
     from splitbrain.runner.catalog import bundled
     from splitbrain.runner.check import check
     from splitbrain.runner.request import run
@@ -90,6 +92,7 @@ __all__ = [
     "Observation",
     "Op",
     "Options",
+    "Play",
     "Program",
     "ProgramSystem",
     "Proof",
@@ -125,6 +128,7 @@ __all__ = [
     "proxied",
     "report_revision",
     "run",
+    "sequence",
     "sometimes",
     "stand_in",
     "together",
@@ -157,6 +161,7 @@ _HOMES = {
     "Options": "splitbrain.contracts.option",
     "CoveragePoint": "splitbrain.env.coverage",
     "Program": "splitbrain.contracts.testbed",
+    "Play": "splitbrain.nemesis.sequences.play",
     "ProgramSystem": "splitbrain.systems.program",
     "Proof": "splitbrain.contracts.fault",
     "RequestError": "splitbrain.errors",
@@ -191,6 +196,7 @@ _HOMES = {
     "always": "splitbrain.env.assertions",
     "sometimes": "splitbrain.env.assertions",
     "run": "splitbrain.runner.request",
+    "sequence": "splitbrain.nemesis.sequences.definition",
     "stand_in": "splitbrain.skeletons",
     "together": "splitbrain.systems.together",
 }

@@ -104,6 +104,23 @@ def observations(band: Band) -> Sequence[Mapping[str, Any]]:
     ]
 
 
+def effect_of(band: Band) -> str:
+    """Classify a fault as ``effective``, ``denied``, ``masked`` or ``unproven``.
+
+    A fault is effective if one observation confirms it and none disproves it.  It is masked if
+    another fault hid it from all observations.  An observation that could not be made
+    (``effective`` is null) is ignored.  A fault whose start failed is denied, whatever it had done
+    by then.
+    """
+    proofs = observations(band)
+    effects = [proof.get("effective") for proof in proofs if not proof.get("masked")]
+    if band.error is not None or False in effects:
+        return "denied"
+    if True in effects:
+        return "effective"
+    return "masked" if proofs and not effects else "unproven"
+
+
 def reaches_no_majority(node: str, cut: Iterable[Sequence[str]], nodes: Sequence[str]) -> bool:
     """Return whether the cut links separate a node from every majority.
 

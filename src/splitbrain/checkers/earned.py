@@ -10,6 +10,7 @@ Its verdict is then unknown, with one of these reasons:
   was observed to have no effect, if operations succeeded that only a paused node can have served,
   and if every kill, or every power loss, came before the first acknowledged write.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
+  A run with fault sequences must complete each of them instead, or one with ``--sequence all``.
 - ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
@@ -32,6 +33,7 @@ import msgspec
 from splitbrain.checkers.bands import (
     IDLENESS,
     Band,
+    effect_of,
     fault_bands,
     inside,
     merge,
@@ -44,6 +46,7 @@ from splitbrain.checkers.bands import (
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
 from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
+from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unserved import Unserved, most_frequent_error, unserved_workers
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
@@ -72,6 +75,8 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
             happen only after the run has ended.
         scheduled: the faults of a schedule.  A schedule may leave no time for proofs, so these
             faults only have to be injected and not be observed to have no effect.
+        sequences: the fault sequences.  If ``required`` is None, each must have a play that counts,
+            and otherwise one must.
         triggers: groups of trigger points.  One point of each group must trigger a fault.
         left_out: the number of scheduled faults, by kind, that the user allowed the run to skip.
         packages: maps a fault to its package, if their names differ.
@@ -95,6 +100,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     required: tuple[str, ...] | None = None
     awaited: frozenset[str] = frozenset()
     scheduled: tuple[str, ...] = ()
+    sequences: tuple[str, ...] = ()
     triggers: tuple[tuple[str, ...], ...] = ()
     left_out: Mapping[str, int] = {}
     packages: Mapping[str, str] = {}
@@ -119,7 +125,8 @@ class Earned:
     def __init__(self, expectation: Expectation) -> None:
         self._expectation = expectation
         required = expectation.required
-        self._required = expectation.faults if required is None else required
+        default = () if expectation.sequences else expectation.faults
+        self._required = default if required is None else required
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         """Return valid if the run earned it, or else unknown with the first reason that applies."""
@@ -138,7 +145,11 @@ class Earned:
         hidden_kinds = self._hidden_kinds(bands)
         unserved = unserved_workers(history, expect.concurrency, expect.answers, expect.workers)
         never_served = _never_served_text(unserved)
+        records = plays(history, bands) if expect.sequences else ()
+        incomplete = incomplete_sequences(expect.sequences, records)
         lists = {
+            "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
+            "incomplete_sequences": incomplete,
             "never_served": never_served,
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
@@ -163,6 +174,7 @@ class Earned:
             *(_overdue_problems(history, bands) if expect.ends else ()),
             *([("vacuous", never_served)] if never_served else ()),
             *self._early_crash_problems(history, bands),
+            *self._sequence_problems(incomplete),
         ]
         if share < expect.answered_share:
             text = (
@@ -268,8 +280,14 @@ class Earned:
             yield from self._proof_problems(
                 [faults[n] for n in required if n in faults], "fault"
             )
-        if len(required) < len(expect.faults):
+        if len(required) < len(expect.faults) and not expect.sequences:
             yield from self._overall_effect_problems(bands)
+
+    def _sequence_problems(self, incomplete: Mapping[str, str]) -> Problems:
+        expect = self._expectation
+        if expect.required is None or incomplete.keys() == set(expect.sequences):
+            for name, problem in incomplete.items():
+                yield "no-effect", f"the {name} sequence was never completed: {problem}"
 
     def _proof_problems(self, counts: Sequence[Mapping[str, int]], name: str) -> Problems:
         unmasked = sum(row["applied"] - row["masked"] for row in counts)
@@ -284,8 +302,10 @@ class Earned:
         """Report faults that had too little effect overall, when they are not all required."""
         names, awaited = self._expectation.faults, self._expectation.awaited
         applications = [band for name in names for band in self._applications_of(name, bands)]
-        effects = Counter(map(_effect, applications))
-        denied = [b for b in applications if _effect(b) == "denied" and b.fault not in awaited]
+        effects = Counter(map(effect_of, applications))
+        denied = [
+            b for b in applications if effect_of(b) == "denied" and b.fault not in awaited
+        ]
         observed_count = effects["effective"] + len(denied)
         if not effects["effective"]:
             why = (
@@ -310,7 +330,7 @@ class Earned:
         """
         names = self._required
         effects = {
-            name: {_effect(band) for band in self._applications_of(name, bands)}
+            name: {effect_of(band) for band in self._applications_of(name, bands)}
             for name in names
         }
         kinds = [n for n in names if effects[n] and effects[n] <= {"masked", "unproven"}]
@@ -321,8 +341,9 @@ class Earned:
         reasons = {}
         for name in self._expectation.faults:
             applications = self._applications_of(name, bands)
-            effects = set(map(_effect, applications))
-            if name not in self._required and "effective" not in effects:
+            effects = set(map(effect_of, applications))
+            is_optional = self._expectation.sequences and not applications
+            if name not in self._required and "effective" not in effects and not is_optional:
                 is_masked = effects == {"masked"}
                 why = (
                     "masked by other faults"
@@ -347,7 +368,7 @@ class Earned:
             times_ns = [
                 band.begin_ns
                 for band in bands
-                if band.fault == fault and not band.missed and _effect(band) != "denied"
+                if band.fault == fault and not band.missed and effect_of(band) != "denied"
             ]
             if times_ns and not has_written(history, max(times_ns)):
                 text = f"at {max(times_ns) / 1e9:.3f} s, there was no data to lose"
@@ -356,7 +377,7 @@ class Earned:
     def _schedule_problems(self, bands: Sequence[Band]) -> Problems:
         for name in self._expectation.scheduled:
             applications = [band for band in bands if band.fault == name]
-            effects = set(map(_effect, applications))
+            effects = set(map(effect_of, applications))
             if name in self._expectation.faults:
                 continue
             if not applications:
@@ -472,29 +493,12 @@ def _application_counts(
     """Count the injections of each fault package, and how many were proven or masked."""
     counts: dict[str, dict[str, int]] = {}
     for band in bands:
-        name, effect = packages.get(band.fault, band.fault), _effect(band)
+        name, effect = packages.get(band.fault, band.fault), effect_of(band)
         zeros = dict.fromkeys(("applied", "effective", "masked", "no_effect"), 0)
         row = counts.setdefault(name, zeros)
         row["applied"] += 1
         row[effect if effect in row else "no_effect"] += 1
     return counts
-
-
-def _effect(band: Band) -> str:
-    """Classify a fault as ``effective``, ``denied``, ``masked`` or ``unproven``.
-
-    A fault is effective if one observation confirms it and none disproves it.  It is masked if
-    another fault hid it from all observations.  An observation that could not be made
-    (``effective`` is null) is ignored.  A fault whose start failed is denied, whatever it had done
-    by then.
-    """
-    proofs = observations(band)
-    effects = [proof.get("effective") for proof in proofs if not proof.get("masked")]
-    if band.error is not None or False in effects:
-        return "denied"
-    if True in effects:
-        return "effective"
-    return "masked" if proofs and not effects else "unproven"
 
 
 def _likely_reason(bands: Sequence[Band]) -> str:
@@ -592,7 +596,7 @@ def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> 
 
 
 def _proven_pauses(history: History) -> Iterator[Pause]:
-    events = [op for op in history if op.process == NEMESIS]
+    events = [op for op in history if op.process == NEMESIS and op.f != SEQUENCE_STEP]
     for op, next_op in zip_longest(events, events[1:]):
         if op.f == "start-pause" and history.invocation(op.index) is not None:
             value = value_of(op)

@@ -27,6 +27,11 @@ def may_write(f: str) -> bool:
     return f not in _STORE_NOTHING
 
 
+def is_write(op: Op) -> bool:
+    """Whether an operation can store data."""
+    return may_write(op.f) and not _is_read_only_transaction(op)
+
+
 def has_written(history: History, before_ns: int) -> bool:
     """Whether a write was acknowledged before the given time.
 
@@ -39,7 +44,7 @@ def has_written(history: History, before_ns: int) -> bool:
     for op in history:
         if op.process == NEMESIS:
             is_main_phase &= op.value != {"phase": "heal"}
-        elif not may_write(op.f) or _is_read_only_transaction(op):
+        elif not is_write(op):
             continue
         elif op.type != "ok":
             if is_main_phase:

@@ -210,6 +210,15 @@ _ROWS = (
         field="nemesis_interval_s",
     ),
     Setting(
+        "sequences",
+        StrTuple,
+        "Play this fault sequence instead of random faults (see 'splitbrain list sequences'). "
+        "Repeat the flag for several, or pass 'all' for every one that applies.",
+        (),
+        "--sequence",
+        "NAME",
+    ),
+    Setting(
         "faults",
         NonEmptyStr,
         "Inject faults at fixed times, from a JSON Lines file or a bundled schedule. Default: none.",

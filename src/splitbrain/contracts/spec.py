@@ -93,7 +93,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         rate_hz: invocations per second across all workers (0: no limit).
         time_limit_s: how long the workload and faults run, in seconds (simulated seconds in a
             simulation).
-        nemesis: the names of the faults to inject at random.
+        nemesis: the names of the faults to inject at random, or that ``sequences`` may use.
+        sequences: the names of the fault sequences to play in turn, instead of random faults.
         nemesis_interval_s: the mean time between nemesis operations, in seconds. None means 5
             election timeouts.
         bugs: the seeded bugs that are enabled in the system.
@@ -124,6 +125,7 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     rate_hz: float = 100.0
     time_limit_s: float = 60.0
     nemesis: tuple[str, ...] = ()
+    sequences: tuple[str, ...] = ()
     nemesis_interval_s: float | None = None
     seed: int = 0
     bugs: tuple[str, ...] = ()

@@ -10,6 +10,7 @@ import msgspec
 from splitbrain.checkers.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.clients import ClientProxy
+from splitbrain.contracts.director import Director
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
@@ -60,6 +61,7 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
         waits: returns whether an operation spends most of its time waiting for its effect. Such an
             operation runs concurrently, so that it does not delay others.
         end_waits: called when the main phase ends, to cancel faults that have not struck yet.
+        director: plays the fault sequences, if the test has any.
     """
 
     name: str
@@ -70,6 +72,7 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
     legend: Mapping[str, str] = {}
     waits: Callable[[Op], bool] | None = None
     end_waits: Callable[[], None] | None = None
+    director: Director | None = None
 
 
 class RunContext(msgspec.Struct, frozen=True, kw_only=True):

@@ -27,10 +27,13 @@ from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.node_crash import NODE_PANIC
+from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
+from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
 from splitbrain.harness.final_operations import FinalProgress, Tracked
@@ -40,6 +43,7 @@ from splitbrain.harness.generator.limits import cycle, until_ok
 from splitbrain.harness.generator.threads import clients, each_thread, nemesis, on_threads
 from splitbrain.harness.heal import OpenFaults, heal_and_restart
 from splitbrain.harness.interpreter import Done, Interpreter, Invoke, Pseudo, WaitUntil
+from splitbrain.harness.load_gate import Gated, LoadGate
 from splitbrain.harness.phases import (
     Campaign,
     Until,
@@ -78,6 +82,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         faults: the kinds of the active faults.
         crashes: the number of nodes that exited on their own.
         interrupted: whether the main phase was stopped early.
+        step: the current fault sequence and its latest step, or "".
     """
 
     time_s: float
@@ -89,6 +94,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     faults: tuple[str, ...]
     crashes: int
     interrupted: bool = False
+    step: str = ""
 
 
 async def drive(
@@ -226,6 +232,14 @@ class _Driver:
         """The number of invariant violations that have been recorded."""
         self._watcher: asyncio.Task[None] | None = None
         self._stopper: asyncio.Task[None] | None = None
+        self._director: asyncio.Task[None] | None = None
+        nodes = setup.test.client_nodes
+        self._gate = LoadGate(
+            [nodes[i % len(nodes)] for i in range(self._spec.concurrency)], workload.answers
+        )
+        self._fault_results: dict[int, asyncio.Future[Op]] = {}
+        """The completions that the director awaits, by the index of the invocation."""
+        self._step = ""
 
     # --- the phases ---------------------------------------------------------------------------
 
@@ -276,6 +290,9 @@ class _Driver:
         if spec.operations:
             work: Generator = make_script(spec.operations, shift_ns)
             min_end_ns = shift_ns + max((fault.time_ns for fault in spec.schedule), default=0)
+        elif director := next((p.director for p in self._packages if p.director), None):
+            work, min_end_ns = Gated(lift(workload.generator), self._gate), 0
+            self._director = self._loop.create_task(self._direct(director), name="director")
         else:
             work, min_end_ns = limit_rate(spec.rate_hz, lift(workload.generator)), 0
         campaign = Campaign(
@@ -286,7 +303,10 @@ class _Driver:
             min_end_ns=min_end_ns,
         )
         # Operations that are still waiting for their effect must not delay the heal phase.
-        await self._execute(campaign, await_concurrent=False)
+        try:
+            await self._execute(campaign, await_concurrent=False)
+        finally:
+            await end_tasks([self._director] if self._director else [])
         ended_campaign = self._interpreter.generator
         assert isinstance(ended_campaign, Campaign)
         return ended_campaign
@@ -451,6 +471,33 @@ class _Driver:
             if failure is None:
                 raise
 
+    # --- fault sequences (see ``contracts.director``) -------------------------------------------
+
+    async def _direct(self, director: Director) -> None:
+        try:
+            await director(self)
+        except Exception as exc:  # noqa: BLE001  # aborts the test
+            self._fail(exc)
+        finally:
+            self._gate.is_closed, self._step = True, ""
+            self.set_load(None)
+
+    def set_load(self, load: Load | None) -> None:
+        self._gate.set_load(load)
+        self._interpreter.begin(self._interpreter.generator)  # discards a waiting operation
+        self._wake()
+
+    def invoke_fault(self, op: Op) -> asyncio.Future[Op]:
+        op = self._interpreter.invoke_released(op, self._now())
+        self._open_faults.observe(op)
+        result = self._fault_results[op.index] = self._loop.create_future()
+        self._execute_concurrently(op, op.time_ns)
+        return result
+
+    def record_step(self, value: Mapping[str, Any]) -> None:
+        self._step = ": ".join(filter(None, (value["sequence"], value.get("text"))))
+        self._record_event(SEQUENCE_STEP, value)
+
     # --- running one generator ----------------------------------------------------------------
 
     async def _execute(
@@ -504,6 +551,7 @@ class _Driver:
         if thread == NEMESIS and op.index >= 0:
             self._open_faults.observe(op)
             if any(package.waits and package.waits(op) for package in self._packages):
+                self._interpreter.release(NEMESIS)
                 self._execute_concurrently(op, now)
                 return
             self._nemesis_op = op
@@ -520,14 +568,16 @@ class _Driver:
             self._workers[number] = worker
             worker.start()
         self._concurrent_ops[number] = op
-        self._interpreter.release(NEMESIS)
         self._workers[number].give(op, now + self.setup.nemesis_limit_ns)
 
     def _complete(self, thread: int, op: Op) -> None:
         if thread < NEMESIS:
             event = self._interpreter.report(op, self._now())
             self._idle_workers.append(thread)
-            self._finish_nemesis_op(self._concurrent_ops.pop(thread), event)
+            started = self._concurrent_ops.pop(thread)
+            self._finish_nemesis_op(started, event)
+            if (result := self._fault_results.pop(started.index, None)) and not result.done():
+                result.set_result(event)
             return
         event = self._interpreter.complete(thread, op, self._now())
         reason = self._mistake_detector.observe(event) if event.index >= 0 else None
@@ -589,6 +639,8 @@ class _Driver:
     async def _await_stop(self, stop: asyncio.Event) -> None:
         await stop.wait()
         self.interrupted = True
+        if self._director is not None:
+            self._director.cancel()
         self._wake()
 
     def _fail(self, exc: BaseException) -> None:
@@ -632,6 +684,7 @@ class _Driver:
             ),
             crashes=len(self._crashes),
             interrupted=self.interrupted,
+            step=self._step,
         )
 
     def _record_crashes(self, crashes: Iterable[NodeCrash]) -> None:
@@ -700,6 +753,8 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
+            if self._director is not None:
+                self._gate.observe(op)
         if self._ledger is not None:
             try:
                 self._ledger.observe(op)

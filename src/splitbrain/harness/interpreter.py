@@ -180,6 +180,11 @@ class Interpreter:
         self._free_mask |= 1 << (thread + 1)
         self._offer = None
 
+    def invoke_released(self, op: Op, now_ns: int) -> Op:
+        """Record a nemesis operation that occupies no thread. Use ``report`` to complete it."""
+        self._released_count += 1
+        return self.record_event(op, now_ns)
+
     def report(self, op: Op, now_ns: int) -> Op:
         """Complete a released nemesis operation with ``op``, and return the event as recorded."""
         event = self.record_event(

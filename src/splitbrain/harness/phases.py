@@ -15,6 +15,7 @@ from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, Wrapper, lift
 from splitbrain.harness.generator.pace import Stagger
 from splitbrain.harness.generator.threads import on_threads
+from splitbrain.harness.load_gate import Gated
 from splitbrain.history.op import NEMESIS, Op
 
 _RELIEF_PERIOD_NS: Final = 4_000_000_000
@@ -27,8 +28,8 @@ def limit_rate(rate_hz: float, generator: Generator) -> Generator:
 
 
 def without_rate(generator: Generator) -> Generator:
-    """Return the generator that was passed to ``limit_rate``."""
-    return generator.generator if isinstance(generator, Stagger) else generator
+    """Return the generator that was passed to ``limit_rate`` or ``Gated``."""
+    return generator.generator if isinstance(generator, Stagger | Gated) else generator
 
 
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):

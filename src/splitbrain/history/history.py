@@ -43,7 +43,9 @@ if TYPE_CHECKING:  # numpy is slow to import, and only columns need it
 TYPE_CODES: Mapping[str, int] = {"invoke": 0, "ok": 1, "fail": 2, "info": 3}
 """The values of ``Columns.type``."""
 
-UNPAIRED_EVENTS = frozenset({"invariant-broken", "node-crash", "node-panic", "phase", "probes"})
+UNPAIRED_EVENTS = frozenset(
+    {"invariant-broken", "node-crash", "node-panic", "phase", "probes", "sequence-step"}
+)
 """Nemesis events that have no completion."""
 
 

@@ -271,6 +271,23 @@ class FaultSet(msgspec.Struct, frozen=True):
     system: SystemFaults
 
 
+class Urgent(msgspec.Struct, frozen=True, kw_only=True):
+    """What a fault sequence has observed in advance, so that its fault can strike at once.
+
+    Attributes:
+        leaders: the current leaders, or None if they must be queried.
+        reached: whether a probe arrived over each link when the sequence began.
+        delay_s: the longest delay that the sequence has added to a link.
+        struck: an injector may resolve this once the fault is active. The sequence then continues
+            while the injector collects its proofs.
+    """
+
+    leaders: Sequence[str] | None
+    reached: Mapping[tuple[str, str], bool | None]
+    delay_s: float
+    struck: asyncio.Future[None]
+
+
 class FaultContext:
     """The state that all injectors of one run share."""
 
@@ -283,10 +300,17 @@ class FaultContext:
         self._instances: dict[Callable[[FaultContext], Any], Any] = {}
         self.leaders: dict[str, Sequence[str]] = {}
         """The leaders just before each injection that is starting, by its id."""
+        self.urgent: dict[str, Urgent] = {}
+        """The injections of fault sequences that are starting, by id."""
 
     async def query_leaders(self, injection: Injection) -> Sequence[str]:
         """Return ``current_leaders``, and remember them for the verdict."""
-        leaders = self.leaders[injection.id] = await current_leaders(self.run, injection)
+        urgent = self.urgent.get(injection.id)
+        if urgent is not None and urgent.leaders is not None:
+            leaders = urgent.leaders
+        else:
+            leaders = await current_leaders(self.run, injection)
+        self.leaders[injection.id] = leaders
         return leaders
 
     def instance(self, make: Callable[[FaultContext], T]) -> T:

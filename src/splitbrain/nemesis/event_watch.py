@@ -63,6 +63,7 @@ class EventWatch(ABC):
         nodes: the nodes on which the events count.
         within_s: how long the fault waits at most.
         kills: whether the fault kills its targets, so that a disk call must not return before that.
+        skipped: unless None, the first disk call that is not one of these triggers the fault.
     """
 
     def __init__(
@@ -74,7 +75,9 @@ class EventWatch(ABC):
         *,
         within_s: float,
         kills: bool,
+        skipped: Sequence[str] | None = None,
     ) -> None:
+        self._skipped = skipped
         self._run = run
         self._name = name
         self._events = {point: Event.parse(point) for point in points}
@@ -145,7 +148,8 @@ class EventWatch(ABC):
             kind=event.call,
             side=event.side,
             pattern=event.pattern,
-            count=event.count or int(names_one_call),
+            skipped=tuple(self._skipped or ()),
+            count=event.count or int(names_one_call or self._skipped is not None),
             patience_s=_PATIENCE * self._within_s,
             seed=self._stream.randrange(1 << 32),
             hold_s=_CRASH_HOLD_S if self._kills else _BRIEF_HOLD_S,
@@ -153,7 +157,7 @@ class EventWatch(ABC):
 
 
 def point_of(hit: Hit) -> str:
-    return f"{hit.side}-{hit.call.kind}({hit.call.pattern})"
+    return hit.call.point(hit.side)
 
 
 def call_text(node: str, hit: Hit) -> str:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 
 from splitbrain.checkers.bands import ONE_SHOT
+from splitbrain.contracts.director import Controls
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.errors import HarnessError
-from splitbrain.harness.generator.lift import One
+from splitbrain.harness.generator.lift import DONE, One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
 from splitbrain.harness.setup import FAULT_LEADERS
@@ -33,6 +36,8 @@ from splitbrain.nemesis.rotation import (
     TriggerPointOptions,
     random_schedule,
 )
+from splitbrain.nemesis.sequences.faults import SequenceFaults
+from splitbrain.nemesis.sequences.player import Player, Program
 from splitbrain.nemesis.targets import follow_leader
 from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, WaitingFaults, missed
 
@@ -178,6 +183,17 @@ class FaultNemesis:
             return proof
         return msgspec.structs.replace(proof, effective=None, masked=cause)
 
+    async def play(self, program: Program, controls: Controls) -> None:
+        """Play fault sequences, whose operations the driver passes back to ``invoke``."""
+        injectors = {name: type(each) for name, each in self._injectors.items()}
+        faults = SequenceFaults(
+            self._context, injectors, controls, self._waiting_faults.give_up
+        )
+        try:
+            await Player(program, faults, controls).play()
+        finally:
+            self.end_waits()
+
     def end_waits(self) -> None:
         """Stop waiting for events, because the main phase has ended, possibly early."""
         if self._waiting_faults.waits_for_events:
@@ -238,6 +254,7 @@ def fault_packages(
     faults: FaultSet,
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
     minority_kinds: frozenset[Fault] = frozenset(),
+    program: Program | None = None,
 ) -> Sequence[FaultPackage]:
     """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
     context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
@@ -254,7 +271,10 @@ def fault_packages(
     )
     times_ns = int(run.interval_s * 1e9), run.testbed.time_ns()
     random = run.random.child("rotation")
-    if options.rotation == "chains":
+    schedule: Generator
+    if program is not None:
+        schedule = DONE
+    elif options.rotation == "chains":
         schedule = chain_schedule(
             nemeses, *times_ns, random, overrides=overrides, nodes=run.spec.nodes
         )
@@ -291,5 +311,6 @@ def fault_packages(
         legend={name: each.legend for name, each in injectors.items() if each.legend},
         waits=runs_concurrently,
         end_waits=nemesis.end_waits,
+        director=None if program is None else partial(nemesis.play, program),
     )
     return (package,)

@@ -101,7 +101,7 @@ class RealEventWatch(EventWatch):
                 elif hit := await disks[node].client.hit(self._name):
                     if self._testbed.node(node).state().status == "running" and not hit.killed:
                         self._held_node = node
-                        is_exact = traps[hit.trap].count > 0
+                        is_exact = traps[hit.trap].count > 0 and self._skipped is None
                         point = points[hit.trap] if is_exact else point_of(hit)
                         return Occurrence(point, node, call_text(node, hit))
                     # Another fault has taken the node down, or is changing its files.

@@ -108,8 +108,11 @@ class SimulatedEventWatch(EventWatch):
         nodes: Sequence[str],
         *,
         within_s: float,
+        skipped: Sequence[str] | None = None,
     ) -> None:
-        super().__init__(source.run, name, points, nodes, within_s=within_s, kills=False)
+        super().__init__(
+            source.run, name, points, nodes, within_s=within_s, kills=False, skipped=skipped
+        )
         self._source = source
         self._patterns = {
             point: re.compile(it.pattern)

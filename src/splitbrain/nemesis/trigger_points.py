@@ -79,7 +79,7 @@ WITHIN_S_MAX = 90.0
 
 TRIGGER_PARAMETERS = frozenset(
     {"at", "node", "within_s", "struck_ns", "proof", "event", "delay_s", "any_node"}
-) | {"polls_leader"}
+) | {"polls_leader", "except"}
 """The parameters of triggered faults. ``proof`` disables probes, which would take too long."""
 
 WaitForTrigger = Callable[[Collection[str], Collection[str]], Awaitable[tuple[str, str]]]
@@ -208,6 +208,7 @@ class WaitingFaults:
                 )
                 parameters.update(exchange_names(parameters, recorded_node, node))
         parameters.update(at=point, node=node, struck_ns=run.testbed.time_ns(), event=text)
+        parameters.pop("except", None)
         is_repeatable = self._simulated_events is not None or Event.parse(point).is_disk_call
         if is_any_node and not is_repeatable:
             parameters["any_node"] = True
@@ -217,13 +218,18 @@ class WaitingFaults:
         self, injection: Injection, nodes: Sequence[str], within_s: float, kills: bool
     ) -> EventWatch:
         name, points = f"{injection.fault} {injection.id}", names_of(injection.parameters["at"])
+        skipped = injection.parameters.get("except")
         if source := self._simulated_events:
             from splitbrain.nemesis.simulated_events import SimulatedEventWatch
 
-            return SimulatedEventWatch(source, name, points, nodes, within_s=within_s)
+            return SimulatedEventWatch(
+                source, name, points, nodes, within_s=within_s, skipped=skipped
+            )
         from splitbrain.nemesis.real_events import RealEventWatch  # simulations do not need it
 
-        return RealEventWatch(self._run, name, points, nodes, within_s=within_s, kills=kills)
+        return RealEventWatch(
+            self._run, name, points, nodes, within_s=within_s, kills=kills, skipped=skipped
+        )
 
     @contextlib.asynccontextmanager
     async def _following_leaders(self, injection: Injection) -> AsyncIterator[None]:

@@ -5,6 +5,7 @@ Bundled modules and the plugin files passed to ``--load`` declare their entries 
     WORKLOADS = {"my-register": make_workload}     # TestSpec -> Workload
     SYSTEMS = {"my-store": make_system}            # () -> System
     NEMESES = {"my-fault": MyFault}                # a subclass of FaultInjector
+    FAULT_SEQUENCES = {"my-sequence": my_script}   # a function with @splitbrain.sequence
     SUBSTRATES = {"my-cloud": make_substrate}      # () -> Substrate
     MODELS = {"my-object": MyObject}               # () -> a model, such as a SequentialObject
     OPTIONS = MyOptions.declarations()             # or {"my-option": "What it does."}
@@ -91,6 +92,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     nemeses: Mapping[str, frozenset[Fault]]
     options: Mapping[str, Option]
     families: Mapping[str, Any] = {}
+    sequences: Mapping[str, Any] = {}
     overridden_options: frozenset[str] = frozenset()
     loaded: tuple[str, ...] = ()
     modules: Mapping[str, ModuleType] = {}
@@ -156,7 +158,12 @@ def builtin() -> Catalog:
         models=Table("FILE_MODELS", *_CHECKERS),
         nemeses=_LazyTable(_bundled_kinds),
         options=builtin_options(),
+        sequences=_LazyTable(_bundled_sequences),
     )
+
+
+def _bundled_sequences() -> Mapping[str, Any]:
+    return Table[Any]("FAULT_SEQUENCES", "nemesis.sequences").for_system("")
 
 
 def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
@@ -219,6 +226,8 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
             own_names[table].update(entries)
             if entries:  # copying the built-in table would import all its modules
                 changes[table] = ChainMap(dict(entries), getattr(catalog, table))
+        if sequences := table_of(module, path, "FAULT_SEQUENCES"):
+            changes["sequences"] = {**catalog.sequences, **sequences}
         catalog = with_faults(catalog, table_of(module, path, "NEMESES"))
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
     if own_names["options"]:

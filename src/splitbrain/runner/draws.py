@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.contracts.fault import DATA_FAULTS
+from splitbrain.contracts.fault import DATA_FAULTS, Fault
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import Choices, System, fault_model_of
 from splitbrain.env.random import Random
 from splitbrain.nemesis.faults import STANDARD
 from splitbrain.nemesis.rotation import RotationOptions
@@ -24,6 +24,7 @@ from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.faults import Faults, bundled_faults, system_faults
 from splitbrain.runner.resolve import inside_model, promised_faults
 from splitbrain.substrates.local.testbed import LocalOptions
+from splitbrain.systems.endpoints import has_endpoints
 
 _SAMPLE_SIZE = 2
 """The number of optional faults to add. A one-minute run is too short to prove the effect of more."""
@@ -41,7 +42,7 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
     system = make_system(spec, catalog)
     draw_options = system.draws
     rotation = RotationOptions.of(catalog.spec_for_builtins(spec), rotation="waves")
-    if draw_options is None or not rotation.in_waves:
+    if draw_options is None or spec.sequences or not rotation.in_waves:
         return spec
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
     drawn_options: Mapping[str, Scalar] = {
@@ -99,3 +100,16 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
         and (name != "restart" or not getattr(system, "in_memory", False))
     }
     return {**faults, **promised_faults(spec, catalog, system)}
+
+
+def withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+    """Return ``possible_faults`` if splitbrain controls the servers, and the faults of clients."""
+    faults = {} if has_endpoints(spec) else dict(possible_faults(spec, catalog, system))
+    if Fault.CLIENT_LINKS in fault_model_of(system, spec):
+        generic = bundled_faults("").nemeses
+        faults |= {
+            name: generic[name]
+            for name in ("lost-reply", "late-request")
+            if name not in catalog.families and not generic[name].missing(spec, system)
+        }
+    return faults

@@ -105,6 +105,7 @@ def expectation(parts: Parts) -> Expectation:
                 if fault.f.startswith("start-")
             )
         ),
+        sequences=spec.sequences,
         triggers=required_triggers(visible_spec),
         left_out=left_out_counts(spec.left_out),
         packages=packages,

@@ -119,6 +119,11 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
                 f"NEMESES[{name!r}] is not a fault; use a FaultInjector subclass or "
                 "splitbrain.fault(...)"
             )
+        if table == "FAULT_SEQUENCES" and not hasattr(entry, "script"):
+            raise error(
+                f"FAULT_SEQUENCES[{name!r}] is not a sequence; decorate the function with "
+                "@splitbrain.sequence(needs=...)"
+            )
     return entries
 
 

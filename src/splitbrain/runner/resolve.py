@@ -36,6 +36,7 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.nemesis.base import FaultInjector, FaultSet
+from splitbrain.nemesis.events import DISK_CALL
 from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
@@ -49,7 +50,8 @@ from splitbrain.runner.catalog import (
     make_workload,
 )
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
-from splitbrain.runner.trigger_points import trigger_options
+from splitbrain.runner.sequences import program_of
+from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.binaries import binaries_of, missing_binaries
@@ -153,6 +155,18 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     log_failures = LogFailures(
         system.failure_log_lines, system.expected_log_lines, run_options.expected_log or ()
     )
+    allowed_kinds = (available & frozenset(fault_model)) | possible_kinds
+    program = None
+    if spec.sequences:
+        triggers = TriggerSupport(spec, system, substrate, reasons)
+        program = program_of(
+            catalog.spec_for_builtins(spec),
+            system,
+            catalog,
+            faults,
+            allowed_kinds,
+            sees_disk_calls=triggers.why_impossible(DISK_CALL) is None,
+        )
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
         raise not_installed
@@ -167,11 +181,12 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             faults=faults,
             waiting=waiting,
             minority_kinds=minority_kinds(fault_model) & possible_kinds,
+            program=program,
         ),
-        faults=(available & frozenset(fault_model)) | possible_kinds,
+        faults=allowed_kinds,
         outside=outside_model,
         named=named_kinds,
-        watches_disk=waiting.needs_disk,
+        watches_disk=waiting.needs_disk or (program is not None and program.sees_disk_calls),
         serving=client_nodes,
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",

@@ -19,6 +19,7 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
 from splitbrain.runner.resolve import inside_model, resolve
+from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.ssh.hosts import SshOptions, choose_hosts, split_hosts
@@ -80,7 +81,10 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
     spec = with_checks(spec, system)
     faults = faults_of(values["nemesis"])
-    if "all" in faults:
+    if sequences := split_list(",".join(values["sequences"])):
+        spec = with_sequences(spec, sequences, faults, catalog)
+        faults = spec.nemesis
+    elif "all" in faults:
         named_faults = tuple(name for name in faults if name != "all")
         spec, possible_faults = _all_faults(spec, catalog, system)
         required_option = RotationOptions.named(
@@ -301,6 +305,8 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
         parts += ["--nodes", str(len(nodes))]
     if spec.topology:
         parts += ["--topology", spec.topology]
+    if spec.sequences:
+        parts += ["--sequence", ",".join(spec.sequences)]
     if spec.nemesis:
         parts += ["--nemesis", ",".join(spec.nemesis)]
     if spec.concurrency != default.concurrency:

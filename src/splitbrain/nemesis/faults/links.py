@@ -139,6 +139,8 @@ class _LinkFault(FaultInjector):
         links = self._links(injection.targets, parameters)
         if "direction" in parameters:
             parameters["links"] = [list(link) for link in links]
+        if self.effect is Fault.DELAY and injection.id in self.context.urgent:
+            return [await self._start_in_sequence(injection, links)]
         if "links" in parameters:
             await self._shape(injection, links, with_counts=net.counts_at_once)
         elif self.effect in _TIMED_FAULTS:
@@ -182,6 +184,21 @@ class _LinkFault(FaultInjector):
         prove = self._bandwidth_proof if self.effect is Fault.RATE else self._delay_proof
         return await prove(target, pair, before_ms, shape)
 
+    async def _start_in_sequence(self, injection: Injection, links: Cut) -> Proof:
+        """Delay the links, and time one echo. When it returns, all messages in flight are slow."""
+        net = self.run.testbed.net
+        masks = [self._disturbed_by(link) for link in links]
+        pair, before_ms = await self._echo_before(links)
+        shape = await self._shape(injection, links, with_counts=False)
+        if pair is None or before_ms is None:
+            mask = next(filter(None, masks), None)
+            return Proof(
+                target="cluster", masked=mask, observed="no echo returned before the fault"
+            )
+        after_ms = await net.round_trip_ms(*pair, timeout_s=4 * shape.delay_ms / 1000 + 2.0)
+        mean_delay_ms = shape.delay_ms if pair[::-1] in links else shape.delay_ms / 2
+        return _echo_proof("->".join(pair), pair, before_ms, after_ms, mean_delay_ms)
+
     def _disturbed_by(self, link: Link) -> str | None:
         """Return another fault that would distort an echo over this link, or None."""
         for direction in (link, link[::-1]):
@@ -219,14 +236,7 @@ class _LinkFault(FaultInjector):
     ) -> Proof:
         timeout_s = 4 * (shape.delay_ms + shape.jitter_ms) / 1000 + 2.0
         after_ms = await self._echo_ms(pair, timeout_s)
-        if after_ms is None:
-            return Proof(target=target, observed="no echo returned during the fault")
-        observed_text = (
-            f"an echo between {pair[0]} and {pair[1]} took {before_ms:.1f} ms before and "
-            f"{after_ms:.1f} ms during the fault"
-        )
-        effective = _shows_delay(before_ms, after_ms, shape.delay_ms)
-        return Proof(target=target, effective=effective, observed=observed_text)
+        return _echo_proof(target, pair, before_ms, after_ms, shape.delay_ms)
 
     async def _burst_ms(self, pair: Link, timeout_s: float) -> float | None:
         """Return the time of the faster of two bursts."""
@@ -365,6 +375,19 @@ class _LinkFault(FaultInjector):
     def _has_counts(self, link: Link) -> bool:
         """Whether this link's counters can prove the fault. Those of client links cannot."""
         return CLIENT not in link
+
+
+def _echo_proof(
+    target: str, pair: Link, before_ms: float, after_ms: float | None, delay_ms: float
+) -> Proof:
+    if after_ms is None:
+        return Proof(target=target, observed="no echo returned during the fault")
+    observed_text = (
+        f"an echo between {pair[0]} and {pair[1]} took {before_ms:.1f} ms before and "
+        f"{after_ms:.1f} ms during the fault"
+    )
+    effective = _shows_delay(before_ms, after_ms, delay_ms)
+    return Proof(target=target, effective=effective, observed=observed_text)
 
 
 def _shows_delay(before_ms: float, after_ms: float, delay_ms: float) -> bool | None:
@@ -625,6 +648,8 @@ class _ClientLinkFault(_LinkFault):
         injection.targets = injection.targets or (node,)
 
     def _links(self, names: tuple[str, ...], parameters: Mapping[str, Any]) -> Cut:
+        if parameters.get("replies_only"):
+            return tuple((node, CLIENT) for node in names)
         return tuple(link for node in names for link in ((CLIENT, node), (node, CLIENT)))
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
@@ -637,7 +662,9 @@ class _ClientLinkFault(_LinkFault):
             return ()
         before_ms = await self._connection_ms(names[0])
         shape = await self._shape(injection, links, with_counts=False)
-        after_ms = await self._connection_ms(names[0])
+        if urgent := self.context.urgent.get(injection.id):
+            urgent.struck.set_result(None)
+        after_ms = await self._connection_ms(names[0], 1 if urgent else _CONNECTIONS)
         return [self._connection_proof(names[0], shape.delay_ms, before_ms, after_ms)]
 
     async def _choose_targets(self, injection: Injection) -> tuple[str, ...]:
@@ -679,10 +706,10 @@ class _ClientLinkFault(_LinkFault):
         )
         return self.proof(node, _shows_delay(before_ms, after_ms, delay_ms), observed_text)
 
-    async def _connection_ms(self, node: str) -> float | None:
+    async def _connection_ms(self, node: str, attempts: int = _CONNECTIONS) -> float | None:
         """Return the fastest of several times to the first response on a new connection."""
         link, fastest_ms = (node, CLIENT), None
-        for _ in range(_CONNECTIONS):
+        for _ in range(attempts):
             began_ns = time.monotonic_ns()
             reached = await self.run.testbed.net.reach((link,), timeout_s=_PROBE_S)
             if reached.get(link):

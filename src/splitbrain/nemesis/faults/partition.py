@@ -20,7 +20,7 @@ from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.testbed import LinkCount, Net
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
-from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.base import FaultInjector, Urgent
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
 from splitbrain.nemesis.targets import resolve_roles
 
@@ -146,6 +146,8 @@ class PartitionOptions(Options, owner="nemesis"):
     )
 
 
+_PROBE_T = 0.35
+"""The shortest timeout of the probe after the cut, in election timeouts."""
 _PROBE_TIMEOUT_FACTOR = 4
 """The timeout of the probe after the cut, as a multiple of the first probe's duration."""
 
@@ -306,6 +308,9 @@ class Partition(FaultInjector):
         if not injection.parameters.get("proof", True):
             entry = self.record(injection, links=cut, undo=heal)
             await net.cut(injection.id, cut)
+            if urgent := self.context.urgent.get(injection.id):
+                injection.parameters |= {"leader": primaries[0]} if primaries else {}
+                return await self._prove_concurrently(injection.id, cut, urgent)
             if net.counts_at_once:
                 entry.start_data = await net.counts()
             return ()
@@ -315,19 +320,37 @@ class Partition(FaultInjector):
         took_s = (self.run.testbed.time_ns() - began_ns) / 1e9
         self.record(injection, links=cut, undo=heal)
         await net.cut(injection.id, cut)
-        working_links = tuple(link for link in live_links if before.get(link))
-        probe_s = _PROBE_TIMEOUT_FACTOR * took_s if working_links else 0.0
-        timeout_s = max(0.35 * self.run.election_s, probe_s)
-        after = await net.reach(
-            working_links, timeout_s=min(timeout_s, 2 * self.run.election_s)
-        )
-        unused_links = await undialled(net, working_links)
+        probe_s = _PROBE_TIMEOUT_FACTOR * took_s if any(before.values()) else 0.0
+        timeout_s = max(_PROBE_T * self.run.election_s, probe_s)
         if primaries:
             injection.parameters["leader"] = primaries[0]
+        timeout_s = min(timeout_s, 2 * self.run.election_s)
+        return await self._probe_cut(injection.id, cut, before, timeout_s)
+
+    async def _prove_concurrently(self, id_: str, cut: Cut, urgent: Urgent) -> Sequence[Proof]:
+        """Let the sequence continue. The probes that it sent at its start serve as the control."""
+        urgent.struck.set_result(None)
+        before = {
+            link: urgent.reached.get(link) for link in cut if not self._has_dead_end(link)
+        }
+        timeout_s = _PROBE_T * self.run.election_s + 2 * urgent.delay_s
+        return await self._probe_cut(id_, cut, before, timeout_s)
+
+    async def _probe_cut(
+        self,
+        id_: str,
+        cut: Cut,
+        before: Mapping[tuple[str, str], bool | None],
+        timeout_s: float,
+    ) -> Sequence[Proof]:
+        net = self.run.testbed.net
+        working_links = tuple(link for link in cut if before.get(link))
+        after = await net.reach(working_links, timeout_s=timeout_s)
+        unused_links = await undialled(net, working_links)
         return [
             _undialled_proof(link, after.get(link))
             if link in unused_links
-            else self._cut_proof(injection.id, link, before.get(link), after.get(link))
+            else self._cut_proof(id_, link, before.get(link), after.get(link))
             for link in cut
         ]
 

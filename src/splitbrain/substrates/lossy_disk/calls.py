@@ -68,6 +68,10 @@ class Call(msgspec.Struct, frozen=True):
         """
         return _pattern_of(self.path)
 
+    def point(self, side: Side) -> str:
+        """Return the trigger point that selects calls like this one."""
+        return f"{side}-{self.kind}({self.pattern})"
+
 
 @lru_cache(maxsize=256)
 def _pattern_of(path: str) -> str:
@@ -79,6 +83,7 @@ class Trap(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         kind, side, pattern: restrict the calls that match, unless they are empty.
+        skipped: the calls that do not match, as returned by ``Call.point``.
         count: which of the matching calls to hold. With 0, rare calls are preferred instead.
         patience_s: about how long to wait for a rare call before any matching call is accepted.
         seed: chooses between calls that are equally preferable.
@@ -88,6 +93,7 @@ class Trap(msgspec.Struct, frozen=True, kw_only=True):
     kind: str = ""
     side: str = ""
     pattern: str = ""
+    skipped: tuple[str, ...] = ()
     count: int = 1
     patience_s: float = 0.0
     seed: int = 0
@@ -97,7 +103,9 @@ class Trap(msgspec.Struct, frozen=True, kw_only=True):
         return self.kind in ("", call.kind) and self.side in ("", side)
 
     def matches(self, call: Call, side: Side) -> bool:
-        if not self.matches_kind(call, side):
+        if not self.matches_kind(call, side) or (
+            self.skipped and call.point(side) in self.skipped
+        ):
             return False
         return not self.pattern or any(
             fnmatchcase(name, self.pattern)

@@ -1,0 +1,103 @@
+"""The declaration of a fault sequence."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.errors import UnknownName
+
+MAINTENANCE: Final = "maintenance"
+"""Stands for all routine operations of a system, such as compactions and shard moves."""
+ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
+    "crash": ("power", "kill"),
+    "membership": ("change-members", "move-peer"),
+    "slow-replies": ("lost-reply", "client-delay"),
+}
+"""Names that stand for any of several faults."""
+PRESETS: Final = ("small-batches", "snapshots", "retries", "shards", "many-keys")
+"""The kinds of settings that a sequence can request from a hunt."""
+
+Script = Callable[[Any], Awaitable[None]]
+
+
+class Abandoned(Exception):
+    """A play cannot reach the state that its next step needs."""
+
+
+class FaultSequence(msgspec.Struct, frozen=True, kw_only=True):
+    """A script with its requirements, which are the arguments of ``sequence``."""
+
+    script: Script
+    needs: tuple[str, ...]
+    uses: tuple[str, ...]
+    min_nodes: int
+    presets: tuple[str, ...]
+    crash_points: bool
+    stops_majority: bool
+    spares_leader: bool
+
+    @property
+    def description(self) -> str:
+        """The first line of the script's docstring."""
+        return (inspect.getdoc(self.script) or "").partition("\n")[0]
+
+    def __call__(self, play: Any) -> Awaitable[None]:
+        return self.script(play)
+
+
+def sequence(
+    *,
+    needs: str | Iterable[str],
+    uses: str | Iterable[str] = (),
+    min_nodes: int = 1,
+    presets: str | Iterable[str] = (),
+    crash_points: bool = False,
+    stops_majority: bool = False,
+    spares_leader: bool = False,
+) -> Callable[[Script], FaultSequence]:
+    """Declare a fault sequence: an ``async`` function that takes a ``Play``.
+
+    A plugin lists its sequences by name in the table ``FAULT_SEQUENCES``.
+
+    Args:
+        needs: the faults without which the sequence cannot be played. ``crash`` stands for
+            ``power`` or ``kill``, and ``maintenance`` for any of the system's routine operations.
+        uses: further faults, which the sequence injects only if ``Play.has`` them.
+        min_nodes: the smallest number of nodes.
+        presets: the settings that a hunt supplies if the system has them: ``small-batches``,
+            ``snapshots``, ``retries``, ``shards`` and ``many-keys``.
+        crash_points: whether the sequence calls ``Play.crash_during``.
+        stops_majority: whether it crashes or pauses more than a minority of the nodes at once.
+        spares_leader: whether its faults affect only followers.
+    """
+    for name in _names(presets):
+        if name not in PRESETS:
+            raise UnknownName("preset", name, PRESETS)
+
+    def declare(script: Script) -> FaultSequence:
+        if not inspect.iscoroutinefunction(script):
+            raise TypeError("a fault sequence must be defined with async def")
+        return FaultSequence(
+            script=script,
+            needs=_names(needs),
+            uses=_names(uses),
+            min_nodes=min_nodes,
+            presets=_names(presets),
+            crash_points=crash_points,
+            stops_majority=stops_majority,
+            spares_leader=spares_leader,
+        )
+
+    return declare
+
+
+def by_name(*sequences: FaultSequence) -> dict[str, FaultSequence]:
+    return {each.script.__name__.replace("_", "-"): each for each in sequences}
+
+
+def _names(names: str | Iterable[str]) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names)

@@ -1,0 +1,418 @@
+"""``Play``: the steps that a fault sequence can take."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import re
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, Literal, TypeVar
+
+import msgspec
+
+from splitbrain.checkers.plays import NO_NEW_CALL
+from splitbrain.checkers.result_text import counted
+from splitbrain.contracts.director import Load
+from splitbrain.contracts.fault import Injection
+from splitbrain.env.tasks import end_tasks
+from splitbrain.errors import HarnessError
+from splitbrain.nemesis.faults.partition import cut_between
+from splitbrain.nemesis.sequences.clients import Clients
+from splitbrain.nemesis.sequences.crash_points import next_calls
+from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
+from splitbrain.nemesis.sequences.faults import SequenceFaults, Started
+from splitbrain.nemesis.trigger_points import WITHIN_S_MAX
+
+T = TypeVar("T")
+Nodes = str | Iterable[str]
+
+_POLL_T: Final = 0.04
+_POLL_MIN_S: Final = 0.01
+_FAILOVER_T: Final = 3.0
+"""How long to wait for a failover that cannot be observed."""
+_BURST_FACTOR: Final = 6
+_ARM_S: Final = 0.02
+"""The time that a disk gets to set its traps."""
+_CRASH_TEXTS: Final = {"power": "cut the power of", "kill": "killed"}
+
+
+class Stage(msgspec.Struct, kw_only=True):
+    """What the plays of one run share.
+
+    Attributes:
+        nodes: the nodes that store data.
+        usable: the faults that each name in a sequence's ``needs`` or ``uses`` stands for.
+        serving: the nodes whose clients succeeded before the first fault.
+        limit_s: the longest wait for a state.
+        rate_hz: the rate of operations during such a wait.
+    """
+
+    faults: SequenceFaults
+    clients: Clients
+    nodes: tuple[str, ...]
+    usable: Mapping[str, Sequence[str]]
+    leader_roles: tuple[str, ...]
+    sees_disk_calls: bool
+    limit_s: float
+    rate_hz: float
+    serving: tuple[str, ...] = ()
+    reports_leader: bool = False
+
+
+class Play:
+    """One execution of a fault sequence, which receives this object and calls its methods.
+
+    The clients are idle unless a step releases operations. Durations are in election timeouts.
+    Where a method takes nodes, each argument is a name or a list of names. If a wait reaches its
+    limit, the play ends and does not count. All faults are healed after the sequence returns.
+
+    Attributes:
+        nodes: the names of the nodes that store data.
+        variant: a number that differs in each play of this sequence, counting from 0.
+        election_ms: the system's election timeout in milliseconds.
+        leader_roles: ``leader``, preceded by the roles of the system's other elected nodes.
+    """
+
+    def __init__(
+        self,
+        stage: Stage,
+        sequence: FaultSequence,
+        variant: int,
+        crash_points: list[str],
+        record: Callable[..., None],
+    ) -> None:
+        self._stage, self._sequence, self._record = stage, sequence, record
+        self._faults, self._run = stage.faults, stage.faults.context.run
+        self._crash_points = crash_points
+        self._stream = self._run.random.stream("play", sequence.script.__name__, variant)
+        self._parts: dict[str, str] = {}
+        self.nodes, self.variant, self.leader_roles = stage.nodes, variant, stage.leader_roles
+        self.election_ms = 1000 * self._run.election_s
+
+    # --- choices ----------------------------------------------------------------------------------
+
+    def has(self, fault: str) -> bool:
+        """Whether the test supports a fault that the sequence has declared."""
+        return bool(self._usable(fault))
+
+    def pick(self, *values: T) -> T:
+        """Return the first value in variant 0, the second in variant 1, and later a random one."""
+        return (
+            values[self.variant] if self.variant < len(values) else self._stream.choice(values)
+        )
+
+    def others(self, *nodes: Nodes) -> list[str]:
+        """Return all nodes except the given ones."""
+        return [node for node in self.nodes if node not in self._names(nodes)]
+
+    def minority(self, part: str, *, besides: Nodes = ()) -> list[str]:
+        """Choose a largest minority of at least one node. The steps call its nodes ``part``."""
+        others = self.others(besides)
+        spared = self._faults.leaders if self._sequence.spares_leader else ()
+        others = [node for node in others if node not in spared]
+        if not others:
+            raise Abandoned(f"no node is left to be the {part}")
+        chosen = self._stream.shuffled(others)[: max(1, (len(self.nodes) - 1) // 2)]
+        self._parts |= dict.fromkeys(chosen, part)
+        return sorted(chosen)
+
+    # --- waits ------------------------------------------------------------------------------------
+
+    async def leader(
+        self, part: str = "leader", *, besides: Nodes = (), role: str = "leader"
+    ) -> str:
+        """Wait for a leader that is not one of ``besides``. The steps call it ``part``.
+
+        If the system reports no leader, each variant takes another node for it.
+        """
+        excluded = self._names([besides])
+        is_sharded = getattr(self._run.running, "has_leader_per_shard", False)
+        if excluded and (is_sharded or not self._stage.reports_leader):
+            await self.sleep(_FAILOVER_T)
+        try:
+            async with asyncio.timeout(self._stage.limit_s):
+                while True:
+                    if found := [it for it in await self._leaders(role) if it not in excluded]:
+                        break
+                    await asyncio.sleep(max(_POLL_MIN_S, _POLL_T * self._run.election_s))
+        except TimeoutError:
+            raise self._timeout(
+                f"no {'other ' if excluded else ''}node became the {role}"
+            ) from None
+        node = found[0]
+        self._parts[node] = part if role == "leader" else f"{part}, {role}"
+        verb = "is" if self._stage.reports_leader else "is treated as"
+        self._record(text=f"{node} {verb} the {'new ' if excluded else ''}{role}")
+        return node
+
+    async def _leaders(self, role: str) -> Sequence[str]:
+        if role != "leader":
+            query = Injection("partition", (role,), id="query")
+            await self._faults.context.system.resolve(self._run, query)
+            return self._names(query.targets)
+        if self._stage.reports_leader:
+            return await self._faults.query_leaders()
+        first = self.variant % len(self.nodes)
+        nodes = self.nodes[first:] + self.nodes[:first]
+        return sorted(nodes, key=lambda node: not self._faults.is_available(node))
+
+    async def sleep(self, election_timeouts: float) -> None:
+        """Wait for a fixed time."""
+        await asyncio.sleep(election_timeouts * self._run.election_s)
+
+    async def writes(self, count: int, *via: Nodes) -> None:
+        """Write until ``count`` writes are acknowledged, through the clients of the given nodes.
+
+        By default, these are the nodes that are running and can reach a majority.
+        """
+        nodes = self._names(via) or tuple(filter(self._faults.is_available, self.nodes))
+        load = Load(rate_hz=self._stage.rate_hz, prefers="writes", nodes=nodes)
+        limit_s = self._stage.limit_s + 2 * count / load.rate_hz
+        if not await self._stage.clients.work_until(
+            load, lambda: load.acknowledged_writes >= count, limit_s
+        ):
+            text = f"only {load.acknowledged_writes} of {count} writes were acknowledged"
+            raise Abandoned(f"{text} within {limit_s:.0f} s")
+        self._record(text=f"the system acknowledged {counted(count, 'write')}")
+
+    async def reads(self, *via: Nodes, count: int = 10) -> None:
+        """Wait until each of the nodes serves its clients, and has returned ``count`` reads.
+
+        This shows a node's data before later writes can repair it. By default, the nodes are those
+        that are running and can reach a majority.
+        """
+        named = self._names(via) or filter(self._faults.is_available, self.nodes)
+        nodes = tuple(node for node in named if node in self._stage.serving)
+        if not nodes:
+            raise Abandoned("no client can use the nodes from which it reads")
+        load = Load(rate_hz=2 * self._stage.rate_hz, prefers="reads", nodes=nodes)
+
+        def missing() -> list[str]:
+            return [node for node in nodes if load.served[node] < count]
+
+        if not await self._stage.clients.work_until(
+            load, lambda: not missing(), self._stage.limit_s
+        ):
+            raise self._timeout(f"the clients of {', '.join(missing())} were not served")
+        self._record(text=f"clients read through {self._text(nodes)}")
+
+    # --- load -------------------------------------------------------------------------------------
+
+    async def burst(
+        self, count: int, *via: Nodes, of: Literal["", "reads", "writes"] = ""
+    ) -> None:
+        """Send up to ``count`` operations in quick succession, without waiting for the results.
+
+        ``of`` selects reads or writes. By default, the clients of all nodes take part.
+        """
+        if of not in ("", "reads", "writes"):
+            raise ValueError(f"expected 'reads' or 'writes' for the argument of, not {of!r}")
+        rate_hz, nodes = _BURST_FACTOR * self._stage.rate_hz, self._names(via)
+        load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
+        through = f" through {self._text(nodes)}" if nodes else ""
+        self._record(text=f"clients sent a burst of {of or 'operations'}{through}")
+        clients = self._stage.clients
+        await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
+        if not await clients.work_until(load, lambda: load.invoked > 0, self._stage.limit_s):
+            raise self._timeout("no client was free for a burst")
+
+    @contextlib.contextmanager
+    def load(self, *, of: Literal["", "reads", "writes"] = "") -> Iterator[None]:
+        """Keep all clients working at the test's rate during a ``with`` block."""
+        self._record(text=f"all clients began to send {of or 'operations'}")
+        with self._stage.clients.working(Load(rate_hz=self._run.spec.rate_hz, prefers=of)):
+            yield
+
+    # --- faults -----------------------------------------------------------------------------------
+
+    async def isolate(self, *nodes: Nodes) -> Started:
+        """Partition the nodes from all others. Their clients can still reach them."""
+        group = self._names(nodes)
+        rest = [node for node in self._run.spec.nodes if node not in group]
+        return await self._partition(cut_between(group, rest), f"isolated {self._text(group)}")
+
+    async def cut(self, senders: Nodes, receivers: Nodes, *, both_ways: bool = True) -> Started:
+        """Cut the links between two groups. Without ``both_ways``, it needs the fault ``one-way``."""
+        sources, targets = self._names([senders]), self._names([receivers])
+        if not both_ways:
+            self._choose("one-way")
+        words = "between {} and {}" if both_ways else "from {} to {}"
+        text = "cut the links " + words.format(self._text(sources), self._text(targets))
+        return await self._partition(cut_between(sources, targets, both_ways=both_ways), text)
+
+    async def _partition(self, cut: Iterable[tuple[str, str]], text: str) -> Started:
+        parameters = {"cut": [list(link) for link in cut], "proof": False}
+        return await self._strike(Injection(self._choose("partition"), (), parameters), text)
+
+    async def slow_links(self, delay: float, *, to: Nodes = ()) -> Started | None:
+        """Delay all messages between nodes, so that a fault can strike between two of them.
+
+        With ``to``, only the messages to those nodes are delayed. The step is skipped if the test
+        does not support the fault ``delay``.
+        """
+        receivers = self._names([to])
+        pairs = itertools.permutations(self.nodes, 2)
+        links = [[i, j] for i, j in pairs if not receivers or j in receivers]
+        if not (self.has("delay") and links):
+            return None
+        delay_ms = round(delay * self.election_ms, 1)
+        which = f"to {self._text(receivers)}" if receivers else "between nodes"
+        injection = Injection("delay", (), {"links": links, "delay_ms": delay_ms})
+        return await self._strike(injection, f"delayed the messages {which} by {delay_ms:g} ms")
+
+    async def crash(self, *nodes: Nodes) -> None:
+        """Crash the nodes at the same time, usually by a power loss if the system withstands one."""
+        fault, names = self._crash_fault(), self._names(nodes)
+        started = [self._faults.start(Injection(fault, (node,))) for node in names]
+        if started:
+            self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}")
+        await self._faults.await_effect(started)
+
+    async def restart(self, *nodes: Nodes) -> None:
+        """Restart crashed nodes, without waiting for them to recover."""
+        names = self._names(nodes)
+        self._record(text=f"restarted {self._text(names)}")
+        await self._faults.stop(
+            fault
+            for fault in self._faults.active
+            if fault.injection.fault in _CRASH_TEXTS and fault.completion.done()
+            if not set(fault.injection.targets).isdisjoint(names)
+        )
+
+    async def recover(self, *nodes: Nodes) -> None:
+        """Restart crashed nodes, and wait until they serve reads."""
+        await self.restart(*nodes)
+        await self.reads(*nodes)
+
+    async def crash_during(
+        self, node: str, step: Coroutine[Any, Any, None], *, at: str = ""
+    ) -> str:
+        """Take a step, and crash the node at its first disk call that the sequence has not tried.
+
+        If it makes no such call, or its calls cannot be observed, it crashes when the step ends.
+
+        Args:
+            step: a call without ``await``, such as ``play.writes(20)`` or ``play.recover(node)``.
+            at: a disk call to use instead, such as the result of an earlier crash.
+
+        Returns:
+            The disk call at which the node crashed, or "".
+        """
+        with contextlib.closing(step):
+            if not self._sequence.crash_points:
+                raise self._mistake("calls crash_during, so it must declare crash_points=True")
+            if not self._stage.sees_disk_calls:
+                await step
+            elif point := await self._crash_at_call(node, step, at):
+                return point
+        await self.crash(node)
+        return ""
+
+    async def _crash_at_call(self, node: str, step: Coroutine[Any, Any, None], at: str) -> str:
+        calls, tried = ([at], []) if at else next_calls(self._crash_points)
+        trigger = {"at": calls, "except": tried, "node": node, "within_s": WITHIN_S_MAX}
+        crash = self._faults.start(Injection(self._crash_fault(), self._names([node]), trigger))
+        await asyncio.sleep(_ARM_S)
+        task = asyncio.create_task(step)
+        try:
+            events: list[asyncio.Future[Any]] = [task, crash.completion]
+            await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await end_tasks([task])
+        self._faults.give_up(crash.injection)
+        await self._faults.await_effect([crash])
+        outcome = crash.completion.result().value["parameters"]
+        if "event" in outcome:
+            point = re.sub(r"#\d+$", "", outcome["at"])
+            text = f"{_CRASH_TEXTS[crash.injection.fault]} {self._text([node])}: {outcome['event']}"
+        else:
+            await self._faults.stop([crash])
+            if not task.cancelled():
+                task.result()
+            point, text = "", f"{node} did not reach {at or 'a new crash point'}"
+        if at:
+            self._record(text=text)
+        else:
+            self._crash_points.append(point or NO_NEW_CALL)
+            self._record(text=text, crash_point=point or NO_NEW_CALL)
+        return point
+
+    async def promote(self, node: str) -> None:
+        """Read a node's own data. It is made the leader first, if the test supports ``transfer``."""
+        await self.reads(node, count=3)
+        if self.has("transfer"):
+            await self.sleep(0.5)
+            if node not in (await self._faults.query_leaders())[:1]:
+                await self.inject("transfer", to=node)
+        await self.reads(node, count=15)
+
+    async def inject(self, fault: str, *nodes: Nodes, **parameters: Any) -> Started:
+        """Inject any declared fault, such as ``pause``. Omitted parameters are drawn at random."""
+        started = self.launch(fault, *nodes, **parameters)
+        await self._faults.await_effect([started])
+        return started
+
+    def launch(self, fault: str, *nodes: Nodes, **parameters: Any) -> Started:
+        """Begin like ``inject``, but return at once, so that other faults can interrupt this one."""
+        injection = self._faults.draw(self._choose(fault))
+        injection.parameters |= parameters
+        if names := self._names(nodes):
+            injection.targets = names
+        elif self._faults.injectors[injection.fault].kind and injection.targets:
+            injection.targets = names = (self._stream.choice(self.nodes),)
+        started = self._faults.start(injection)
+        given = ", ".join(f"{name}={value}" for name, value in parameters.items())
+        where = f" on {self._text(names)}" if names else ""
+        self._record(text=f"injected {injection.fault}{where}{given and f' with {given}'}")
+        return started
+
+    async def heal(self, *faults: Started | None) -> None:
+        """End the faults that the given steps returned, or all faults if there is no argument."""
+        ending = [each for each in self._faults.active if each in faults or not faults]
+        if names := ", ".join(dict.fromkeys(each.injection.fault for each in ending)):
+            self._record(text=f"ended {names}" if faults else "healed all faults")
+        await self._faults.stop(ending)
+
+    # --- helpers ----------------------------------------------------------------------------------
+
+    def _usable(self, fault: str) -> Sequence[str]:
+        for declared in (fault, *(name for name, each in ALIASES.items() if fault in each)):
+            if declared in (*self._sequence.needs, *self._sequence.uses):
+                usable = self._stage.usable[declared]
+                return usable if declared == fault else [it for it in usable if it == fault]
+        raise self._mistake(f"uses the fault {fault!r}, so it must list it in needs or uses")
+
+    def _choose(self, fault: str) -> str:
+        if not self.has(fault):
+            raise Abandoned(f"the test does not support the {fault} fault")
+        return self._stream.choice(self._usable(fault))
+
+    def _crash_fault(self) -> str:
+        """Every fourth variant prefers a kill, which keeps the writes that were not synced."""
+        declared = (*self._sequence.needs, *self._sequence.uses)
+        name = next((it for it in ("crash", *_CRASH_TEXTS) if it in declared), "crash")
+        self._choose(name)
+        return self._usable(name)[-1 if self.variant % 4 == 3 else 0]
+
+    async def _strike(self, injection: Injection, text: str) -> Started:
+        started = self._faults.start(injection)
+        self._record(text=text)
+        await self._faults.await_effect([started])
+        return started
+
+    def _names(self, groups: Iterable[Nodes]) -> tuple[str, ...]:
+        names = [name for it in groups for name in ((it,) if isinstance(it, str) else it)]
+        for name in names:
+            if name not in self._run.spec.nodes:
+                raise self._mistake(f"refers to {name!r}, which is not the name of a node")
+        return tuple(dict.fromkeys(names))
+
+    def _text(self, nodes: Iterable[str]) -> str:
+        return ", ".join(f"{n} ({self._parts[n]})" if n in self._parts else n for n in nodes)
+
+    def _timeout(self, text: str) -> Abandoned:
+        return Abandoned(f"{text} within {self._stage.limit_s:.0f} s")
+
+    def _mistake(self, text: str) -> HarnessError:
+        return HarnessError(f"the sequence {self._sequence.script.__name__} {text}")

@@ -1,0 +1,146 @@
+"""Plays the fault sequences of a run in turn, and lets the cluster recover between them."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.contracts.director import Controls, Load
+from splitbrain.nemesis.sequence_options import SequenceOptions
+from splitbrain.nemesis.sequences.clients import Clients
+from splitbrain.nemesis.sequences.definition import Abandoned, FaultSequence
+from splitbrain.nemesis.sequences.faults import SequenceFaults
+from splitbrain.nemesis.sequences.play import Play, Stage
+
+_WAIT_T: Final = 12.0
+_WAIT_STARTUPS: Final = 2.0
+"""A wait is limited to this many election timeouts, plus this many startups of the system."""
+_RECOVERY_WAITS: Final = 3
+_OPS_PER_T: Final = 30.0
+_RATE_RANGE_HZ: Final = 30.0, 100.0
+_READS_PER_NODE: Final = 4
+_FIRST_WRITES: Final = 5
+
+
+class Program(msgspec.Struct, frozen=True, kw_only=True):
+    """The sequences of a test, and what they can use. See ``Stage`` for the attributes."""
+
+    sequences: Mapping[str, FaultSequence]
+    options: SequenceOptions
+    usable: Mapping[str, Sequence[str]]
+    leader_roles: tuple[str, ...]
+    sees_disk_calls: bool
+
+
+class Player:
+    """Directs the main phase of one run."""
+
+    def __init__(self, program: Program, faults: SequenceFaults, controls: Controls) -> None:
+        self._program, self._controls = program, controls
+        run = self._run = faults.context.run
+        self._crash_points = program.options.crash_points
+        slowest_hz, fastest_hz = _RATE_RANGE_HZ
+        self._stage = Stage(
+            faults=faults,
+            clients=Clients(controls),
+            nodes=tuple(node for node in run.client_nodes if self._status(node) != "new"),
+            usable=program.usable,
+            leader_roles=program.leader_roles,
+            sees_disk_calls=program.sees_disk_calls,
+            limit_s=_WAIT_T * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
+            rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
+        )
+
+    async def play(self) -> None:
+        """Play until the last round or the time limit, or until the cluster does not recover."""
+        try:
+            async with asyncio.timeout(self._run.spec.time_limit_s) as limit:
+                await self._rounds()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+
+    async def _rounds(self) -> None:
+        options = self._program.options
+        await self._warm_up()
+        variants = itertools.count(options.sequence_variant)
+        for variant in itertools.islice(variants, options.sequence_rounds):
+            for name in self._program.sequences:
+                if not await self._play(name, variant):
+                    return  # the final phase decides whether the cluster is stuck
+
+    async def _warm_up(self) -> None:
+        """Store some data, and find out which nodes serve clients and whether one leads."""
+        stage = self._stage
+        nodes = [
+            n for n in self._run.client_nodes[: self._run.spec.concurrency] if n in stage.nodes
+        ]
+        load = Load(rate_hz=2 * stage.rate_hz)
+
+        def is_warm() -> bool:
+            is_served = all(load.served[node] >= _READS_PER_NODE for node in nodes)
+            return is_served and load.acknowledged_writes >= _FIRST_WRITES
+
+        await stage.clients.work_until(load, is_warm, stage.limit_s)
+        stage.serving = tuple(node for node in nodes if load.served[node])
+
+    async def _play(self, name: str, variant: int) -> bool:
+        """Play one sequence, and return whether the cluster has recovered from it."""
+        stage, sequence = self._stage, self._program.sequences[name]
+
+        def record(**fields: Any) -> None:
+            self._controls.record_step({"sequence": name, **fields})
+
+        if stage.usable.get("partition"):
+            await stage.faults.probe_links()
+        stage.reports_leader |= bool(await stage.faults.query_leaders())
+        stage.faults.injected.clear()
+        play = Play(stage, sequence, variant, self._crash_points[name], record)
+        record(variant=variant)
+        problem = ""
+        try:
+            await sequence(play)
+        except Abandoned as reason:
+            problem = str(reason)
+        await play.heal()
+        injected = {each.fault for each in stage.faults.injected}
+        if not injected and sequence.needs:
+            problem = problem or "it injected no fault"
+        needed = {fault for need in sequence.needs for fault in stage.usable[need]}
+        record(
+            problem=problem,
+            faults=[it.id for it in stage.faults.injected if it.fault in needed],
+        )
+        return await self._recover()
+
+    async def _recover(self) -> bool:
+        """Wait until every node serves reads, which come first because writes can hide a loss."""
+        stage = self._stage
+        reads = Load(rate_hz=stage.rate_hz, prefers="reads")
+        mixed = Load(rate_hz=stage.rate_hz)
+
+        def is_served() -> bool:
+            return all(
+                reads.served[node] + mixed.served[node] >= _READS_PER_NODE
+                for node in stage.serving
+            )
+
+        def has_crashed() -> bool:
+            return any(self._status(node) == "exited" for node in self._run.spec.nodes)
+
+        await stage.clients.work_until(
+            reads, lambda: is_served() or has_crashed(), stage.limit_s
+        )
+        has_recovered = await stage.clients.work_until(
+            mixed,
+            lambda: (is_served() and mixed.acknowledged_writes > 1) or has_crashed(),
+            _RECOVERY_WAITS * stage.limit_s,
+        )
+        return has_recovered and not has_crashed()
+
+    def _status(self, node: str) -> str:
+        return self._run.testbed.node(node).state().status

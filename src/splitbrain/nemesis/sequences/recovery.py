@@ -1,0 +1,43 @@
+"""Sequences that test recovery from the disk, on single servers and on whole clusters."""
+
+from __future__ import annotations
+
+from splitbrain.nemesis.sequences.definition import by_name, sequence
+from splitbrain.nemesis.sequences.play import Play
+
+
+@sequence(needs="crash", stops_majority=True)
+async def blackout(play: Play) -> None:
+    """Crashes all nodes as a write is acknowledged, and recovers without the leader first."""
+    await play.writes(play.pick(10, 40))
+    leader = await play.leader("old leader")
+    await play.burst(10, of="writes")
+    await play.writes(1)
+    await play.crash(play.nodes)
+    if len(play.nodes) > 2 and play.pick(True, False):
+        await play.recover(play.others(leader))
+
+
+@sequence(needs="crash", presets="snapshots", crash_points=True, stops_majority=True)
+async def crash_while_writing(play: Play) -> None:
+    """Crashes each node in turn at the same disk call, so that no replica escapes the damage."""
+    point = ""
+    for node in play.nodes:
+        point = await play.crash_during(node, play.writes(40), at=point)
+        await play.recover(node)
+
+
+@sequence(needs="crash", presets="snapshots", crash_points=True, stops_majority=True)
+async def crash_during_recovery(play: Play) -> None:
+    """Crashes all nodes under load, and crashes one of them again while it recovers."""
+    await play.writes(20)
+    node = await play.leader("old leader")
+    await play.burst(10, of="writes")
+    await play.crash(play.nodes)
+    await play.crash_during(node, play.recover(play.nodes))
+    await play.recover(node)
+    await play.writes(5)
+    await play.crash(play.nodes)
+
+
+FAULT_SEQUENCES = by_name(blackout, crash_while_writing, crash_during_recovery)

@@ -1,0 +1,51 @@
+"""Sequences that test timeouts and retries."""
+
+from __future__ import annotations
+
+from splitbrain.nemesis.sequences.definition import by_name, sequence
+from splitbrain.nemesis.sequences.faults import Started
+from splitbrain.nemesis.sequences.play import Play
+
+
+@sequence(needs="slow-replies", presets="retries", spares_leader=True)
+async def unanswered_writes(play: Play) -> None:
+    """Withholds the replies to some writes, while other clients read and overwrite their keys."""
+    duration = play.pick(1.0, 2.0, 0.5)
+    for _ in range(2):
+        fault = await _withhold_replies(play, duration)
+        await play.burst(12, of="writes")
+        await play.sleep(duration)
+        with play.load():
+            await play.heal(fault)
+            await play.sleep(1.0)
+
+
+@sequence(
+    needs=("slow-replies", "crash"), uses="transfer", presets=("retries", "shards", "many-keys")
+)
+async def unanswered_failover(play: Play) -> None:
+    """Withholds the replies to many writes, so that their retries reach a new or restarted leader."""
+    leader = await play.leader("old leader")
+    fault = await _withhold_replies(play, 2.5)
+    with play.load():
+        await play.sleep(1.0)
+    if play.has("transfer") and play.pick(True, True, False):
+        await play.inject("transfer")
+    else:
+        await play.crash(leader)
+        await play.restart(leader)
+    await play.heal(fault)
+    await play.writes(10)
+
+
+async def _withhold_replies(play: Play, duration: float) -> Started:
+    delay_ms = round(duration * play.election_ms)
+    if play.has("lost-reply"):
+        after_ms = min(30_000, max(50, delay_ms))
+        return await play.inject("lost-reply", share=1.0, after_ms=after_ms, ending="close")
+    return await play.inject(
+        "client-delay", play.nodes, delay_ms=delay_ms, jitter_ms=0, replies_only=True
+    )
+
+
+FAULT_SEQUENCES = by_name(unanswered_writes, unanswered_failover)

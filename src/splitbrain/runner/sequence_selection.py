@@ -1,0 +1,132 @@
+"""Selects the sequences that apply to a test, and the faults that they may use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import fault_model_of
+from splitbrain.errors import UnknownName, Unsupported
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE
+from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
+from splitbrain.runner.draws import withstood_faults
+from splitbrain.runner.faults import faults_of
+from splitbrain.runner.resolve import abilities_of
+from splitbrain.runner.sequences import (
+    matching_faults,
+    need_text,
+    sequence_named,
+    why_unsuitable,
+)
+
+
+class SequenceSupport:
+    """The sequences that a test can play.
+
+    Args:
+        spec: its ``nemesis`` lists the faults that sequences may use, even outside the fault model.
+        all_withstood: whether they may also use every fault that the system withstands.
+    """
+
+    def __init__(self, spec: TestSpec, catalog: Catalog, *, all_withstood: bool) -> None:
+        spec = replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
+        self._spec, self._catalog, self._all_withstood = spec, catalog, all_withstood
+        system = self._system = make_system(spec, catalog)
+        self._faults = faults_of(spec, system, catalog.families)
+        for name in spec.nemesis:
+            if name not in self._faults.nemeses:
+                raise UnknownName("fault", name, self._faults.nemeses, loaded=spec.load)
+        named = {name: self._faults.nemeses[name] for name in spec.nemesis}
+        withstood = withstood_faults(spec, catalog, system) if all_withstood else {}
+        unsuitable = self._faults.system.unsuitable(spec)
+        self._nemeses = {k: v for k, v in withstood.items() if k not in unsuitable} | named
+        substrate = make_substrate(spec, catalog)
+        available, self._reasons = abilities_of(spec, system, substrate, catalog)
+        promised = [
+            self._nemeses[it] for it in system.further_faults(spec) if it in self._nemeses
+        ]
+        kinds = set(fault_model_of(system, spec))
+        self._kinds = available & kinds.union(
+            *(it.kinds for it in (*named.values(), *promised))
+        )
+
+    def why_not(self, name: str) -> str:
+        """Return why a sequence cannot be played, or ""."""
+        sequence = sequence_named(name, self._catalog)
+        for need in (*sequence.needs, *sequence.uses):
+            self._check_name(need, name)
+        missing = (need for need in sequence.needs if not self._matches(need))
+        return why_unsuitable(sequence, self._spec, self._system) or next(
+            (f"it needs {need_text(need)}, {self._why_missing(need)}" for need in missing), ""
+        )
+
+    def faults_for(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return the value of ``TestSpec.nemesis`` for a run of these sequences."""
+        sequences = [sequence_named(name, self._catalog) for name in names]
+        needs = [need for each in sequences for need in (*each.needs, *each.uses)]
+        faults = (
+            fault if fault in self._faults.nemeses and need not in self._nemeses else group
+            for need in needs
+            for fault, group in self._matches(need).items()
+        )
+        return tuple(dict.fromkeys(faults))
+
+    def _matches(self, need: str) -> dict[str, str]:
+        return matching_faults(need, self._nemeses, self._kinds)
+
+    def _check_name(self, need: str, sequence: str) -> None:
+        known = {
+            *self._faults.nemeses,
+            *self._faults.injectors,
+            *ALIASES,
+            MAINTENANCE,
+            "one-way",
+        }
+        if need not in known and need not in self._catalog.nemeses:
+            raise UnknownName(f"fault in the sequence {sequence}", need, known)
+
+    def _why_missing(self, need: str) -> str:
+        spec = self._spec
+        if not self._all_withstood:
+            return "which is not in --nemesis"
+        model = fault_model_of(self._system, spec)
+        for name in reversed(ALIASES.get(need, (need,))):
+            fault = self._faults.nemeses.get(name)
+            kind = Fault.CLIENT_LINKS if name == "client-delay" else fault and fault.kind
+            if kind in model and kind in self._reasons:
+                return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
+            if fault and (reason := fault.missing(spec, self._system)):
+                return f"but {name} {reason}"
+        return f"which {spec.system} does not claim to withstand"
+
+
+def with_sequences(
+    spec: TestSpec, names: Sequence[str], faults: Sequence[str], catalog: Catalog
+) -> TestSpec:
+    """Apply the values of ``--sequence`` and ``--nemesis`` to a spec.
+
+    Raises:
+        Unsupported: a named sequence cannot be played, or none can.
+    """
+    named = tuple(name for name in faults if name != "all")
+    all_withstood = not faults or "all" in faults
+    support = SequenceSupport(
+        replace(spec, nemesis=named), catalog, all_withstood=all_withstood
+    )
+    for name in names:
+        if name != "all" and (reason := support.why_not(name)):
+            raise Unsupported(f"cannot play the sequence {name}: {reason}")
+    if "all" in names:
+        reasons = {name: support.why_not(name) for name in catalog.sequences}
+        if not (names := [name for name, reason in reasons.items() if not reason]):
+            name, reason = next(iter(reasons.items()))
+            raise Unsupported(f"no sequence applies to this test. For {name}, {reason}")
+        spec = replace(
+            spec, options=RotationOptions.named(required_faults="none") | dict(spec.options)
+        )
+    nemesis = dict.fromkeys((*named, *(support.faults_for(names) if all_withstood else ())))
+    return replace(spec, sequences=tuple(dict.fromkeys(names)), nemesis=tuple(nemesis))

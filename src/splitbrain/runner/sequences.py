@@ -1,0 +1,134 @@
+"""Matches the needs of fault sequences with the faults of a test."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from splitbrain.contracts.fault import Fault, minority_kinds
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System, fault_model_of
+from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.nemesis.base import FaultSet
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.sequence_options import SequenceOptions
+from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE, FaultSequence
+from splitbrain.nemesis.sequences.player import Program
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.faults import Faults
+
+_NOT_MAINTENANCE = frozenset(
+    {"transfer", "restart", "upgrade", "change-members", "resize"}
+    | {"add-store", "remove-store", "replace-store"}
+)
+"""Routine operations that have their own sequences, or that stop or replace nodes."""
+_RANDOM_FAULT_OPTIONS = ("rotation", "quiet", "shapes", "at", "moments")
+
+
+def sequence_named(name: str, catalog: Catalog) -> FaultSequence:
+    if name not in catalog.sequences:
+        raise UnknownName("sequence", name, catalog.sequences, loaded=catalog.loaded)
+    sequence: FaultSequence = catalog.sequences[name]
+    return sequence
+
+
+def matching_faults(need: str, nemeses: Faults, kinds: Collection[Fault]) -> dict[str, str]:
+    """Return the faults that satisfy a need, each with the name that ``--nemesis`` accepts for it.
+
+    Args:
+        kinds: the kinds of faults that may be injected.
+    """
+    members = {
+        fault.name: (fault, name)
+        # A fault's own name takes priority over that of its group.
+        for name, group in sorted(nemeses.items(), key=lambda item: not item[1].members)
+        for fault in group.members or (group,)
+        if fault.kind is None or fault.kind in kinds
+    }
+    if need == Fault.ONE_WAY:
+        wanted = ["partition"] if Fault.ONE_WAY in kinds else []
+    elif need in nemeses:
+        wanted = sorted(nemeses[need].faults)
+    elif need == MAINTENANCE:
+        wanted = [
+            name
+            for name, (fault, _) in members.items()
+            if (fault.admin_action or hasattr(fault, "routines")) and fault.one_shot
+            if name not in _NOT_MAINTENANCE
+        ]
+    else:
+        wanted = list(ALIASES.get(need, (need,)))
+    return {name: members[name][1] for name in wanted if name in members}
+
+
+def why_unsuitable(sequence: FaultSequence, spec: TestSpec, system: System) -> str:
+    """Return why a sequence does not suit the size or the fault model of a cluster, or ""."""
+    if len(system.client_nodes(spec)) < sequence.min_nodes:
+        return f"it needs at least {sequence.min_nodes} nodes"
+    if sequence.stops_majority and minority_kinds(fault_model_of(system, spec)):
+        return (
+            f"it stops a majority of the nodes, which {spec.system} does not claim to withstand"
+        )
+    if RotationOptions.of(spec).targets == ("follower",) and not sequence.spares_leader:
+        return "it affects the leader, but faults are limited to followers (targets=follower)"
+    return ""
+
+
+def need_text(need: str) -> str:
+    if need == MAINTENANCE:
+        return "a maintenance action"
+    return f"the fault {' or '.join(ALIASES.get(need, (need,)))}"
+
+
+def program_of(
+    spec: TestSpec,
+    system: System,
+    catalog: Catalog,
+    faults: FaultSet,
+    kinds: Collection[Fault],
+    *,
+    sees_disk_calls: bool,
+) -> Program:
+    """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
+    _reject_conflicts(spec, catalog)
+    nemeses = {name: faults.nemeses[name] for name in spec.nemesis}
+    sequences = {name: sequence_named(name, catalog) for name in spec.sequences}
+    usable: Mapping[str, list[str]] = {
+        need: list(matching_faults(need, nemeses, kinds))
+        for sequence in sequences.values()
+        for need in (*sequence.needs, *sequence.uses)
+    }
+    for name, sequence in sequences.items():
+        reasons = [why_unsuitable(sequence, spec, system)]
+        reasons += [
+            f"it needs {need_text(need)}; add it to --nemesis"
+            for need in sequence.needs
+            if not usable[need]
+        ]
+        for reason in filter(None, reasons):
+            raise Unsupported(f"cannot play the sequence {name}: {reason}")
+    roles = () if faults.system.missing(spec, system) else faults.system.roles
+    return Program(
+        sequences=sequences,
+        options=SequenceOptions.of(spec),
+        usable=usable,
+        leader_roles=(*(role for role in roles if role.endswith("-leader")), "leader"),
+        sees_disk_calls=sees_disk_calls and any(it.crash_points for it in sequences.values()),
+    )
+
+
+def _reject_conflicts(spec: TestSpec, catalog: Catalog) -> None:
+    conflicts = {
+        "--faults": spec.schedule,
+        "--operations": spec.operations,
+        "--nemesis-interval": spec.nemesis_interval_s,
+        "option targets": RotationOptions.of(spec).targets not in (None, ("follower",)),
+        **{
+            f"option {catalog.option_name(it)}": it in spec.options
+            for it in _RANDOM_FAULT_OPTIONS
+        },
+    }
+    for name in filter(conflicts.get, conflicts):
+        raise RequestError(
+            f"{name} cannot be used with --sequence, because a sequence decides when and where "
+            "faults strike and clients work. Remove one of them"
+        )
