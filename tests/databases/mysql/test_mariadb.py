@@ -38,8 +38,8 @@ from splitbrain.systems.sql.table import Table
 INSTALL_HINT = "pip install 'splitbrain[mysql]'"
 pymysql = pytest.importorskip("pymysql", reason=INSTALL_HINT)
 session = pytest.importorskip("splitbrain.systems.mysql.session", reason=INSTALL_HINT)
-if find_program("mariadbd") is None:
-    pytest.skip("apt install mariadb-server", allow_module_level=True)
+IS_MISSING, SERVER_HINT = find_program("mariadbd") is None, "apt install mariadb-server"
+pytestmark = pytest.mark.skipif(IS_MISSING, reason=SERVER_HINT)
 
 PASSWORD = "of-this-test-alone"
 
@@ -55,6 +55,8 @@ class Running:
     """A MariaDB server that a test has started."""
 
     def __init__(self, directory: Path, *options: str, first: str = "") -> None:
+        if IS_MISSING:  # other modules also use this class
+            pytest.skip(SERVER_HINT)
         self.port = free_port()
         settings = [
             f"--port={self.port}", "--bind-address=127.0.0.1", "--innodb-lock-wait-timeout=1",

@@ -30,17 +30,25 @@ from splitbrain.systems.sql.table import Table
 
 psycopg = pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")
 
-try:
-    find_binaries()
-except Unsupported as error:
-    pytest.skip(str(error), allow_module_level=True)
-
 PASSWORD = "of-this-test-alone"
+
+
+@pytest.fixture(autouse=True, scope="module")
+def skip_without_server() -> None:
+    require_server()
+
+
+def require_server() -> None:
+    try:
+        find_binaries()
+    except Unsupported as error:
+        pytest.skip(str(error))
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The URL of a password-protected server that runs for the duration of the module."""
+    require_server()
     with socket.socket() as free_socket:
         free_socket.bind(("127.0.0.1", 0))
         port = free_socket.getsockname()[1]

@@ -665,7 +665,8 @@ class _ClientLinkFault(_LinkFault):
         if urgent := self.context.urgent.get(injection.id):
             urgent.struck.set_result(None)
         after_ms = await self._connection_ms(names[0], 1 if urgent else _CONNECTIONS)
-        return [self._connection_proof(names[0], shape.delay_ms, before_ms, after_ms)]
+        mean_delay_ms = shape.delay_ms * len(links) / (2 * len(names))
+        return [self._connection_proof(names[0], mean_delay_ms, before_ms, after_ms)]
 
     async def _choose_targets(self, injection: Injection) -> tuple[str, ...]:
         """Resolve the targets, preferring nodes that clients are using for any roles."""

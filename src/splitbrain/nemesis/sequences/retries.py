@@ -34,6 +34,7 @@ async def unanswered_failover(play: Play) -> None:
     else:
         await play.crash(leader)
         await play.restart(leader)
+    await play.sleep(1.5)
     await play.heal(fault)
     await play.writes(10)
 

@@ -122,7 +122,7 @@ class LossyDisk:
         return inode
 
     def create(
-        self, path: str, mode: int, *, uid: int = 0, gid: int = 0, target: str = ""
+        self, path: str, mode: int, *, uid: int = -1, gid: int = -1, target: str = ""
     ) -> Inode:
         """Create a file, directory, symbolic link, socket or pipe, according to ``mode``."""
         self._journal.advance()
@@ -131,7 +131,9 @@ class LossyDisk:
             gid = entry.directory.gid
             if stat.S_ISDIR(mode):
                 mode |= stat.S_ISGID
-        inode = self._new_inode(mode, uid, gid)
+        inode = self._new_inode(
+            mode, os.getuid() if uid == -1 else uid, os.getgid() if gid == -1 else gid
+        )
         inode.target = target
         self._add_entry(inode, entry)
         if inode.is_directory:

@@ -71,7 +71,7 @@ class Shadow:
 
     def _create(self, path: str, mode: int, target: str) -> None:
         self.growths += 1
-        self.disk.create(path, mode, uid=os.getuid(), gid=os.getgid(), target=target)
+        self.disk.create(path, mode, target=target)
 
     def _link(self, source: str, path: str) -> None:
         self.disk.link(source, path)
