@@ -1,12 +1,10 @@
 """Measure a hunt on real nodes: the time to its first finding, and its runs and faults per minute.
 
     python benchmarks/real_hunts.py --system etcd --minutes 3
-    python benchmarks/real_hunts.py --on local --bug append-no-fsync --feedback ""
+    python benchmarks/real_hunts.py --on local --bug append-no-fsync
 
 The hunt stops at its first finding, or with ``--until``, at the first whose kind matches a regular
-expression. ``--feedback`` lists the kinds of behaviors that steer it, so
-that hunts with and without a kind can be compared. The script prints one JSON line for each seed,
-and asserts nothing.
+expression. The script prints one JSON line for each seed, and asserts nothing.
 """
 
 from __future__ import annotations
@@ -21,8 +19,6 @@ from pathlib import Path
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Figures, Request, run_hunt
-from splitbrain.campaigns.hunt.feedback import STEERING
-from splitbrain.campaigns.hunt.observations import KINDS
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
 
@@ -54,7 +50,6 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         seconds=60 * arguments.minutes,
         seed=seed,
         shrink=False,
-        feedback=tuple(kind for kind in KINDS if kind in arguments.feedback.split(",")),
     )
     catalogs, stopwatch = Catalogs(), Stopwatch(arguments.until)
     result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
@@ -66,7 +61,6 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         "seconds": round(output.seconds),
         "runs": output.runs,
         "faults_per_minute": round(60 * output.faults / output.seconds),
-        "behaviors": output.behaviors,
         "undecided": output.undecided,
     }
 
@@ -79,7 +73,6 @@ def main() -> None:
     parser.add_argument("--option", dest="options", action="append")
     parser.add_argument("--minutes", type=float, default=1)
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
-    parser.add_argument("--feedback", default=",".join(STEERING))
     parser.add_argument("--until", default="")
     parser.add_argument("--keep", type=Path, help="a directory in which the hunts are kept")
     arguments = parser.parse_args()

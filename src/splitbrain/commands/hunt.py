@@ -145,11 +145,12 @@ def command(
     the hunt reduces it to a smaller test that still fails, and writes a report.
 
     Any setting or option that you specify stays fixed. On real nodes, several clusters run at once
-    while the CPUs have room. With --on sim, a Python program runs in the simulator, and its branch
-    coverage guides the hunt. A simulated hunt of minitikv accepts only --bug, --option and --load.
+    while the CPUs have room. With --on sim, a Python program runs in the simulator. A simulated hunt
+    of minitikv accepts only --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.hunt.configurations import Choice, Target
+    from splitbrain.campaigns.hunt.chooser import Choice
+    from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import Request, run_hunt
     from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.runner.evaluation import worst_exit
@@ -302,11 +303,6 @@ def hunt_output(
         directory=str(request.directory),
         substrate=outcome.substrate,
         faults=knowledge.faults,
-        behaviors={
-            kind: len(tallies)
-            for kinds in knowledge.behaviors.values()
-            for kind, tallies in kinds.items()
-        },
         nondeterminism=outcome.nondeterminism,
         unsupported=outcome.unsupported,
     )
@@ -320,11 +316,7 @@ def figures_text(figures: Figures) -> str:
     '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """
     minutes, seconds = divmod(int(figures.seconds), 60)
-    counts = {
-        "coverage point": figures.places,
-        "fault": figures.faults,
-        "behavior": figures.behaviors,
-    }
+    counts = {"coverage point": figures.places, "fault": figures.faults}
     coverage = "".join(f"{plural(count, noun)}, " for noun, count in counts.items() if count)
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "

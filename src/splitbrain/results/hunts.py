@@ -169,7 +169,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         substrate: where the nodes ran.
         faults: the number of faults that were injected into real nodes or a simulated Python
             program; 0 for other simulations.
-        behaviors: on real nodes, the number of distinct behaviors of each kind that were observed.
+        behaviors: always empty; kept for compatibility.
         nondeterminism: how two runs of a simulated Python program with the same seed differed;
             usually empty.
         unsupported: the error that ended the hunt, if a Python program could not be simulated;

@@ -6,8 +6,7 @@ import sys
 from pathlib import Path
 
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.campaigns.hunt.configurations import Steering, Target
-from splitbrain.campaigns.hunt.feedback import CoverageFeedback
+from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.runner.catalog import builtin, load
 from splitbrain.runner.run import run
@@ -52,11 +51,11 @@ def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
     spec = make_spec(settings | small | {"nemesis": "kill", "nemesis_interval": 0.5}, catalog)
     known = HuntTotals(code={name: CodeCoverage.of(run(spec, catalog, store=None), spec)})
 
-    steering = Steering(1, CoverageFeedback(name))
-    choices = {(it := steering.choose(n, known)).hints.trigger: it for n in range(60)}
+    target = Target(["register"], settings | {"rate": 5, "time_limit": 5}, catalog)
+    chooser = target.chooser(1)
+    choices = {(it := chooser.choose(n, known)).hints.trigger: it for n in range(60)}
     assert choices.keys() == {"", "after-create#1", "after-rename#1"}
 
-    target = Target(["register"], settings | {"rate": 5, "time_limit": 5}, catalog)
     result = run(target.configuration(choices["after-rename#1"]), catalog, store=None)
     events = {fault.parameters.get("event", "") for fault in result.faults}
     assert sum("had just renamed log.new to log" in event for event in events) > 1

@@ -1,31 +1,25 @@
-"""A hunt on real nodes: its draws, its feedback, and how it shares the machine."""
+"""A hunt on real nodes: its draws, and how it shares the machine."""
 
 import json
-import re
 import shutil
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import cluster_workers, observations
-from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt import cluster_workers
+from splitbrain.campaigns.hunt.configurations import Choice, Target
 from splitbrain.campaigns.hunt.draws import Hints
-from splitbrain.campaigns.hunt.feedback import Feedback, behaviors_of
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
-from splitbrain.campaigns.hunt.log_templates import pattern_of, template_of
-from splitbrain.campaigns.hunt.observations import KINDS, Observation, Observer
-from splitbrain.campaigns.hunt.records import Records, write_page
+from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.tasks import Reply, Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.harness.driver import Progress
-from splitbrain.nemesis.events import Event, split_points
 from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
@@ -54,14 +48,7 @@ def test_draws_vary_every_setting_within_the_fault_model():
         assert len({getattr(spec, name) for spec in specs}) > 2, name
     for name in ("keys", "key-life", "txn-length", "rotation", "targets", "at", "shapes"):
         assert len({spec.options.get(name) for spec in specs}) > 2, name
-
-
-def test_a_variation_keeps_the_faults_that_led_to_a_behavior():
-    target = Target([], {"on": "local"}, builtin())
-    near = msgspec.structs.replace(target.configuration(Choice(0)), nemesis=("pause",))
-    specs = [target.configuration(Choice(seed, near)) for seed in range(30)]
-    assert sum("pause" in spec.nemesis for spec in specs) > 18
-    assert any(spec.nemesis != near.nemesis for spec in specs)
+    assert any("isolate-pd-leader" in spec.options.get("shapes", "") for spec in specs)
 
 
 def test_faults_leave_a_slow_system_time_to_start():
@@ -127,108 +114,14 @@ def test_a_plugin_is_hunted_with_the_workloads_that_its_client_supports():
     assert target.configuration(Choice(1, None, hints)).workload == "own-kv"
 
 
-# --- feedback -------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    "lines",
-    [
-        (
-            "2026-01-05 10:15:02.123 I | rafthttp: lost the connection with peer 8e9e05c5 (reader)",
-            "2026-02-11 09:00:41.007 I | rafthttp: lost the connection with peer 91bc3c39 (writer)",
-        ),
-        (
-            '2026-01-05 10:15:02 UTC [412] LOG:  restored log file "00000001" from archive',
-            '2026-01-05 10:15:09 UTC [77] LOG:  restored log file "0000000A" from archive',
-        ),
-        (
-            '{"t":{"$date":"2026-01-05"},"msg":"Starting rollback now","attr":{"id":1}}',
-            '{"t":{"$date":"2026-01-06"},"msg":"Starting rollback now","attr":{"to":"n2"}}',
-        ),
-    ],
-)
-def test_lines_of_one_statement_share_a_template_whose_trigger_matches_them(lines):
-    (template,) = set(map(template_of, lines))
-    (point,) = split_points(f"log({pattern_of(template)})")
-    assert all(re.search(Event.parse(point).pattern, line) for line in lines)
-
-
-def totals_after(runs):
-    """Return the totals of runs that each logged one line. A run's seed is its position."""
-    totals = HuntTotals()
-    for seed, line in enumerate(runs):
-        spec = msgspec.structs.replace(SPEC, seed=seed, nemesis=("kill",))
-        seen = Observation(behaviors={"log": frozenset({line})}, faults=2)
-        totals += HuntTotals(runs=1) + behaviors_of(spec, seen, totals)
-    return totals
-
-
-def test_feedback_varies_the_run_with_a_rare_log_line():
-    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
-    steering = Steering(1, Feedback(SPEC.system, KINDS))
-    derived = [it for number in range(200) if (it := steering.choose(number, totals)).near]
-    assert 40 < len(derived) < 80
-    assert sum(choice.near.seed >= 50 for choice in derived) > 0.9 * len(derived)
-    assert not any(choice.hints.trigger for choice in derived), "no line recurred within a run"
-    unsteered = Steering(1, Feedback(SPEC.system, ()))
-    assert not any(unsteered.choose(number, totals).near for number in range(50))
-
-
-def test_an_expensive_run_is_not_varied():
-    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
-    feedback = Feedback(SPEC.system, KINDS)
-    for seed in range(52):
-        cost_s = 60.0 if seed == 50 else 10.0
-        feedback.learn(msgspec.structs.replace(SPEC, seed=seed), Observation(), cost_s)
-    steering = Steering(1, feedback)
-    seeds = {it.near.seed for n in range(200) if (it := steering.choose(n, totals)).near}
-    assert seeds & {50, 51} == {51}
-
-
-def test_only_a_line_in_several_periods_of_a_run_recurs(tmp_path, monkeypatch):
-    (tmp_path / "logs").mkdir()
-    observer, now_s = Observer(), 0.0
-    observer.on_directory(tmp_path)
-    monkeypatch.setattr(observations, "time", SimpleNamespace(monotonic=lambda: now_s))
-    counts = dict.fromkeys(("ops", "ok", "fail", "info"), 0)
-    for now_s in range(9):
-        lines = ["served a request"] + ["started the server"] * (now_s == 0)
-        lines += ["lost a peer"] * 5 * (now_s == 4) + ["won the election"] * (now_s % 3 == 1)
-        with (tmp_path / "logs/n1.log").open("a") as log:
-            log.write("\n".join(lines) + "\n")
-        observer.progress(Progress(time_s=now_s, phase="main", faults=(), crashes=0, **counts))
-    test = resolve(SPEC, builtin())
-    run = SimpleNamespace(spec=test.spec, history=(), faults=(), events=())
-    seen = observer.observation(test, run)
-    assert seen.behaviors["log"] == {"served a request", "lost a peer", "won the election"}
-    assert seen.recurring == {"won the election"}
-
-
-def test_a_run_whose_line_recurred_is_repeated_once_with_faults_that_wait_for_the_line():
-    totals = totals_after(["saved a new checkpoint"] * 50 + ["truncated the log tail"] * 2)
-    target = Target([], {"on": "local", "nemesis": "kill"}, builtin())
-    specs = (target.configuration(Choice(seed)) for seed in range(30))
-    source = next(spec for spec in specs if spec.options["rotation"] == "chains")
-    feedback = Feedback(SPEC.system, KINDS)
-    feedback.learn(source, Observation(recurring=frozenset({"truncated the log tail"})), 1.0)
-    steering = Steering(1, feedback)
-    (choice,) = (it for n in range(200) if (it := steering.choose(n, totals)).hints.trigger)
-    options = {**source.options, "at": "log(truncated +the +log +tail)"}
-    options |= {"rotation": "turns", "moments": 0.5}
-    assert target.configuration(choice) == msgspec.structs.replace(
-        source, seed=choice.seed, options=options
-    )
-    fixed = Target([], {"on": "local", "options": {"at": "leader-change"}}, builtin())
-    assert fixed.configuration(choice).options["at"] == "leader-change"
-
-
 @pytest.mark.parametrize("has_worked", [False, True])
 def test_a_workload_is_skipped_if_it_never_succeeds(has_worked):
-    feedback = Feedback(SPEC.system, KINDS)
-    blocked = [Observation(obstacle="timeout")] * 4
-    notes = [feedback.learn(SPEC, it, 1.0) for it in [Observation()] * has_worked + blocked]
-    assert feedback.hints().skipped == (set() if has_worked else {"register"})
-    assert sum(map(bool, notes)) == (not has_worked)
+    chooser = Target(["register"], {"on": "local"}, builtin()).chooser(1)
+    for seen in [Observation()] * has_worked + [Observation(obstacle="timeout")] * 4:
+        chooser.learn(SPEC, None, seen, 1.0)
+    assert chooser.choose(6, HuntTotals()).hints.skipped == (
+        set() if has_worked else {"register"}
+    )
 
 
 def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
@@ -248,16 +141,6 @@ def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
     out = capsys.readouterr().out
     assert out.count("INVALID") == 2
     assert "set/report.html" in out
-
-
-def test_the_page_lists_behaviors_as_text(tmp_path):
-    records = Records(tmp_path)
-    totals = records.add(totals_after(["<b>rare</b> line", "usual line", "usual line"]))
-    write_page(records, records.read(), builtin(), Catalogs())
-    page = records.page.read_text()
-    assert totals.faults == 6
-    assert "6 faults injected" in page
-    assert page.index("&lt;b&gt;rare&lt;/b&gt; line") < page.index("usual line")
 
 
 # --- overload -------------------------------------------------------------------------------------

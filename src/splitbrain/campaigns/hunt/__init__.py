@@ -1,14 +1,14 @@
 """``splitbrain hunt``: many short runs with random configurations.
 
-configurations  chooses the next run, and applies the user's settings to it
+chooser         chooses the next run
+configurations  turns that choice into a spec, with the user's settings
 simulated       draws the configuration of a run of a system that is written for the simulator
-draws           holds what the next two have in common
-real            draws the configuration of a run on real nodes
-programs        draws the configuration of a run of a simulated Python program
-code_coverage   accumulates the branch coverage of such a program
+scope           the workloads, nodes and faults that a hunt of a program may use
+omissions       explains why the others are left out
+draws           draws the configuration of a run of a program, from distributions and fault_draws
+code_coverage   accumulates the branch coverage of a simulated Python program
 determinism     compares two runs of such a program with the same seed
-observations    summarizes a run on real nodes, using log_templates
-feedback        steers toward the configurations whose summaries or coverage were rare
+observations    summarizes a run of a program
 cluster_workers runs several clusters of real nodes at once
 recovery_watch  ends a run on real nodes early if waiting for its recovery is pointless
 tasks           the tasks (simulate, rerun with a report, shrink) and the local workers

@@ -64,8 +64,8 @@ class CodeCoverage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     configurations: Mapping[int, TestSpec] = {}
 
     @classmethod
-    def of(cls, run: RunResult, spec: TestSpec | None) -> CodeCoverage:
-        """Return the coverage of one run. Without ``spec``, later runs are not derived from it."""
+    def of(cls, run: RunResult, spec: TestSpec) -> CodeCoverage:
+        """Return the coverage of one run."""
         points: dict[str, dict[str, str]] = {}
         for name, description in run.declared.items():
             points.setdefault(location_of(name)[0], {})[name] = description
@@ -75,9 +75,9 @@ class CodeCoverage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
             files[file] = FileCoverage(
                 points=descriptions,
                 runs=dict.fromkeys(reached, 1),
-                seeds=dict.fromkeys(reached, spec.seed) if spec else {},
+                seeds=dict.fromkeys(reached, spec.seed),
             )
-        return cls(files=files, configurations={spec.seed: spec} if spec else {})
+        return cls(files=files, configurations={spec.seed: spec})
 
     def __add__(self, newer: CodeCoverage) -> CodeCoverage:
         """Combine the counts. Those of an edited file start again, because its lines have moved."""

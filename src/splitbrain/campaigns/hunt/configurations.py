@@ -3,98 +3,39 @@
 A configuration is a plain TestSpec. Every random choice is stored as a flag or an option, so
 ``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
 
-``Steering`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
-settings. The draws themselves are in ``simulated``, ``real`` and ``programs``.
+A ``Chooser`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
+settings. The draws themselves are in ``simulated`` and ``draws``.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from typing import Any
 
 import msgspec
 
-from splitbrain.campaigns.hunt.draws import Draws, Hints
-from splitbrain.campaigns.hunt.feedback import Feedback
-from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.programs import ProgramDraws
-from splitbrain.campaigns.hunt.real import RealDraws
-from splitbrain.campaigns.hunt.simulated import draw_configuration
+from splitbrain.campaigns.hunt.chooser import SEEDS, Choice, Chooser, ProgramChooser, Steering
+from splitbrain.campaigns.hunt.draws import Draws
+from splitbrain.campaigns.hunt.omissions import UNNAMED_WORKLOAD, left_out_faults
+from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import options_of
 from splitbrain.systems.program import ProgramSystem
 
-_FRESH, _FRESH_REAL = 0.5, 0.7
-"""The fraction of configurations that are drawn from scratch, in simulation and on real nodes."""
-_SEEDS = 1_000_000_000
 _REDRAWS = 20
 """How often a simulated configuration is drawn again if it conflicts with the user's options."""
-
-
-class Choice(msgspec.Struct, frozen=True):
-    """Identifies the next configuration to run.
-
-    Attributes:
-        seed: the seed of both the configuration and its run.
-        near: a configuration from which most settings are inherited, or None to start from scratch.
-        hints: what the earlier runs of a program contribute.
-    """
-
-    seed: int
-    near: TestSpec | None = None
-    hints: Hints = Hints()
-
-
-class Steering:
-    """Chooses the next configuration.
-
-    It is either drawn from scratch or derived from one that reached a rare coverage point. The n-th
-    choice depends on the hunt's seed, on n, and on the coverage at the time of the choice.
-
-    >>> Steering(7).choose(0, HuntTotals()) == Steering(7).choose(0, HuntTotals())
-    True
-
-    Args:
-        feedback: for a program, the replacement for a system's own coverage points.
-    """
-
-    def __init__(self, seed: int, feedback: Feedback | None = None) -> None:
-        self._feedback = feedback
-        self._random = Random(seed).child("hunt")
-
-    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
-        """Choose the configuration for run ``number``.
-
-        A coverage point is chosen with a probability inversely proportional to the number of runs
-        that reached it.
-        """
-        stream = self._random.stream(number)
-        seed = stream.randrange(_SEEDS)
-        is_fresh = stream.random() < (_FRESH if self._feedback is None else _FRESH_REAL)
-        if self._feedback is not None:
-            if is_fresh:
-                return Choice(seed, None, self._feedback.hints())
-            return Choice(seed, *self._feedback.suggest(stream, knowledge))
-        if is_fresh:
-            return Choice(seed)
-        rarity = {
-            name: 1 / point.runs
-            for name, point in knowledge.places.items()
-            if point.configurations
-        }
-        if not rarity:
-            return Choice(seed)
-        point = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
-        return Choice(seed, stream.choice(point.configurations))
-
-
+_SAMPLES = 20
+"""How many configurations are examined for the faults that they support."""
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
 """The settings that a system written for the simulator accepts. All others are drawn for each run."""
 _IMPLIED_SUBSTRATES = {
@@ -116,8 +57,9 @@ class Target:
             ``on``, the best available substrate is used.
 
     Attributes:
-        real: the draws for real nodes, or None if the hunt is simulated.
+        real: the scope on real nodes, or None if the hunt is simulated.
         simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
+        sequences: the fault sequences that apply to the system.
         given_options: the names of the options that the user specified.
 
     Raises:
@@ -133,19 +75,20 @@ class Target:
         self._workloads = tuple(workloads)
         self._settings = settings
         self._catalog = catalog
-        self.real: RealDraws | None = None
-        self._draws: Draws | None = None
+        self.real: Scope | None = None
+        self._scope: Scope | None = None
         self.simulates_program = False
+        self.sequences: tuple[str, ...] = ()
         for name in workloads:
             if name not in catalog.workloads:
                 raise UnknownName("workload", name, catalog.workloads)
         if (substrates := self._substrates()) != ("sim",):
-            self._draws = self.real = self._best_draws(substrates)
+            self._scope = self.real = self._best_scope(substrates)
             return
         if isinstance(self._simulated_system()[0], ProgramSystem) or settings.get(
             "client_program"
         ):
-            self._draws = ProgramDraws(workloads, settings, catalog)
+            self._scope = Scope(workloads, settings, catalog)
             self.simulates_program = True
             return
         if drawn_settings := sorted(settings.keys() - _SIMULATED):
@@ -162,9 +105,60 @@ class Target:
     def simulated(self) -> bool:
         return self.real is None
 
+    def chooser(self, seed: int) -> Chooser:
+        """Return the chooser for a hunt with this seed."""
+        if self._scope is None:
+            return Steering(seed)
+        return ProgramChooser(seed, self.configuration(Choice(0)))
+
+    @cached_property
+    def workloads(self) -> tuple[str, ...]:
+        """The workloads that the hunt can run."""
+        if self._scope is not None:
+            return tuple(self._scope.plain)
+        return self._workloads or self._simulated_workloads()
+
+    @cached_property
+    def faults(self) -> tuple[str, ...]:
+        """The faults that the hunt can inject. Some need a certain workload, size or option."""
+        return tuple(
+            dict.fromkeys(name for it in self._samples for name in self._faults_for(it))
+        )
+
+    @cached_property
+    def _samples(self) -> Sequence[TestSpec]:
+        return [self.configuration(Choice(seed)) for seed in range(_SAMPLES)]
+
+    def _faults_for(self, spec: TestSpec) -> Sequence[str]:
+        if self._scope is not None:
+            return self._scope.faults_for(spec)
+        faults = possible_faults(spec, self._catalog, make_system(spec, self._catalog))
+        grouped = {member.name for fault in faults.values() for member in fault.members}
+        return [name for name in faults if name not in grouped]
+
+    def left_out(self) -> dict[str, dict[str, str]]:
+        """Return the workloads, faults and sequences that the hunt does not use, with the reasons."""
+        if self._scope is not None:
+            workloads = self._scope.left_out_workloads()
+        else:
+            unnamed = (
+                name for name in self._simulated_workloads() if name not in self.workloads
+            )
+            workloads = dict.fromkeys(unnamed, UNNAMED_WORKLOAD)
+        richest = max(
+            self._samples, key=lambda it: (len(set(self._faults_for(it))), len(it.nodes))
+        )
+        faults = left_out_faults(richest, self.faults, self._catalog)
+        return {"workloads": workloads, "faults": faults, "sequences": {}}
+
+    def _simulated_workloads(self) -> tuple[str, ...]:
+        system, spec = self._simulated_system()
+        bare = msgspec.structs.replace(spec, options={})
+        return tuple(dict.fromkeys(suitable_workloads(system, bare, self._catalog)))
+
     def omitted_faults(self) -> list[str]:
         """Explain why main kinds of faults are never drawn."""
-        return [] if self._draws is None else self._draws.omitted_faults()
+        return [] if self._scope is None else self._scope.omitted_faults()
 
     def _substrates(self) -> tuple[str, ...]:
         """Return the substrates to consider."""
@@ -195,18 +189,18 @@ class Target:
         )
         return make_system(spec, self._catalog), spec
 
-    def _best_draws(self, substrates: Sequence[str]) -> RealDraws:
+    def _best_scope(self, substrates: Sequence[str]) -> Scope:
         """Use the substrate that can inject the most of the faults that the system withstands."""
         candidates, errors = [], []
         for substrate in substrates:
             settings = {**self._settings, "on": substrate}
             try:
-                candidates.append(RealDraws(self._workloads, settings, self._catalog))
+                candidates.append(Scope(self._workloads, settings, self._catalog))
             except (RequestError, Unsupported) as error:
                 errors.append(error)
         if not candidates:
             raise errors[0]
-        return max(candidates, key=lambda draws: draws.fault_kinds)
+        return max(candidates, key=lambda scope: scope.fault_kinds)
 
     @property
     def places(self) -> tuple[str, ...]:
@@ -218,14 +212,14 @@ class Target:
 
     def configuration(self, choice: Choice) -> TestSpec:
         """Return the configuration that a choice identifies."""
-        if self._draws is not None:
-            return self._draws.draw(choice.seed, choice.near, choice.hints)
+        if self._scope is not None:
+            return Draws(self._scope).draw(choice.seed, choice.hints)
         spec = self._simulation(choice, self._workloads)
         for attempt in range(_REDRAWS if self.given_options else 0):
             with contextlib.suppress(RequestError, Unsupported):
                 resolve(spec, self._catalog)
                 break
-            seed = Random(choice.seed).stream("redraw", attempt).randrange(_SEEDS)
+            seed = Random(choice.seed).stream("redraw", attempt).randrange(SEEDS)
             spec = self._simulation(Choice(seed), self._workloads)
         return spec
 

@@ -1,88 +1,90 @@
-"""The common part of the draws for real nodes (``real``) and for simulated programs (``programs``).
+"""Draws the configuration of a run of a program, on real nodes or in the simulator.
 
 The draws depend on each other, so they are made in this order: the workload, the number of nodes,
 the options of the workload and of the system, and finally the faults that the system withstands
 with those options. A configuration that ``resolve`` rejects is drawn again. Anything that the user
 has specified stays fixed.
+
+A *crash loop* is a run whose only fault is a kill or a power loss, at the disk call that the hints
+name. Replication repairs the damage of one such crash, so a bug shows only if several nodes crash
+at that call.
 """
 
 from __future__ import annotations
 
 import contextlib
-from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping
+from math import inf
 
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.campaigns.hunt.distributions import (
+    FAULT_OPTIONS,
+    REAL,
+    SHORT_LIVED_KEYS,
+    SIMULATED,
+)
+from splitbrain.campaigns.hunt.fault_draws import (
+    LOST_REPLY,
+    RESTARTING,
+    SILENT,
+    draw_crash,
+    draw_faults,
+)
+from splitbrain.campaigns.hunt.scope import WORKLOADS, Scope
+from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, minority_kinds
 from splitbrain.contracts.option import Options
-from splitbrain.contracts.settings import DEFAULTS
-from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.system import Choices, System, fault_model_of, sparse_choice
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
+from splitbrain.nemesis.events import DISK_CALL, RESTART
+from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import Catalog, builtin, make_system
-from splitbrain.runner.resolve import abilities_of, resolve
-from splitbrain.runner.specify import faults_of, make_spec, options_of
-from splitbrain.workloads.keys import KeyCount, KeyWindow
-from splitbrain.workloads.kv import KvOptions
-from splitbrain.workloads.txn_keys import TxnWindow
-from splitbrain.workloads.txn_micros import MicroOptions
+from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.runner.catalog import make_system
+from splitbrain.runner.faults import bundled_faults
+from splitbrain.runner.resolve import resolve
+from splitbrain.substrates.sim.knobs import SimOptions, draw_hunt_options
+from splitbrain.workloads.keys import KeyWindow
 
-RECOVERY_LIMIT_S = 120
-"""A cluster that has not recovered after this time is considered stuck rather than slow."""
-
-_WORKLOADS: Mapping[str, tuple[int, type[Options]]] = {
-    "register": (9, KvOptions),
-    "kv": (5, KvOptions),
-    "set": (5, KeyWindow),
-    "cas-register": (1, KeyWindow),
-    "watch": (8, KeyCount),
-    "queue": (5, Options),
-    "append": (14, MicroOptions),
-    "predicate": (4, MicroOptions),
-    "mix": (3, MicroOptions),
-    "mini": (2, TxnWindow),
-    "wr": (1, MicroOptions),
-    "txn-kv": (1, MicroOptions),
-    "txn-set": (1, TxnWindow),
-    "snapshot-reads": (1, TxnWindow),
-    "versioned": (1, TxnWindow),
-    "long-fork": (1, TxnWindow),
-    "write-skew": (1, TxnWindow),
-    "monotonic": (1, TxnWindow),
-    "bank": (1, Options),
-}
-"""The default workloads, each with its weight and a class that declares the options to draw.
-
-A workload whose checker detects more kinds of anomalies has a higher weight. ``lock`` is missing,
-because leases expire by design when their holder is delayed.
-"""
-_PLUGIN_WEIGHT = 10
-
+_ATTEMPTS = 40
 _RESTING = RunOptions.named(served_clients="rest")
 """Under heavy contention, busy clients can starve the others, which would look like an outage.
 
 This suits only clients that do not depend on each other, as a watcher depends on the writers.
 """
-FAULT_OPTIONS: Mapping[str, Scalar] = {
-    **RotationOptions.named(required_faults="none"),
-    **RunOptions.named(answered_share=0.0, unproven_share=1.0),
+_RETRY_ROTATIONS = ("storm", "storm", "storm", "turns")
+_RETRY_TIMEOUT_T = 5.0
+"""A retry is most likely to go wrong if a failover occurs while its reply is being lost."""
+_STORM_FACTOR = 2
+"""A storm starts several faults per interval, so nodes need longer intervals to restart."""
+_INTERVAL_MIN_S = 0.1
+_INTERVALS_MIN = 5
+"""A run lasts at least this many nemesis intervals."""
+_CRASH_LOOP_SHARE = 0.6
+_CRASH_LOOP_INTERVALS_T = (1.0, 2.0)
+"""With shorter intervals, the nodes would acknowledge few writes."""
+_KNOB_FAULTS: Mapping[str, Fault] = {
+    **SimOptions.named(
+        sim_duplicates=Fault.DUPLICATION,
+        sim_reordering=Fault.REORDERING,
+        sim_client_loss=Fault.CLIENT_LINKS,
+        clocks_ahead=Fault.CLOCK_JUMP,
+    ),
+    **TestbedOptions.named(link_jitter_ms=Fault.DELAY),
 }
-"""With these options, a short run with frequent faults can be valid. They hide no anomaly."""
-_ATTEMPTS = 40
-_EXISTING = ("endpoints", "compose", "containers", "hosts", "hosts_file")
+"""The simulator's options that act as a fault, which must be in the system's fault model."""
 
 
 class Hints(msgspec.Struct, frozen=True, kw_only=True):
     """What the earlier runs of a hunt contribute to a draw.
 
     Attributes:
-        trigger: a trigger point that an earlier run reached repeatedly, or "".
+        trigger: the disk call of a crash loop, or "" for any other run.
         startup_s: the typical time until the system is ready.
         skipped: the workloads that the client cannot run.
     """
@@ -92,213 +94,233 @@ class Hints(msgspec.Struct, frozen=True, kw_only=True):
     skipped: frozenset[str] = frozenset()
 
 
-class Draws(ABC):
-    """The configurations that the user's settings allow on one substrate.
+class Draws:
+    """Draws the configurations within a scope."""
 
-    Args:
-        workloads: the workloads that the user named. If empty, the system's default workloads.
-        settings: the ``splitbrain run`` settings that the user specified, including ``on``.
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._catalog = scope, scope.catalog
+        self._values = SIMULATED if scope.substrate == "sim" else REAL
 
-    Attributes:
-        has_existing_nodes: whether all runs use the same servers, containers or hosts.
-        fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
-
-    Raises:
-        RequestError, Unsupported: a named workload cannot run, or no workload can.
-    """
-
-    def __init__(
-        self, workloads: Sequence[str], settings: Mapping[str, Any], catalog: Catalog
-    ) -> None:
-        self._settings, self._catalog = settings, catalog
-        self.substrate: str = settings["on"]
-        self._given = catalog.stored_options(options_of(settings.get("options", {})))
-        existing = {name for name in _EXISTING if settings.get(name) or name in self._given}
-        self.has_existing_nodes, self._has_endpoints = bool(existing), "endpoints" in existing
-        named_faults = faults_of(settings.get("nemesis", "all"))
-        self._draws_faults = "all" in named_faults
-        self._named_faults = tuple(name for name in named_faults if name != "all")
-        self._plain = {name: self._plain_spec(name) for name in workloads}
-        self._workloads = tuple(workloads) or self._default_workloads()
-        tests = [resolve(spec, catalog) for spec in self._plain.values()]
-        self._outside = {test.spec.workload: test.outside for test in tests}
-        """The faults outside the fault model that the user has requested, by workload."""
-        self.fault_kinds = len(tests[0].faults)
-
-    def omitted_faults(self) -> list[str]:
-        """Explain why main kinds of faults are never drawn, unless the user has ruled them out.
-
-        The fault model of a bundled system is not mentioned, because the user cannot extend it.
-        """
-        if not self._draws_faults or self._has_endpoints:
-            return []
-        test = resolve(next(iter(self._plain.values())), self._catalog)
-        spec, model = test.spec, fault_model_of(test.system, test.spec)
-        available, reasons = abilities_of(
-            spec, test.system, test.substrate, self._catalog, clocks=False
-        )
-        kinds = [Fault.KILL, Fault.POWER]
-        kinds += [Fault.PARTITION, Fault.PAUSE] if len(spec.nodes) > 1 else []
-        notes = [
-            f"the hunt omits the {kind} fault: {reasons[kind]}"
-            for kind in kinds
-            if kind in model and kind not in available
-        ]
-        undeclared = [kind for kind in kinds if kind not in (*model, *self._named_faults)]
-        if undeclared and spec.system in self._catalog.plugin_systems:
-            notes.append(
-                f"the hunt omits faults that are not in the fault_model of {spec.system}: "
-                f"{', '.join(undeclared)}. To add them, see docs/guides/add-a-database.md"
-            )
-        return notes
-
-    def _default_workloads(self) -> tuple[str, ...]:
-        """Return the workloads that can run, repeated by weight.
-
-        The default workloads include those of plugins. The remaining bundled ones are used only if
-        no default workload can run.
-        """
-        errors: dict[str, RequestError | Unsupported] = {}
-        own = [name for name in self._catalog.workloads if name not in builtin().workloads]
-        weights = {name: weight for name, (weight, _) in _WORKLOADS.items()}
-        weights |= dict.fromkeys(own, _PLUGIN_WEIGHT)
-        for names in (weights, self._catalog.workloads):
-            for name in names:
-                try:
-                    self._plain[name] = self._plain_spec(name)
-                except (RequestError, Unsupported) as error:
-                    errors[name] = error
-            if self._plain:
-                break
-        else:  # an error that names its workload hides the cause
-            raise errors[min(errors, key=lambda name: repr(name) in str(errors[name]))]
-        queue = self._plain.get("queue")
-        if len(self._plain) > 1 and queue and queue.vocabulary == "txn":
-            del self._plain["queue"]  # a queue made of transactions takes long to drain
-        if any(plain.vocabulary == "txn" for plain in self._plain.values()):
-            # Without replication, the other workloads check little that transactions do not.
-            weights |= {
-                name: weights.get(name, 1) // 3 or 1
-                for name, plain in self._plain.items()
-                if len(plain.nodes) == 1 and plain.vocabulary == "kv" and name not in own
-            }
-        return tuple(name for name in self._plain for _ in range(weights.get(name, 1)))
-
-    def _spec(
-        self, workload: str, drawn: Mapping[str, Any], options: Mapping[str, Scalar]
-    ) -> TestSpec:
-        """Build a spec from drawn settings and options, which the user's own take priority over."""
-        nemesis = "none" if self._has_endpoints else "all"
-        settings = {"nemesis": nemesis, **drawn, **self._settings, "workload": workload}
-        return make_spec({**settings, "options": {**options, **self._given}}, self._catalog)
-
-    def _plain_spec(self, workload: str) -> TestSpec:
-        """Return a workload's test without any draws, with the first node count that works."""
-        bare = TestSpec(
-            workload=workload,
-            system=self._settings.get("system", DEFAULTS["system"]),
-            substrate=self.substrate,
-            options=self._given,
-            load=tuple(self._settings.get("load", ())),
-        )
-        errors = []
-        for count in dict.fromkeys((*self._node_counts(bare), DEFAULTS["nodes"])):
-            try:
-                drawn = {"nodes": count, "seed": 0, "time_limit": 30.0}
-                return resolve(self._spec(workload, drawn, {}), self._catalog).spec
-            except (RequestError, Unsupported) as error:
-                errors.append(error)
-        raise errors[0]
-
-    def _node_counts(self, spec: TestSpec) -> Sequence[int]:
-        if self.has_existing_nodes or "nodes" in self._settings:
-            return (self._settings.get("nodes", DEFAULTS["nodes"]),)
-        return make_system(spec, self._catalog).hunt_node_counts(spec)
-
-    def draw(self, seed: int, near: TestSpec | None, hints: Hints) -> TestSpec:
-        """Return the configuration for a seed.
-
-        Args:
-            near: a configuration from which most settings are inherited.
-        """
-        workloads = [name for name in self._workloads if name not in hints.skipped]
-        workloads = workloads or list(self._workloads)
+    def draw(self, seed: int, hints: Hints) -> TestSpec:
+        """Return the configuration for a seed."""
+        scope = self._scope
+        workloads = [name for name in scope.workloads if name not in hints.skipped]
+        workloads = workloads or list(scope.workloads)
         for attempt in range(_ATTEMPTS):
-            if attempt == _ATTEMPTS // 4:  # the inherited settings may cause the rejections
-                near = None
-            inherited = None if near is None else self._drawn_settings(near)
-            choices = Choices(Random(seed).child("world").child(str(attempt)), inherited)
+            choices = Choices(Random(seed).child("world").child(str(attempt)))
             with contextlib.suppress(RequestError, Unsupported):
-                spec = self._draw(
-                    choices.choice("workload", workloads), seed, near, choices, hints
-                )
-                if resolve(spec, self._catalog).outside <= self._outside[spec.workload]:
+                plain = replace(scope.plain[choices.choice("workload", workloads)], seed=seed)
+                system = make_system(plain, self._catalog)
+                spec = self._with_cluster(plain, system, choices, hints)
+                spec = self._with_faults(spec, system, choices, hints)
+                spec = self._with_schedule(spec, system, choices)
+                spec = self._with_pace(spec, system, choices, hints)
+                if scope.allows(spec):
                     return spec
-        return replace(self._plain[workloads[seed % len(workloads)]], seed=seed)
+        return replace(scope.plain[workloads[seed % len(workloads)]], seed=seed)
 
-    @abstractmethod
-    def _draw(
-        self, workload: str, seed: int, near: TestSpec | None, choices: Choices, hints: Hints
+    def _with_cluster(
+        self, plain: TestSpec, system: System, choices: Choices, hints: Hints
     ) -> TestSpec:
-        """Draw one configuration of a workload, which ``resolve`` may still reject."""
-
-    def _drawn_spec(
-        self,
-        workload: str,
-        drawn: Mapping[str, Any],
-        options: Mapping[str, Scalar],
-        system: System,
-        choices: Choices,
-        roles: Sequence[str | None],
-    ) -> TestSpec:
-        """Build a spec, and draw the system's own options and which of ``roles`` its faults target."""
-        plain, options = self._plain[workload], dict(options)
-        if workload in _WORKLOADS and plain.vocabulary in ("kv", "txn"):
-            options |= self._builtin(_RESTING)
-        resolved = resolve(self._spec(workload, drawn, options), self._catalog).spec
+        """Draw the nodes, the clients, their options, and the role that faults target."""
+        scope, values, workload = self._scope, self._values, plain.workload
+        counts = scope.node_counts(plain)
+        usual_counts = [counts[0]] * (values.usual_nodes_odds * len(counts))
+        nodes = choices.choice("nodes", (*counts, *usual_counts))
+        concurrency = max(choices.choice("concurrency", values.concurrency), nodes)
+        drawn = {"seed": plain.seed, "nodes": nodes, "concurrency": concurrency}
+        options = scope.builtin(
+            {**values.options, **self._workload_options(plain, choices, hints)}
+        )
+        resolved = resolve(scope.spec(workload, drawn, options), self._catalog).spec
         own = self._catalog.stored_options(system.world_options(resolved, choices))
-        options |= own if plain.system in self._catalog.plugin_systems else self._builtin(own)
-        is_free = drawn["nodes"] > 1 and not minority_kinds(fault_model_of(system, resolved))
-        targets = choices.choice("targets", roles if is_free else (None,))
-        aim = self._builtin(RotationOptions.named(targets=targets) if targets else {})
-        spec = self._spec(workload, drawn, options | aim)
-        return replace(spec, vocabulary=resolved.vocabulary)
+        options |= own if plain.system in self._catalog.plugin_systems else scope.builtin(own)
+        targets = choices.choice("targets", values.targets)
+        if targets and nodes > 1 and _may_overlap(resolved, system):
+            options |= scope.builtin(RotationOptions.named(targets=targets))
+        return replace(scope.spec(workload, drawn, options), vocabulary=resolved.vocabulary)
 
-    def _with_faults(self, spec: TestSpec, faults: Sequence[str]) -> TestSpec:
-        """Set the drawn faults, and those that the user named."""
-        return replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._named_faults))))
-
-    def _without_schedule(self, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
-        """Remove the drawn options that have no effect in a run without faults."""
-        unused = RotationOptions.declarations().keys() - self._given.keys()
-        return {name: value for name, value in options.items() if name not in unused}
-
-    def _builtin(self, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
-        """Leave out the built-in options whose names a plugin uses for its own."""
-        own = self._catalog.overridden_options
-        return {name: value for name, value in options.items() if name not in own}
-
-    def _drawn_settings(self, spec: TestSpec) -> Mapping[str, object]:
-        """Return a configuration's settings, under the names with which they are drawn."""
-        system = make_system(spec, self._catalog)
-        lifetimes = KeyWindow.given(spec)
-        return {
-            **spec.options,
-            "workload": spec.workload,
-            "nodes": len(spec.nodes) - len(system.further_nodes(spec)),
-            "concurrency": spec.concurrency,
-            "rate": spec.rate_hz,
-            "calm": not spec.nemesis,
-            "ops per key": lifetimes.ops_per_key_min
-            and (lifetimes.ops_per_key_min, lifetimes.ops_per_key_max),
+    def _workload_options(
+        self, plain: TestSpec, choices: Choices, hints: Hints
+    ) -> dict[str, Scalar]:
+        _, declared = WORKLOADS.get(plain.workload, (1, Options))
+        choose = sparse_choice if self._values.is_sparse else Choices.choice
+        options = {
+            name: value
+            for name, values in self._values.workload_options.items()
+            if name in declared.declarations()
+            and (value := choose(choices, name, values)) is not None
         }
+        ops = choose(choices, "ops per key", self._values.ops_per_key)
+        if hints.trigger and not KeyWindow.given(plain).ops_per_key_min:
+            ops = SHORT_LIVED_KEYS
+        if ops and issubclass(declared, KeyWindow):
+            options |= KeyWindow.named(ops_per_key_min=ops[0], ops_per_key_max=ops[1])
+        if plain.workload in WORKLOADS and plain.vocabulary in ("kv", "txn"):
+            options |= _RESTING
+        return options
+
+    def _with_faults(
+        self, spec: TestSpec, system: System, choices: Choices, hints: Hints
+    ) -> TestSpec:
+        """Draw the kinds of faults, and add those that the user named."""
+        if not self._scope.draws_faults:
+            return spec
+        if hints.trigger and (loop := self._crash_loop(spec, system, choices, hints.trigger)):
+            spec, faults = loop, loop.nemesis
+        else:
+            waits = bool(TriggerOptions.of(self._scope.given).points)
+            faults = draw_faults(spec, system, self._catalog, choices, at_least_one=waits)
+        return replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._scope.named_faults))))
+
+    def _crash_loop(
+        self, spec: TestSpec, system: System, choices: Choices, trigger: str
+    ) -> TestSpec | None:
+        """Return a crash loop, or None if the fault model or the user's settings rule it out."""
+        options = {
+            **TriggerOptions.named(at=trigger, moments=_CRASH_LOOP_SHARE),
+            **RotationOptions.named(rotation="storm"),
+        }
+        is_free = (
+            self._scope.given.keys().isdisjoint(options)
+            and self._scope.builtin(options) == options
+        )
+        if not (is_free and _may_overlap(spec, system)):
+            return None
+        faults = draw_crash(spec, system, self._catalog, choices)
+        interval_t = choices.choice("interval", _CRASH_LOOP_INTERVALS_T)
+        interval_s = spec.nemesis_interval_s or round(
+            interval_t * system.election_timeout_s(spec), 3
+        )
+        spec = replace(spec, options={**spec.options, **options}, nemesis_interval_s=interval_s)
+        return replace(spec, nemesis=faults) if faults else None
+
+    def _with_schedule(self, spec: TestSpec, system: System, choices: Choices) -> TestSpec:
+        """Draw the options that depend on the faults. Without faults, remove the unused ones."""
+        options = _knobs(spec, system, choices) if spec.substrate == "sim" else {}
+        if spec.nemesis:
+            options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
+            options |= self._timeout_option(spec, system, choices)
+        options = {**self._scope.builtin(options), **spec.options}
+        if not spec.nemesis:
+            unused = RotationOptions.declarations().keys() - self._scope.given.keys()
+            options = {name: value for name, value in options.items() if name not in unused}
+        return replace(spec, options=options)
+
+    def _fault_options(
+        self, spec: TestSpec, system: System, choices: Choices
+    ) -> dict[str, Scalar]:
+        """Draw how the faults overlap, the shapes of partitions, and the event that faults wait for."""
+        values = self._values
+        options: dict[str, Scalar] = {}
+        own_shapes = bundled_faults(system.faults_of).system.hunt_shapes(spec)
+        shapes = choices.choice("shapes", (*values.shapes, *own_shapes))
+        if shapes and "partition" in spec.nemesis:
+            options |= PartitionOptions.named(shapes=shapes)
+        is_retrying = LOST_REPLY in spec.nemesis and DriverOptions.of(spec).driver_retries
+        rotation = choices.choice(
+            "rotation", _RETRY_ROTATIONS if is_retrying else values.rotations
+        )
+        is_chained = RotationOptions.of(spec, rotation=rotation).rotation == "chains"
+        event = choices.choice("at", values.events)
+        if TriggerOptions.of(spec).points:
+            rotation = "turns" if is_chained else rotation  # the faults of a chain cannot wait
+        elif event and not is_chained and _can_await(event, spec, system):
+            options |= TriggerOptions.named(at=event)
+            if share := choices.choice("moments", values.waiting_shares):
+                options |= TriggerOptions.named(moments=share)
+        return {**options, **RotationOptions.named(rotation=rotation)}
+
+    def _timeout_option(
+        self, spec: TestSpec, system: System, choices: Choices
+    ) -> Mapping[str, Scalar]:
+        """Draw the clients' timeout. It is never shorter than half of the system's default."""
+        timeout_t = choices.choice("timeout", self._values.op_timeouts_t)
+        if DriverOptions.of(spec).driver_retries:
+            timeout_t = _RETRY_TIMEOUT_T
+        if timeout_t is None:
+            return {}
+        timeout_s = max(
+            timeout_t * system.election_timeout_s(spec), system.op_timeout_s(spec) / 2
+        )
+        return RunOptions.named(op_timeout=round(timeout_s, 3))
+
+    def _with_pace(
+        self, spec: TestSpec, system: System, choices: Choices, hints: Hints
+    ) -> TestSpec:
+        """Draw the rate, the nemesis interval and the duration."""
+        values, settings = self._values, self._scope.settings
+        interval_s, stretch = spec.nemesis_interval_s, 1
+        if spec.nemesis:
+            election_s = system.election_timeout_s(spec)
+            if not interval_s:
+                interval_s, stretch = self._interval(spec, election_s, choices, hints)
+            rate_hz = choices.choice("rate", values.rates) / (
+                election_s if values.scales_rates else 1
+            )
+            length_s = min(
+                choices.choice("length", values.lengths_t) * election_s,
+                choices.choice("length", values.intervals_max) * interval_s,
+            )
+        else:
+            rate_hz = settings.get("rate") or choices.choice("rate", values.calm_rates_hz)
+            length_s = min(
+                choices.choice("calm length", values.calm_lengths_s),
+                values.operations_max / rate_hz if rate_hz else inf,
+            )
+        shortest_s, longest_s = values.length_range_s
+        length_s = min(
+            longest_s, max(shortest_s, length_s, values.startups_min * hints.startup_s)
+        )
+        if spec.nemesis and interval_s:
+            length_s = max(length_s, _INTERVALS_MIN * interval_s)
+        length_s = settings.get("time_limit", float(round(length_s, values.length_digits)))
+        rate_hz = float(f"{min(rate_hz, values.operations_max / length_s):.2g}")
+        return replace(
+            spec,
+            rate_hz=settings.get("rate", rate_hz),
+            nemesis_interval_s=interval_s and round(stretch * interval_s, 3),
+            time_limit_s=length_s,
+        )
+
+    def _interval(
+        self, spec: TestSpec, election_s: float, choices: Choices, hints: Hints
+    ) -> tuple[float, int]:
+        """Draw the nemesis interval, and return it with the factor by which a chain lengthens it."""
+        values, rotation = self._values, RotationOptions.of(spec).rotation
+        is_silent = not SILENT.isdisjoint(spec.nemesis)
+        intervals_t = values.failover_intervals_t if is_silent else values.intervals_t
+        interval_s = choices.choice("interval", intervals_t) * election_s
+        if not RESTARTING.isdisjoint(spec.nemesis):
+            restart_s = choices.choice("restart share", values.restart_shares) * hints.startup_s
+            restart_s *= _STORM_FACTOR if rotation == "storm" else 1
+            interval_s = max(interval_s, round(restart_s, 1))
+        limit_s = self._scope.settings.get("time_limit", values.length_range_s[1])
+        interval_s = min(interval_s, max(limit_s / _INTERVALS_MIN, _INTERVAL_MIN_S))
+        return interval_s, values.chain_factor if is_silent and rotation == "chains" else 1
 
 
-def declared_options(workload: str) -> type[Options]:
-    """Return the class that declares the options that a hunt may draw for a workload."""
-    return _WORKLOADS.get(workload, (1, Options))[1]
+def _can_await(event: str, spec: TestSpec, system: System) -> bool:
+    restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
+    if (event == RESTART and not restarts) or (event == DISK_CALL and not system.needs_mounts):
+        return False
+    return _may_overlap(spec, system)
 
 
-def may_wait(spec: TestSpec, system: System) -> bool:
-    """Whether faults may wait for events. A waiting fault can strike while another is active."""
+def _may_overlap(spec: TestSpec, system: System) -> bool:
+    """Whether faults may affect any number of nodes, as those that wait for events can."""
     return not minority_kinds(fault_model_of(system, spec))
+
+
+def _knobs(spec: TestSpec, system: System, choices: Choices) -> dict[str, Scalar]:
+    """Draw the simulator's timing settings, except those that are outside the fault model."""
+    fault_model = fault_model_of(system, spec)
+
+    def is_withstood(fault: Fault) -> bool:
+        return fault in fault_model and fault_model[fault].size is None
+
+    return {
+        name: value
+        for name, value in draw_hunt_options(spec.nodes, choices).items()
+        if name not in _KNOB_FAULTS or (value and is_withstood(_KNOB_FAULTS[name]))
+    }

@@ -26,18 +26,13 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.chooser import Choice, Chooser, Steering
 from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
+from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.dask_clusters import DaskClusters
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-from splitbrain.campaigns.hunt.draws import RECOVERY_LIMIT_S
-from splitbrain.campaigns.hunt.feedback import (
-    STEERING,
-    CoverageFeedback,
-    Feedback,
-    behaviors_of,
-)
+from splitbrain.campaigns.hunt.distributions import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     STUCK,
@@ -50,7 +45,7 @@ from splitbrain.campaigns.hunt.findings import (
     tried_in,
     without_numbers,
 )
-from splitbrain.campaigns.hunt.observations import Kind, Observation
+from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
@@ -89,8 +84,6 @@ _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun alone."""
 _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
-_COST_MAX = 2.0
-"""A run of a simulated program is not varied if it took this many times the mean CPU time."""
 _OVERLOADED = "failed on an overloaded machine"
 _BROKE_ONCE = "an error that did not recur"
 _TOO_SLOW = "the program used too much CPU time"
@@ -106,7 +99,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
         stop_on_anomaly: stop each run of a register workload at its first violation.
-        feedback: the kinds of behaviors that steer a hunt on real nodes.
     """
 
     directory: Path
@@ -117,7 +109,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     past_errors: bool = False
     shrink: bool = True
     stop_on_anomaly: bool = False
-    feedback: tuple[Kind, ...] = STEERING
 
 
 class Figures(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,7 +118,6 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
         places: the number of coverage points reached, including by earlier hunts.
         followed: the number of findings that are being rerun or shrunk.
         faults: the number of faults that were injected into real nodes or a simulated program.
-        behaviors: on real nodes, the number of distinct behaviors.
         kinds: the kind of each finding.
     """
 
@@ -138,7 +128,6 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     findings: int
     followed: int = 0
     faults: int = 0
-    behaviors: int = 0
     kinds: tuple[str, ...] = ()
 
 
@@ -239,6 +228,7 @@ def run_hunt(
         result = Hunt(
             request,
             configuration=target.configuration,
+            chooser=target.chooser(request.seed),
             workers=workers,
             reporter=reporter,
             catalogs=catalogs,
@@ -279,6 +269,7 @@ class Hunt:
         reporter: Reporter,
         catalogs: Catalogs,
         stopped: Callable[[], bool],
+        chooser: Chooser | None = None,
         fixed: frozenset[str] = frozenset(),
         simulates_program: bool = False,
         clock: Callable[[], float] = time.monotonic,
@@ -301,12 +292,7 @@ class Hunt:
         self._is_real = self._example.substrate != "sim"
         self._simulates_program = simulates_program
         self._is_program = self._is_real or simulates_program
-        self._feedback = (
-            CoverageFeedback(self._example.system)
-            if simulates_program
-            else Feedback(self._example.system, request.feedback)
-        )
-        self._steering = Steering(request.seed, self._feedback if self._is_program else None)
+        self._chooser = chooser or Steering(request.seed)
         self._unsupported = self._nondeterminism = ""
         self._run_numbers, self._task_numbers = count(1), count(1)
         self._running_tasks: dict[int, Task] = {}
@@ -421,7 +407,7 @@ class Hunt:
                 return
             else:
                 number = next(self._run_numbers)
-                spec = self._configuration(self._steering.choose(number, self._knowledge))
+                spec = self._configuration(self._chooser.choose(number, self._knowledge))
                 task = self._make_run(spec)
                 if number == 1 and self._simulates_program:
                     self._queued_tasks.append(RunTwice(next(self._task_numbers), spec))
@@ -619,9 +605,11 @@ class Hunt:
             for text in filter(None, (clients, run.cause)):
                 self._complain_once(f"a run had no verdict: {text}")
         if seen is not None:
-            counted += behaviors_of(spec, seen, self._knowledge)
-            if note := self._feedback.learn(spec, seen, reply.processor_s):
-                self._reporter.complain(note)
+            counted += HuntTotals(faults=seen.faults)
+        assert run is None or isinstance(run, RunResult | BrokenRun)
+        self._chooser.learn(spec, run, seen, reply.processor_s)
+        for workload, reason in self._chooser.skipped.items():
+            self._complain_once(f"skipping the workload {workload}, because {reason}")
         if doubt:
             seconds = run.seconds if isinstance(run, RunResult) else 0.0
             counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})
@@ -646,10 +634,7 @@ class Hunt:
                 },
             )
             if run.declared:
-                is_cheap = (
-                    reply.processor_s <= _COST_MAX * average_s or not self._knowledge.runs
-                )
-                code = CodeCoverage.of(run, spec if is_cheap else None)
+                code = CodeCoverage.of(run, spec)
                 counted += HuntTotals(code={spec.system: code})
         self._learn(counted)
 
@@ -732,9 +717,6 @@ class Hunt:
             kinds=tuple(finding.cause.kind for finding in findings),
             followed=len(self._followups),
             faults=self._own_knowledge.faults,
-            behaviors=sum(
-                map(len, self._knowledge.behaviors.get(self._example.system, {}).values())
-            ),
         )
 
 

@@ -147,8 +147,6 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         places: the runs that reached each coverage point, by name.
         findings: the findings, by key.
         faults: the number of faults that were injected into real nodes and simulated programs.
-        behaviors: the runs on real nodes that showed each behavior (see ``observations``), by
-            system, kind and text.
         code: the branch coverage of simulated programs, by system.
         tried: the number of runs with each value of the main settings, by setting.
     """
@@ -160,7 +158,6 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     places: Mapping[str, Tally] = {}
     findings: Mapping[str, Finding] = {}
     faults: int = 0
-    behaviors: Mapping[str, Mapping[str, Mapping[str, Tally]]] = {}
     code: Mapping[str, CodeCoverage] = {}
     tried: Mapping[str, Mapping[str, int]] = {}
 
@@ -173,7 +170,6 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             places=_merge(self.places, newer.places, operator.add),
             findings=_merge(self.findings, newer.findings, _merge_findings),
             faults=self.faults + newer.faults,
-            behaviors=_merge(self.behaviors, newer.behaviors, _merge_kinds),
             code=_merge(self.code, newer.code, operator.add),
             tried=_merge_kinds(self.tried, newer.tried),
         )

@@ -1,6 +1,6 @@
 """The hunt directory, which holds the accumulated results and the runs of the findings.
 
-    store/hunt/hunt.json     findings, coverage points, behaviors, and the configurations behind them
+    store/hunt/hunt.json     findings, coverage points, and the configurations behind them
     store/hunt/index.html    the same information as an HTML page
     store/hunt/runs/         run directories with reports, as in any results directory
 
@@ -22,14 +22,12 @@ import msgspec
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage, location_of
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, by_cause, is_violation
-from splitbrain.campaigns.hunt.observations import KINDS
 from splitbrain.campaigns.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.results.hunt_page import (
     Campaign,
-    ListedBehaviors,
     ListedCode,
     ListedFile,
     ListedFinding,
@@ -169,7 +167,6 @@ def write_page(
         places=coverage(knowledge, catalog),
         faults=knowledge.faults,
         tried=knowledge.tried,
-        behaviors=_listed_behaviors(knowledge, catalogs),
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)
@@ -208,22 +205,6 @@ def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedC
         if name in points and runs <= _RARE_SHARE * file_runs[location_of(name)[0]]
     ]
     return ListedCode(system, files, commands)
-
-
-def _listed_behaviors(knowledge: HuntTotals, catalogs: Catalogs) -> Sequence[ListedBehaviors]:
-    """List the behaviors of each system and kind. The rarest come first, and get a command."""
-    lists = []
-    for system, kinds in sorted(knowledge.behaviors.items()):
-        for kind in filter(kinds.get, KINDS):
-            rarest = sorted(kinds[kind].items(), key=lambda item: (item[1].runs, item[0]))
-            commands = {
-                text: command_of(tally.configurations[-1], catalogs)
-                for text, tally in rarest[:_COMMANDS_MAX]
-                if tally.configurations
-            }
-            runs = {text: tally.runs for text, tally in rarest}
-            lists.append(ListedBehaviors(system, kind, runs, commands))
-    return lists
 
 
 def _report_url(finding: Finding, records: Records) -> str:

@@ -23,20 +23,6 @@ class ListedFinding(msgspec.Struct, frozen=True):
     report: str
 
 
-class ListedBehaviors(msgspec.Struct, frozen=True):
-    """What the runs on one system's real nodes showed, for one kind of observation.
-
-    Attributes:
-        runs: the number of runs that showed each behavior, rarest first.
-        commands: for the rarest behaviors, the command of a run that showed it.
-    """
-
-    system: str
-    kind: str
-    runs: Mapping[str, int]
-    commands: Mapping[str, str]
-
-
 class ListedPoint(msgspec.Struct, frozen=True):
     """A block of a program's code, or a ``sometimes`` condition, whose ``line`` is 0."""
 
@@ -100,7 +86,6 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     places: Sequence[PlaceCoverage]
     commands: Mapping[str, str]
     faults: int = 0
-    behaviors: Sequence[ListedBehaviors] = ()
     code: Sequence[ListedCode] = ()
     tried: Mapping[str, Mapping[str, int]] = {}
 

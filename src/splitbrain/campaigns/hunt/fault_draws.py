@@ -1,4 +1,4 @@
-"""Draws the kinds of faults for a run on real nodes.
+"""Draws the kinds of faults for a run of a program.
 
 A hunt on real nodes has time for dozens of runs, not thousands, so it cannot try the kinds one by
 one. It draws from three groups separately, and the size of one group does not affect the others:
@@ -41,8 +41,6 @@ _COUNTS: Mapping[str, Sequence[int]] = {
 }
 _OWN_PER_DRAW = 8
 """A system with 8 to 15 own faults gets twice as many per run, with 16 to 23 three times, etc."""
-_VARIED = 0.25
-"""The probability that a group is drawn again although the run inherits its faults."""
 
 
 def draw_faults(
@@ -51,30 +49,22 @@ def draw_faults(
     catalog: Catalog,
     choices: Choices,
     *,
-    inherited: Sequence[str],
     at_least_one: bool,
 ) -> tuple[str, ...]:
-    """Return some of the faults that the system withstands with the options of ``spec``.
-
-    Args:
-        inherited: the faults of an earlier run. Most groups keep their part of them.
-    """
+    """Return some of the faults that the system withstands with the options of ``spec``."""
     if choices.choice("calm", _calm_draws(spec)) and not at_least_one:
         return ()
-    groups = _groups(spec, system, catalog)
+    groups = fault_groups(spec, system, catalog)
     drawn: list[str] = []
     for group, candidates in groups.items():
         count = choices.choice(f"{group} count", _COUNTS[group])
         if group == "own":
             count *= 1 + len(set(candidates)) // _OWN_PER_DRAW
-        if inherited and choices.stream(f"vary {group}").random() >= _VARIED:
-            drawn += (name for name in inherited if name in candidates)
-        else:
-            drawn += _distinct(choices.stream(group), candidates, count)
+        drawn += _distinct(choices.stream(group), candidates, count)
     fallback = next(filter(None, groups.values()), ())
     drawn = drawn or _distinct(choices.stream("fallback"), fallback, 1)
     can_retry = DriverOptions.of(spec).driver_retries and LOST_REPLY in groups["mild"]
-    if can_retry and not inherited and choices.choice("lose replies", (False, True)):
+    if can_retry and choices.choice("lose replies", (False, True)):
         drawn.append(LOST_REPLY)
     return tuple(drawn)
 
@@ -83,7 +73,9 @@ def draw_crash(
     spec: TestSpec, system: System, catalog: Catalog, choices: Choices
 ) -> tuple[str, ...]:
     """Return one of the ``RESTARTING`` faults, or none if the system withstands neither."""
-    crashes = [name for name in _groups(spec, system, catalog)["main"] if name in RESTARTING]
+    crashes = [
+        name for name in fault_groups(spec, system, catalog)["main"] if name in RESTARTING
+    ]
     return tuple(_distinct(choices.stream("crash"), crashes, 1))
 
 
@@ -100,7 +92,9 @@ def _calm_draws(spec: TestSpec) -> Sequence[bool]:
     return (True, *[False] * (one_in - 1))
 
 
-def _groups(spec: TestSpec, system: System, catalog: Catalog) -> Mapping[str, Sequence[str]]:
+def fault_groups(
+    spec: TestSpec, system: System, catalog: Catalog
+) -> Mapping[str, Sequence[str]]:
     """Return the faults of each group, repeated by weight."""
     own, generic = bundled_faults(system.faults_of).system, bundled_faults("").nemeses
     weights = {**_MAIN, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}

@@ -1,0 +1,155 @@
+"""Chooses the next run of a hunt."""
+
+from __future__ import annotations
+
+import statistics
+from collections import Counter
+from collections.abc import Mapping
+from typing import Protocol
+
+import msgspec
+
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
+from splitbrain.campaigns.hunt.draws import Hints
+from splitbrain.campaigns.hunt.findings import HuntTotals
+from splitbrain.campaigns.hunt.observations import Observation
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.random import Random
+from splitbrain.nemesis.events import EVENTS, Event
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
+
+SEEDS = 1_000_000_000
+_FRESH = 0.5
+"""The fraction of configurations that ``Steering`` draws from scratch."""
+_CRASH_LOOPS = 0.18
+"""The fraction of a simulated program's runs in which it crashes at one kind of disk call."""
+_BLOCKED_RUNS_MAX = 3
+"""A workload that has never had a successful operation is skipped after this many runs."""
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """Identifies the next configuration to run.
+
+    Attributes:
+        seed: the seed of both the configuration and its run.
+        near: a configuration from which most settings are inherited, or None to start from scratch.
+        hints: what the earlier runs of a program contribute.
+        step: the step of the hunt's plan, for the progress line.
+    """
+
+    seed: int
+    near: TestSpec | None = None
+    hints: Hints = Hints()
+    step: str = ""
+
+
+class Chooser(Protocol):
+    """Chooses the runs of one hunt. Several runs may be chosen before the first one finishes."""
+
+    @property
+    def skipped(self) -> Mapping[str, str]:
+        """The workloads that are no longer chosen, each with the reason."""
+
+    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+        """Choose run ``number``, counting from 1. ``knowledge`` includes earlier hunts."""
+
+    def learn(
+        self,
+        spec: TestSpec,
+        run: RunResult | BrokenRun | None,
+        observation: Observation | None,
+        processor_s: float,
+    ) -> None:
+        """Take note of a finished run, which may be a rerun. ``run`` is None if its worker was lost."""
+
+
+class Steering:
+    """The chooser for a system that is written for the simulator.
+
+    A configuration is either drawn from scratch or derived from one that reached a rare coverage
+    point. The n-th choice depends on the hunt's seed, on n, and on the coverage at that time.
+
+    >>> Steering(7).choose(0, HuntTotals()) == Steering(7).choose(0, HuntTotals())
+    True
+    """
+
+    def __init__(self, seed: int) -> None:
+        self._random = Random(seed).child("hunt")
+        self.skipped: Mapping[str, str] = {}
+
+    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+        """Choose the configuration for run ``number``.
+
+        A coverage point is chosen with a probability inversely proportional to the number of runs
+        that reached it.
+        """
+        stream = self._random.stream(number)
+        seed = stream.randrange(SEEDS)
+        if stream.random() < _FRESH:
+            return Choice(seed)
+        rarity = {
+            name: 1 / point.runs
+            for name, point in knowledge.places.items()
+            if point.configurations
+        }
+        if not rarity:
+            return Choice(seed)
+        point = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
+        return Choice(seed, stream.choice(point.configurations))
+
+    def learn(self, *_run: object, **_named: object) -> None:
+        """Do nothing, because the totals contain the coverage."""
+
+
+class ProgramChooser:
+    """The chooser for a program, on real nodes or in the simulator.
+
+    Args:
+        example: any configuration of the hunt.
+    """
+
+    def __init__(self, seed: int, example: TestSpec) -> None:
+        self._random = Random(seed).child("hunt")
+        self._example = example
+        self._startups_s: list[float] = []
+        self._working: set[str] = set()
+        self._blocked_runs: Counter[str] = Counter()
+        """The number of runs without any success, by workload."""
+        self.skipped: dict[str, str] = {}
+
+    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+        """Choose a random run, or a crash loop at a disk call that a simulated program has made."""
+        stream = self._random.stream(number)
+        seed, trigger = stream.randrange(SEEDS), ""
+        if self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
+            code = knowledge.code.get(self._example.system, CodeCoverage())
+            calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
+            trigger = f"{stream.choice(calls)}#1" if calls else ""
+        startup_s = statistics.median(self._startups_s or [0.0])
+        hints = Hints(trigger=trigger, startup_s=startup_s, skipped=frozenset(self.skipped))
+        return Choice(seed, hints=hints)
+
+    def learn(
+        self,
+        spec: TestSpec,
+        run: RunResult | BrokenRun | None,
+        observation: Observation | None,
+        processor_s: float,
+    ) -> None:
+        if observation is None:
+            return
+        self._startups_s.append(observation.startup_s)
+        if reason := self._why_skipped(spec, observation):
+            self.skipped.setdefault(spec.workload, reason)
+
+    def _why_skipped(self, spec: TestSpec, observation: Observation) -> str:
+        if observation.unimplemented:
+            return f"the client does not implement its {observation.unimplemented} operation"
+        if not observation.obstacle:
+            self._working.add(spec.workload)
+        elif spec.workload not in self._working:
+            self._blocked_runs[spec.workload] += 1
+            if self._blocked_runs[spec.workload] == _BLOCKED_RUNS_MAX:
+                return f"no operation has succeeded in {_BLOCKED_RUNS_MAX} runs"
+        return ""

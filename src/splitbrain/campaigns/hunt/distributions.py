@@ -1,0 +1,142 @@
+"""The values from which a hunt draws the runs of a program, on real nodes and in the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import inf
+
+import msgspec
+
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import Scalar
+from splitbrain.nemesis.events import DISK_CALL, LEADER_CHANGE, RESTART
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.substrates.sim.knobs import KnobOptions
+from splitbrain.workloads.kv import KvOptions
+from splitbrain.workloads.txn_micros import MicroOptions
+
+RECOVERY_LIMIT_S = 120
+"""A cluster that has not recovered after this time is considered stuck rather than slow."""
+FAULT_OPTIONS: Mapping[str, Scalar] = {
+    **RotationOptions.named(required_faults="none"),
+    **RunOptions.named(answered_share=0.0, unproven_share=1.0),
+}
+"""With these options, a short run with frequent faults can be valid. They hide no anomaly."""
+SHORT_LIVED_KEYS = (8, 24)
+"""A write hides the loss of earlier ones. A retired key keeps its last value until the final read."""
+
+
+class Distributions(msgspec.Struct, frozen=True, kw_only=True):
+    """The candidates for each setting. A repeated value is more likely, and None is the default.
+
+    Times that end in ``_t`` are multiples of the system's election timeout.
+
+    Attributes:
+        options: the options of every run.
+        usual_nodes_odds: this many runs use the system's usual number of nodes for each run that
+            draws the number.
+        is_sparse: whether most runs change only a few of the workload's options.
+        waiting_shares: the fraction of the faults that wait for an event.
+        op_timeouts_t: a short timeout keeps clients from all waiting for an isolated leader. A long
+            one lets a request outlast a failover.
+        failover_intervals_t: the nemesis intervals of partitions and pauses, which cause a failover
+            only if they outlast a timeout.
+        chain_factor: lengthens those intervals in a chain, most of whose faults are far shorter.
+        restart_shares: between crashes, the interval is at least this fraction of the startup time.
+            Otherwise the nodes would never be up for long enough to acknowledge a write.
+        rates: the operations per second of a run with faults (0: no limit), or per election timeout
+            if ``scales_rates``.
+        calm_rates_hz, calm_lengths_s: for a run without faults, in which only requests can race.
+        intervals_max: a run lasts at most this many nemesis intervals.
+        startups_min: a run lasts at least this many times as long as its startup.
+        length_digits: the decimal places of a run's duration.
+    """
+
+    options: Mapping[str, Scalar]
+    usual_nodes_odds: int = 0
+    concurrency: Sequence[int]
+    workload_options: Mapping[str, Sequence[Scalar | None]]
+    ops_per_key: Sequence[tuple[int, int] | None]
+    is_sparse: bool = False
+    targets: Sequence[str | None]
+    shapes: Sequence[str | None]
+    rotations: Sequence[str]
+    events: Sequence[str | None]
+    waiting_shares: Sequence[float | None] = (None,)
+    op_timeouts_t: Sequence[float | None]
+    intervals_t: Sequence[float]
+    failover_intervals_t: Sequence[float]
+    chain_factor: int = 1
+    restart_shares: Sequence[float] = (0.0,)
+    rates: Sequence[float]
+    scales_rates: bool = False
+    calm_rates_hz: Sequence[float]
+    calm_lengths_s: Sequence[float] = (inf,)
+    operations_max: float = inf
+    lengths_t: Sequence[float]
+    length_range_s: tuple[float, float] = (0.0, inf)
+    intervals_max: Sequence[float] = (inf,)
+    startups_min: int = 0
+    length_digits: int = 0
+
+
+REAL = Distributions(
+    options=RunOptions.named(
+        recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20, strict_nodes=True
+    ),
+    concurrency=(3, 5, 10, 10, 10, 20, 30),
+    workload_options={
+        **KvOptions.named(
+            keys=(None, 1, 2, 3, 12, 50),
+            key_skew=(None, None, 1.0, 3.0),
+            read_share=(None, None, 0.2, 0.8),
+        ),
+        **MicroOptions.named(key_life=(None, 3, 10, 200), txn_length=(None, None, 2, 8)),
+    },
+    ops_per_key=(None, None, (5, 20), (400, 800)),
+    is_sparse=True,
+    targets=(None, None, None, "leader", "leader", "one", "minority", "majority", "all"),
+    shapes=(None, None, "isolate-leader", "next-leader", "one-way-in,one-way-out", "bridge"),
+    rotations=("turns", "turns", "storm", "storm", "chains", "chains", "chains"),
+    events=(None, None, None, RESTART, LEADER_CHANGE, DISK_CALL, DISK_CALL),
+    op_timeouts_t=(None, None, 1.0, 5.0),
+    intervals_t=(0.3, 0.6, 1.0, 1.5, 2.0, 3.0),
+    failover_intervals_t=(1.0, 2.0, 3.0, 3.0, 4.0),
+    chain_factor=2,
+    restart_shares=(0.3, 0.6, 1.0),
+    rates=(20.0, 50.0, 50.0, 100.0, 100.0, 100.0, 300.0, 0.0),
+    calm_rates_hz=(0.0,),
+    calm_lengths_s=(5.0, 10.0),
+    lengths_t=(6.0, 10.0, 10.0, 15.0),
+    length_range_s=(5.0, 60.0),
+    startups_min=2,
+)
+"""Most rates are low, which leaves CPU time for more clusters and faults."""
+
+SIMULATED = Distributions(
+    # A shuffled order depends on the harness's timers, so the script of a run may not repeat it.
+    options={**FAULT_OPTIONS, **KnobOptions.named(sim_order="time")},
+    usual_nodes_odds=2,
+    concurrency=(3, 6, 6, 9),
+    workload_options={
+        **KvOptions.named(keys=(1, 1, 2, 3, 6), read_share=(0.3, 0.5, 0.5, 0.8)),
+        **MicroOptions.named(key_life=(5, 20, 100), txn_length=(2, 4)),
+    },
+    ops_per_key=(None, None, SHORT_LIVED_KEYS),
+    targets=(None, None, None, "leader", "leader", "one", "majority", "all"),
+    shapes=(None, None, "isolate-leader", "one-way-in,one-way-out", "bridge"),
+    rotations=("turns", "turns", "storm", "storm", "storm", "storm", "chains"),
+    events=(None, None, None, DISK_CALL, DISK_CALL, DISK_CALL, RESTART, LEADER_CHANGE),
+    waiting_shares=(0.5, 0.9),
+    op_timeouts_t=(None, 0.5, 1.0),
+    intervals_t=(0.3, 0.6, 1.0, 2.0),
+    failover_intervals_t=(1.0, 2.0, 3.0, 4.0),
+    rates=(10.0, 20.0, 20.0, 40.0),
+    scales_rates=True,
+    calm_rates_hz=(200.0, 1000.0),
+    operations_max=300,  # with half as many, a hunt has a third more runs, but finds fewer races
+    lengths_t=(20.0,),
+    intervals_max=(6, 10, 15),
+    length_digits=3,
+)
+"""Each operation, heartbeat and restart costs CPU time, so the runs are short and small."""

@@ -1,0 +1,57 @@
+"""Explains why a hunt leaves out a workload or a fault.
+
+A reason does not repeat the name, so that the summary can list all names with one reason together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from splitbrain.contracts.fault import BETWEEN_NODES, Fault
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import fault_model_of
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
+from splitbrain.runner.faults import faults_of
+from splitbrain.runner.resolve import abilities_of
+
+UNNAMED_WORKLOAD = "not named as an argument"
+_UNNAMED_FAULT = "not named in --nemesis"
+
+
+def missing_operations(spec: TestSpec, catalog: Catalog) -> str:
+    """Return a reason if the system does not support the vocabulary of the workload, or ""."""
+    vocabularies = make_system(spec, catalog).vocabularies
+    if spec.workload in vocabularies:
+        return ""
+    workload = make_workload(replace(spec, vocabulary=""), catalog)
+    if {workload.vocabulary, workload.extension or workload.vocabulary} <= vocabularies:
+        return ""
+    return "the client does not support the required operations"
+
+
+def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> dict[str, str]:
+    """Return a reason for each fault that is not ``used``. A group stands for its members."""
+    system = make_system(spec, catalog)
+    nemeses = faults_of(spec, system, catalog.families).nemeses
+    model = fault_model_of(system, spec)
+    available, reasons = abilities_of(spec, system, make_substrate(spec, catalog), catalog)
+
+    def reason_for(fault: type[FaultInjector]) -> str:
+        is_promised = fault.name in system.further_faults(spec)
+        kinds = fault.kinds if is_promised else fault.kinds.intersection(model)
+        if len(spec.nodes) == 1 and fault.kinds & {*BETWEEN_NODES, Fault.PAUSE}:
+            return "the system has only one node"
+        if fault.kinds and not kinds:
+            return f"not in the fault model of {spec.system}"
+        if kinds and kinds.isdisjoint(available):
+            return reasons[min(kinds)]
+        return fault.missing(spec, system) or _UNNAMED_FAULT
+
+    hidden = set(used)
+    for name, fault in nemeses.items():
+        members = {member.name for member in fault.members}
+        hidden |= members if name in used or members.isdisjoint(used) else {name}
+    return {name: reason_for(fault) for name, fault in nemeses.items() if name not in hidden}
