@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Literal
 
@@ -128,6 +129,33 @@ class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
     def is_missed(self) -> bool:
         """Whether the point is reachable but no run has reached it."""
         return not (self.runs or self.prevented)
+
+
+class SequenceTally(msgspec.Struct, frozen=True, kw_only=True):
+    """The plays of one fault sequence.
+
+    Attributes:
+        counted: the number of plays that reached all their states, and whose faults took effect.
+        problems: the number of the other plays, by the reason why they did not count.
+        crash_points: the disk calls at which the plays crashed a node, in order. The entry `none`
+            means that a node made no call that was still untried.
+    """
+
+    counted: int = 0
+    problems: Mapping[str, int] = {}
+    crash_points: tuple[str, ...] = ()
+
+    @property
+    def plays(self) -> int:
+        """The number of all plays, whether or not they counted."""
+        return self.counted + sum(self.problems.values())
+
+    def __add__(self, newer: SequenceTally) -> SequenceTally:
+        return SequenceTally(
+            counted=self.counted + newer.counted,
+            problems=dict(Counter(self.problems) + Counter(newer.problems)),
+            crash_points=self.crash_points + newer.crash_points,
+        )
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True):

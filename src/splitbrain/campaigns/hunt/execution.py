@@ -42,6 +42,7 @@ from splitbrain.campaigns.hunt.findings import (
     finding_of,
     group_of,
     is_violation,
+    played_in,
     tried_in,
     without_numbers,
 )
@@ -605,7 +606,7 @@ class Hunt:
             for text in filter(None, (clients, run.cause)):
                 self._complain_once(f"a run had no verdict: {text}")
         if seen is not None:
-            counted += HuntTotals(faults=seen.faults)
+            counted += HuntTotals(faults=seen.faults, sequences=played_in(spec, seen.plays))
         assert run is None or isinstance(run, RunResult | BrokenRun)
         self._chooser.learn(spec, run, seen, reply.processor_s)
         for workload, reason in self._chooser.skipped.items():

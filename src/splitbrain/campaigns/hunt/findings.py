@@ -16,10 +16,11 @@ import msgspec
 
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED, REPLICAS
+from splitbrain.checkers.plays import PlayRecord
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.anomalies import findings
-from splitbrain.results.hunts import Cause, Finding
+from splitbrain.results.hunts import Cause, Finding, SequenceTally
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
@@ -149,6 +150,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         faults: the number of faults that were injected into real nodes and simulated programs.
         code: the branch coverage of simulated programs, by system.
         tried: the number of runs with each value of the main settings, by setting.
+        sequences: the plays of fault sequences, by system and sequence.
     """
 
     runs: int = 0
@@ -160,6 +162,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     faults: int = 0
     code: Mapping[str, CodeCoverage] = {}
     tried: Mapping[str, Mapping[str, int]] = {}
+    sequences: Mapping[str, Mapping[str, SequenceTally]] = {}
 
     def __add__(self, newer: HuntTotals) -> HuntTotals:
         return HuntTotals(
@@ -172,6 +175,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             faults=self.faults + newer.faults,
             code=_merge(self.code, newer.code, operator.add),
             tried=_merge_kinds(self.tried, newer.tried),
+            sequences=_merge_kinds(self.sequences, newer.sequences),
         )
 
 
@@ -186,6 +190,21 @@ def tried_in(spec: TestSpec) -> Mapping[str, Mapping[str, int]]:
         "faults": dict.fromkeys(faults or ("none",), 1),
         "nodes": {str(len(spec.nodes)): 1},
     }
+
+
+def played_in(
+    spec: TestSpec, plays: Iterable[PlayRecord]
+) -> Mapping[str, Mapping[str, SequenceTally]]:
+    """Return one run's part of ``HuntTotals.sequences``."""
+    tallies: dict[str, SequenceTally] = {}
+    for play in plays:
+        problem = without_numbers(play.problem.partition(" (")[0])
+        tallies[play.sequence] = tallies.get(play.sequence, SequenceTally()) + SequenceTally(
+            counted=int(not play.problem),
+            problems={problem: 1} if play.problem else {},
+            crash_points=play.crash_points,
+        )
+    return {spec.system: tallies} if tallies else {}
 
 
 def _merge_kinds(older: Mapping[str, Any], newer: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import phase_marks
+from splitbrain.checkers.plays import PlayRecord, plays
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.contracts.test import Test
@@ -35,6 +36,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         overloaded: whether the machine stalled for long enough to act as an unplanned fault.
         unimplemented: a function of the workload that the client does not implement, or "".
         obstacle: if no operation succeeded, the likely reason. Otherwise "".
+        plays: the plays of the run's fault sequences.
     """
 
     faults: int = 0
@@ -42,6 +44,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     overloaded: bool = False
     unimplemented: str = ""
     obstacle: str = ""
+    plays: tuple[PlayRecord, ...] = ()
 
 
 class Observer:
@@ -84,6 +87,7 @@ def history_observation(run: StoredRun) -> Observation:
         startup_s=phase_marks(run.history).get("main", 0) / 1e9,
         unimplemented=_unimplemented(completions),
         obstacle=_obstacle(completions, run.events),
+        plays=plays(run.history) if run.spec.sequences else (),
     )
 
 
