@@ -18,7 +18,8 @@ from pathlib import Path
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.execution import Figures, Request, run_hunt
+from splitbrain.campaigns.hunt.execution import run_hunt
+from splitbrain.campaigns.hunt.request import Figures, Request
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
 

@@ -36,8 +36,8 @@ from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.hunt.execution import Figures, HuntResult, Request
     from splitbrain.campaigns.hunt.findings import HuntTotals
+    from splitbrain.campaigns.hunt.request import Figures, HuntResult, Request
     from splitbrain.results.hunts import Finding, HuntOutput
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
@@ -151,7 +151,8 @@ def command(
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.chooser import Choice
     from splitbrain.campaigns.hunt.configurations import Target
-    from splitbrain.campaigns.hunt.execution import Request, run_hunt
+    from splitbrain.campaigns.hunt.execution import run_hunt
+    from splitbrain.campaigns.hunt.request import Request
     from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.specify import options_of
@@ -311,7 +312,7 @@ def hunt_output(
 def figures_text(figures: Figures) -> str:
     """Format the progress of a hunt as one line.
 
-    >>> from splitbrain.campaigns.hunt.execution import Figures
+    >>> from splitbrain.campaigns.hunt.request import Figures
     >>> figures_text(Figures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
     '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """

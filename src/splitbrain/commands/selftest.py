@@ -17,7 +17,7 @@ from splitbrain.contracts.settings import duration_text
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.hunt.execution import HuntResult, Request
+    from splitbrain.campaigns.hunt.request import HuntResult, Request
     from splitbrain.results.hunts import Finding, Trial
 
 

@@ -16,6 +16,9 @@ dask_workers    runs simulations on a Dask cluster, and dask_clusters runs real 
 code_digest     verifies that Dask workers have the same code as this machine
 findings        failed runs, grouped by cause
 records         the hunt directory, from which a later hunt resumes, and its HTML page
-execution       the main loop of a hunt
+request         the parameters, the progress and the result of a hunt
+execution       the main loop of a hunt, whose totals and queue are in state
+policies        what the loop does differently in a simulation and on real nodes
+counting        adds a finished run to the totals
 selftest        runs one hunt for each seeded bug
 """

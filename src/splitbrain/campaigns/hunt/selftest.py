@@ -15,9 +15,10 @@ from typing import Literal
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.execution import Hunt, HuntResult, Reporter, Request
+from splitbrain.campaigns.hunt.execution import Hunt
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
 from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.request import HuntResult, Reporter, Request
 from splitbrain.campaigns.hunt.tasks import LocalWorkers
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.env.signals import Signals

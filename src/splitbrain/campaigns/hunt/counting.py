@@ -1,0 +1,79 @@
+"""Turns a finished run into its part of a hunt's totals, and into warnings for the user."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
+from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, played_in, tried_in
+from splitbrain.campaigns.hunt.observations import Observation
+from splitbrain.campaigns.hunt.tasks import Reply
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.hunts import Finding
+from splitbrain.runner.result import RunResult
+
+
+def totals_of(
+    spec: TestSpec, reply: Reply, failure: Finding | None, doubt: str, known: HuntTotals
+) -> HuntTotals:
+    """Return a run's cost, what it tried and reached, and any unknown verdict.
+
+    Args:
+        doubt: why the run's failure does not count, or "".
+        known: the totals of the earlier runs.
+    """
+    run, seen = reply.value, reply.observation
+    run_tally = Tally(runs=1, configurations=(spec,))
+    counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried_in(spec))
+    if seen is not None:
+        counted += HuntTotals(faults=seen.faults, sequences=played_in(spec, seen.plays))
+    if doubt:
+        seconds = run.seconds if isinstance(run, RunResult) else 0.0
+        counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})
+    elif run is None:
+        counted += HuntTotals(undecided={"its worker was lost": run_tally})
+    elif isinstance(run, RunResult):
+        # Configurations derived from an expensive one are also expensive, and reach fewer
+        # coverage points per CPU second.
+        average_s = known.processor_s / max(1, known.runs)
+        is_cheap = reply.processor_s <= average_s or not known.runs
+        coverage_tally = run_tally if is_cheap else Tally(runs=1)
+        is_exception = failure is not None and failure.sentence in run.exceptions
+        counted += HuntTotals(
+            simulated_s=run.seconds,
+            undecided={unknown_reason(run, seen): run_tally}
+            if run.unknown and not is_exception
+            else {},
+            places={
+                name: coverage_tally
+                for name, count in run.places.items()
+                if count and name not in run.declared
+            },
+        )
+        if run.declared:
+            code = CodeCoverage.of(run, spec)
+            counted += HuntTotals(code={spec.system: code})
+    return counted
+
+
+def warnings_of(reply: Reply) -> Iterator[str]:
+    """Explain why a run tested nothing, if the user may be able to correct that."""
+    run, seen = reply.value, reply.observation
+    if seen and seen.obstacle and not seen.unimplemented:
+        yield f"no operation succeeded in a run: {seen.obstacle}"
+    elif isinstance(run, RunResult) and run.unknown:
+        clients = _never_served(run) if seen and not seen.unimplemented else ""
+        for text in filter(None, (clients, run.cause)):
+            yield f"a run had no verdict: {text}"
+
+
+def unknown_reason(run: RunResult, seen: Observation | None) -> str:
+    """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
+    is_stopped = run.reason == "unfinished" and _never_served(run)
+    return "vacuous" if is_stopped or (seen and seen.obstacle) else run.reason or ""
+
+
+def _never_served(run: RunResult) -> str:
+    """Describe the clients that never had a successful operation, or return ""."""
+    earned = run.result.checkers.get("earned")
+    return "" if earned is None else str(earned.stats.get("never_served", ""))

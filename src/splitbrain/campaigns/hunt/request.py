@@ -1,0 +1,110 @@
+"""The parameters of a hunt, and the progress and the result that it reports."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Protocol
+
+import msgspec
+
+from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals
+from splitbrain.results.hunts import Finding
+from splitbrain.runner.evaluation import worst_exit
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of a hunt.
+
+    Attributes:
+        seconds: the wall-clock time limit.
+        processor_s: the CPU time limit, which includes earlier hunts in the same directory.
+        seed: determines which configurations are chosen. Each run has its own seed.
+        first: stop at the first finding.
+        past_errors: with ``first``, continue after a run that fails with a harness error.
+        stop_on_anomaly: stop each run of a register workload at its first violation.
+    """
+
+    directory: Path
+    seconds: float = float("inf")
+    processor_s: float = float("inf")
+    seed: int = 0
+    first: bool = False
+    past_errors: bool = False
+    shrink: bool = True
+    stop_on_anomaly: bool = False
+
+
+class Figures(msgspec.Struct, frozen=True, kw_only=True):
+    """The progress of a hunt.
+
+    Attributes:
+        places: the number of coverage points reached, including by earlier hunts.
+        followed: the number of findings that are being rerun or shrunk.
+        faults: the number of faults that were injected into real nodes or a simulated program.
+        kinds: the kind of each finding.
+    """
+
+    seconds: float
+    runs: int
+    simulated_s: float
+    places: int
+    findings: int
+    followed: int = 0
+    faults: int = 0
+    kinds: tuple[str, ...] = ()
+
+
+class Reporter(Protocol):
+    """Displays the progress and the findings of a hunt."""
+
+    def progress(self, figures: Figures) -> None:
+        """Called several times per second."""
+
+    def finding(self, finding: Finding) -> None:
+        """Called once for each cause, after its follow-up tasks have finished."""
+
+    def complain(self, text: str) -> None:
+        """Called with a problem that does not end the hunt, such as a skipped workload."""
+
+
+class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a hunt.
+
+    Attributes:
+        own: the results of this hunt alone.
+        total: the combined results of all hunts in the directory, including this one.
+        interrupted: whether the user stopped the hunt early.
+        saved: whether all results were written to the directory.
+        page: the directory's HTML page, if it was written.
+        substrate: where the nodes ran.
+        lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
+        unsupported: the error that ended the hunt, if a program could not be simulated.
+        nondeterminism: how two runs of a simulated program with one seed differed, if they did.
+    """
+
+    own: HuntTotals
+    total: HuntTotals
+    seconds: float
+    interrupted: bool
+    saved: bool
+    page: Path | None = None
+    lost_scheduler: bool = False
+    substrate: str = "sim"
+    unsupported: str = ""
+    nondeterminism: str = ""
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The findings that still reproduce."""
+        return tuple(finding for finding in self.own.findings.values() if not finding.gone)
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code of the worst run. Unknown verdicts count only if every run had one."""
+        undecided = sum(tally.runs for tally in self.own.undecided.values())
+        codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
+        codes.append(4 if self.unsupported else 0)
+        for finding in self.findings:
+            harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK
+            codes.append(4 if harness else 3 if stuck else 1)
+        return worst_exit(codes)

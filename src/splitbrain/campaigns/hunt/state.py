@@ -1,0 +1,79 @@
+"""The totals and the task queue of a running hunt, which its loop and its policy share."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from itertools import count
+
+from splitbrain.campaigns.hunt.findings import HuntTotals, without_numbers
+from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.tasks import Run, Task
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import SplitbrainError
+from splitbrain.results.hunts import Finding
+
+
+class HuntState:
+    """What a hunt has recorded, and the tasks that it must do before any new run.
+
+    Attributes:
+        own: the results of this hunt.
+        total: the results of all hunts in the directory, including this one.
+        retries: findings from earlier hunts, by the number of the task that retries them.
+        save_error: why the last ``save`` failed, or "".
+    """
+
+    def __init__(
+        self, request: Request, complain: Callable[[str], None], clock: Callable[[], float]
+    ) -> None:
+        self.request, self.complain, self._clock = request, complain, clock
+        self.records = Records(request.directory)
+        # Write once now, so that an unwritable directory is reported before the hunt starts.
+        self.total = self.records.add(HuntTotals())
+        self.own = self._unsaved = HuntTotals()
+        self.broken_runs = 0
+        self.save_error = ""
+        self.queue: deque[Task] = deque()
+        self.retries: dict[int, Finding] = {}
+        self._numbers = count(1)
+        self._complaints: set[str] = set()
+        self._begin_s = clock()
+
+    @property
+    def seconds(self) -> float:
+        return self._clock() - self._begin_s
+
+    def next_number(self) -> int:
+        return next(self._numbers)
+
+    def make_run(self, spec: TestSpec, *, report: bool = False, alone: bool = False) -> Run:
+        """Create a ``Run`` task. Runs on real nodes always get a run directory."""
+        store = str(self.records.runs) if report or spec.substrate != "sim" else ""
+        return Run(self.next_number(), spec, store, alone, self.request.stop_on_anomaly)
+
+    def retry(self, finding: Finding, spec: TestSpec, *, report: bool = False) -> None:
+        """Queue a run that shows whether the finding of an earlier hunt still occurs."""
+        task = self.make_run(spec, report=report)
+        self.retries[task.number] = finding
+        self.queue.append(task)
+
+    def add(self, totals: HuntTotals) -> None:
+        self.own += totals
+        self._unsaved += totals
+        self.total += totals
+
+    def save(self) -> None:
+        try:
+            self.total = self.records.add(self._unsaved)
+        except SplitbrainError as error:
+            self.save_error = str(error)
+            self.complain_once(self.save_error)
+        else:
+            self._unsaved, self.save_error = HuntTotals(), ""
+
+    def complain_once(self, text: str) -> None:
+        if without_numbers(text) not in self._complaints:
+            self._complaints.add(without_numbers(text))
+            self.complain(text)
