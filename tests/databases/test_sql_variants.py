@@ -107,6 +107,14 @@ def test_variants_of_an_older_dialect_behave_like_a_dictionary(key_type: str) ->
     asyncio.run(main())
 
 
+@pytest.fixture
+def installed_servers() -> None:
+    test_postgres.require_server()
+    if test_mariadb.IS_MISSING:
+        pytest.skip(test_mariadb.SERVER_HINT)
+
+
+@pytest.mark.usefixtures("installed_servers")
 @pytest.mark.parametrize(
     ("workload", "system", "options", "problem"),
     [
@@ -125,6 +133,7 @@ def test_impossible_variant_is_rejected(
         resolve(make_spec(settings, builtin()), builtin())
 
 
+@pytest.mark.usefixtures("installed_servers")
 def test_hunt_draws_supported_variants_and_keeps_given_options() -> None:
     settings = {"system": "mariadb", "on": "local", "nodes": 1, "nemesis": "none"}
     catalog = builtin()
@@ -138,6 +147,7 @@ def test_hunt_draws_supported_variants_and_keeps_given_options() -> None:
     assert "merge" not in upserts
 
 
+@pytest.mark.usefixtures("installed_servers")
 def test_hunt_omits_workloads_that_an_option_rules_out() -> None:
     settings = {"system": "postgres", "on": "local", "nodes": 1, "nemesis": "none"}
     target = Target([], {**settings, "options": ["sql-upsert=delete-insert"]}, builtin())
