@@ -15,6 +15,7 @@ from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.variation import (
+    Preset,
     Values,
     setting_option,
     setting_text,
@@ -35,7 +36,13 @@ _DEFAULT_ODDS = (1, 1, 3)
 _SPARSE_ODDS = (0, 1, 2)
 _MILLISECONDS = range(10, 50_001)
 _EXISTING_SERVERS = ("endpoints", "compose", "containers")
-_NOT_INHERITED = ("also_withstands", "hunt_settings", "hunt_options", "hunt_client_options")
+_NOT_INHERITED = (
+    "also_withstands",
+    "hunt_settings",
+    "hunt_options",
+    "hunt_client_options",
+    "hunt_presets",
+)
 """A plugin that extends a bundled system may start another server, and its seeds must keep their
 schedules when the bundled system promises more."""
 _ATTRIBUTES = BaseAttributes(
@@ -185,11 +192,14 @@ class System:
             ``SYSTEM.SETTING``; see ``setting_options`` and ``settings_for``. The system must claim
             to be correct with every value. If the values depend on the test, give a function that
             takes the spec and returns them. A plugin that extends a bundled system does not inherit
-            this table or the next two.
+            this table or the next three.
         hunt_options: maps options that you have declared to the values that a hunt tries, in the
             format of ``hunt_settings``. Neither table is used for existing servers.
         hunt_client_options: a table in the format of ``hunt_options`` for options that affect only
             the clients. It is also used for existing servers.
+        hunt_presets: maps the presets that fault sequences request (see ``sequence``) to the
+            options that provide them, such as ``{"snapshots": {"shop.snapshot-count": 10}}``. A hunt
+            applies the entry ``always`` to all sequences, for example to shorten elections.
     """
 
     name: str = ""
@@ -220,6 +230,7 @@ class System:
     hunt_settings: Mapping[str, Values] = {}
     hunt_options: Mapping[str, Values] = {}
     hunt_client_options: Mapping[str, Values] = {}
+    hunt_presets: Mapping[str, Preset] = {}
 
     _settings_owner: str = ""
     _plugin_options: frozenset[str] = frozenset()

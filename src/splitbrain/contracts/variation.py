@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -12,6 +12,9 @@ Values = Sequence[Scalar | None] | Callable[[TestSpec], Sequence[Scalar | None]]
 
 None stands for the default. If it is listed, every entry is equally likely.
 """
+
+Preset = Mapping[str, Scalar]
+"""The options that provide a kind of setting for fault sequences."""
 
 
 class OnlyIf:

@@ -89,7 +89,7 @@ def program_of(
     sees_disk_calls: bool,
 ) -> Program:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
-    _reject_conflicts(spec, catalog)
+    reject_conflicts(spec, catalog)
     nemeses = {name: faults.nemeses[name] for name in spec.nemesis}
     sequences = {name: sequence_named(name, catalog) for name in spec.sequences}
     usable: Mapping[str, list[str]] = {
@@ -116,7 +116,8 @@ def program_of(
     )
 
 
-def _reject_conflicts(spec: TestSpec, catalog: Catalog) -> None:
+def reject_conflicts(spec: TestSpec, catalog: Catalog) -> None:
+    """Raise RequestError if the spec has settings for random or scheduled faults."""
     conflicts = {
         "--faults": spec.schedule,
         "--operations": spec.operations,

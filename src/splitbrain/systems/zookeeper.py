@@ -14,7 +14,7 @@ from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import Values
+from splitbrain.contracts.variation import Preset, Values
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.existing_system import may_have_failed, reads_own_node
@@ -137,6 +137,11 @@ class ZooKeeper(ProgramSystem):
     )
     also_withstands = ("clock",)
     # ZooKeeper turns unknown keys into Java system properties, so every version accepts these.
+    hunt_presets: Mapping[str, Preset] = {
+        "always": {"zookeeper.tickTime": 250},
+        "snapshots": {"zookeeper.snapCount": 10},
+        "small-batches": {"zookeeper.maxBatchSize": 1},
+    }
     hunt_settings: Mapping[str, Values] = {
         "tickTime": (100, 250),
         "snapCount": (2, 10, 100),

@@ -1,6 +1,7 @@
 """``splitbrain hunt``: many short runs with random configurations.
 
 chooser         chooses the next run
+plan            orders the goals of a hunt of a program, and plan_draws configures their runs
 configurations  turns that choice into a spec, with the user's settings
 simulated       draws the configuration of a run of a system that is written for the simulator
 scope           the workloads, nodes and faults that a hunt of a program may use

@@ -12,7 +12,9 @@ import msgspec
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.draws import Hints
 from splitbrain.campaigns.hunt.findings import HuntTotals
+from splitbrain.campaigns.hunt.goals import Goal
 from splitbrain.campaigns.hunt.observations import Observation
+from splitbrain.campaigns.hunt.plan import Plan
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.events import EVENTS, Event
@@ -35,12 +37,14 @@ class Choice(msgspec.Struct, frozen=True):
         seed: the seed of both the configuration and its run.
         near: a configuration from which most settings are inherited, or None to start from scratch.
         hints: what the earlier runs of a program contribute.
+        goal: what the plan requires of the run, or None for a random run.
         step: the step of the hunt's plan, for the progress line.
     """
 
     seed: int
     near: TestSpec | None = None
     hints: Hints = Hints()
+    goal: Goal | None = None
     step: str = ""
 
 
@@ -109,7 +113,8 @@ class ProgramChooser:
         example: any configuration of the hunt.
     """
 
-    def __init__(self, seed: int, example: TestSpec) -> None:
+    def __init__(self, seed: int, example: TestSpec, plan: Plan) -> None:
+        self._plan = plan
         self._random = Random(seed).child("hunt")
         self._example = example
         self._startups_s: list[float] = []
@@ -119,16 +124,18 @@ class ProgramChooser:
         self.skipped: dict[str, str] = {}
 
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
-        """Choose a random run, or a crash loop at a disk call that a simulated program has made."""
+        """Follow the plan. A simulated program's random run may be a crash loop at one of its calls."""
         stream = self._random.stream(number)
         seed, trigger = stream.randrange(SEEDS), ""
-        if self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
+        tallies = knowledge.sequences.get(self._example.system, {})
+        goal = self._plan.next_goal(seed, stream, tallies, self.skipped)
+        if goal is None and self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
             code = knowledge.code.get(self._example.system, CodeCoverage())
             calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
             trigger = f"{stream.choice(calls)}#1" if calls else ""
         startup_s = statistics.median(self._startups_s or [0.0])
         hints = Hints(trigger=trigger, startup_s=startup_s, skipped=frozenset(self.skipped))
-        return Choice(seed, hints=hints)
+        return Choice(seed, hints=hints, goal=goal, step=str(goal or "random runs"))
 
     def learn(
         self,
@@ -137,6 +144,7 @@ class ProgramChooser:
         observation: Observation | None,
         processor_s: float,
     ) -> None:
+        self._plan.learn(spec, observation)
         if observation is None:
             return
         self._startups_s.append(observation.startup_s)

@@ -19,6 +19,8 @@ import msgspec
 from splitbrain.campaigns.hunt.chooser import SEEDS, Choice, Chooser, ProgramChooser, Steering
 from splitbrain.campaigns.hunt.draws import Draws
 from splitbrain.campaigns.hunt.omissions import UNNAMED_WORKLOAD, left_out_faults
+from splitbrain.campaigns.hunt.plan import Inventory, Plan, lead_workloads
+from splitbrain.campaigns.hunt.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.scope import Scope
 from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
@@ -26,6 +28,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.resolve import resolve
@@ -34,6 +37,8 @@ from splitbrain.systems.program import ProgramSystem
 
 _REDRAWS = 20
 """How often a simulated configuration is drawn again if it conflicts with the user's options."""
+_SERVER_CALM_RUNS = 5
+"""Isolation is most of what a single transactional server can get wrong, and it needs no fault."""
 _SAMPLES = 20
 """How many configurations are examined for the faults that they support."""
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
@@ -59,7 +64,6 @@ class Target:
     Attributes:
         real: the scope on real nodes, or None if the hunt is simulated.
         simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
-        sequences: the fault sequences that apply to the system.
         given_options: the names of the options that the user specified.
 
     Raises:
@@ -78,7 +82,6 @@ class Target:
         self.real: Scope | None = None
         self._scope: Scope | None = None
         self.simulates_program = False
-        self.sequences: tuple[str, ...] = ()
         for name in workloads:
             if name not in catalog.workloads:
                 raise UnknownName("workload", name, catalog.workloads)
@@ -109,7 +112,32 @@ class Target:
         """Return the chooser for a hunt with this seed."""
         if self._scope is None:
             return Steering(seed)
-        return ProgramChooser(seed, self.configuration(Choice(0)))
+        scope = self._scope
+        lead = scope.plain[next(iter(self._surveys))]
+        calm_runs = (
+            1 if lead.vocabulary != "txn" else 2 if len(lead.nodes) > 1 else _SERVER_CALM_RUNS
+        )
+        needs_faults = scope.named_faults or TriggerOptions.of(scope.given).points
+        inventory = Inventory(
+            sizes={workload: sizes for workload, (sizes, _) in self._surveys.items()},
+            sequences=self._catalog.sequences,
+            calm_runs=0 if needs_faults else calm_runs,
+            faults=self.faults,
+        )
+        return ProgramChooser(seed, self.configuration(Choice(0)), Plan(inventory))
+
+    @cached_property
+    def _surveys(self) -> Mapping[str, tuple[dict[str, int], dict[str, str]]]:
+        """The result of ``PlanDraws.survey`` for each lead workload."""
+        if self._scope is None:
+            return {}
+        draws = PlanDraws(self._scope)
+        return {workload: draws.survey(workload) for workload in lead_workloads(self._scope)}
+
+    @property
+    def sequences(self) -> tuple[str, ...]:
+        """The fault sequences that the hunt can play."""
+        return tuple({name: None for sizes, _ in self._surveys.values() for name in sizes})
 
     @cached_property
     def workloads(self) -> tuple[str, ...]:
@@ -149,7 +177,15 @@ class Target:
             self._samples, key=lambda it: (len(set(self._faults_for(it))), len(it.nodes))
         )
         faults = left_out_faults(richest, self.faults, self._catalog)
-        return {"workloads": workloads, "faults": faults, "sequences": {}}
+        _, reasons = next(iter(self._surveys.values()), ({}, {}))
+        sequences = {
+            name: reasons.get(
+                name, "this system's simulation aims faults at its trigger points"
+            )
+            for name in self._catalog.sequences
+            if name not in self.sequences
+        }
+        return {"workloads": workloads, "faults": faults, "sequences": sequences}
 
     def _simulated_workloads(self) -> tuple[str, ...]:
         system, spec = self._simulated_system()
@@ -212,6 +248,8 @@ class Target:
 
     def configuration(self, choice: Choice) -> TestSpec:
         """Return the configuration that a choice identifies."""
+        if self._scope is not None and choice.goal is not None:
+            return PlanDraws(self._scope).draw_for(choice.goal, choice.seed, choice.hints)
         if self._scope is not None:
             return Draws(self._scope).draw(choice.seed, choice.hints)
         spec = self._simulation(choice, self._workloads)

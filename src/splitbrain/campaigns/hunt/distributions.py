@@ -35,6 +35,8 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
         options: the options of every run.
         usual_nodes_odds: this many runs use the system's usual number of nodes for each run that
             draws the number.
+        sequence_clients: the clients per node in a run of fault sequences. Some must still be free
+            while others wait for an isolated node.
         is_sparse: whether most runs change only a few of the workload's options.
         waiting_shares: the fraction of the faults that wait for an event.
         op_timeouts_t: a short timeout keeps clients from all waiting for an isolated leader. A long
@@ -55,6 +57,7 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, Scalar]
     usual_nodes_odds: int = 0
     concurrency: Sequence[int]
+    sequence_clients: int
     workload_options: Mapping[str, Sequence[Scalar | None]]
     ops_per_key: Sequence[tuple[int, int] | None]
     is_sparse: bool = False
@@ -85,6 +88,7 @@ REAL = Distributions(
         recovery_seconds=RECOVERY_LIMIT_S, check_seconds=20, strict_nodes=True
     ),
     concurrency=(3, 5, 10, 10, 10, 20, 30),
+    sequence_clients=10,
     workload_options={
         **KvOptions.named(
             keys=(None, 1, 2, 3, 12, 50),
@@ -118,6 +122,7 @@ SIMULATED = Distributions(
     options={**FAULT_OPTIONS, **KnobOptions.named(sim_order="time")},
     usual_nodes_odds=2,
     concurrency=(3, 6, 6, 9),
+    sequence_clients=5,
     workload_options={
         **KvOptions.named(keys=(1, 1, 2, 3, 6), read_share=(0.3, 0.5, 0.5, 0.8)),
         **MicroOptions.named(key_life=(5, 20, 100), txn_length=(2, 4)),

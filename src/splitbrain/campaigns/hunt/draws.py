@@ -58,7 +58,7 @@ _RESTING = RunOptions.named(served_clients="rest")
 This suits only clients that do not depend on each other, as a watcher depends on the writers.
 """
 _RETRY_ROTATIONS = ("storm", "storm", "storm", "turns")
-_RETRY_TIMEOUT_T = 5.0
+RETRY_TIMEOUT_T = 5.0
 """A retry is most likely to go wrong if a failover occurs while its reply is being lost."""
 _STORM_FACTOR = 2
 """A storm starts several faults per interval, so nodes need longer intervals to restart."""
@@ -129,16 +129,28 @@ class Draws:
         nodes = choices.choice("nodes", (*counts, *usual_counts))
         concurrency = max(choices.choice("concurrency", values.concurrency), nodes)
         drawn = {"seed": plain.seed, "nodes": nodes, "concurrency": concurrency}
-        options = scope.builtin(
-            {**values.options, **self._workload_options(plain, choices, hints)}
-        )
+        options = self._fixed_options(plain)
+        options |= scope.builtin(self._workload_options(plain, choices, hints))
         resolved = resolve(scope.spec(workload, drawn, options), self._catalog).spec
-        own = self._catalog.stored_options(system.world_options(resolved, choices))
-        options |= own if plain.system in self._catalog.plugin_systems else scope.builtin(own)
+        options |= self._system_options(resolved, system, choices)
         targets = choices.choice("targets", values.targets)
         if targets and nodes > 1 and _may_overlap(resolved, system):
             options |= scope.builtin(RotationOptions.named(targets=targets))
         return replace(scope.spec(workload, drawn, options), vocabulary=resolved.vocabulary)
+
+    def _fixed_options(self, plain: TestSpec) -> dict[str, Scalar]:
+        rests = plain.workload in WORKLOADS and plain.vocabulary in ("kv", "txn")
+        return self._scope.builtin({**self._values.options, **(_RESTING if rests else {})})
+
+    def _system_options(
+        self, spec: TestSpec, system: System, choices: Choices
+    ) -> dict[str, Scalar]:
+        return self._own(spec, system.world_options(spec, choices))
+
+    def _own(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
+        """Return a system's options, without those of a bundled one that a plugin has taken over."""
+        own = self._catalog.stored_options(options)
+        return own if spec.system in self._catalog.plugin_systems else self._scope.builtin(own)
 
     def _workload_options(
         self, plain: TestSpec, choices: Choices, hints: Hints
@@ -156,8 +168,6 @@ class Draws:
             ops = SHORT_LIVED_KEYS
         if ops and issubclass(declared, KeyWindow):
             options |= KeyWindow.named(ops_per_key_min=ops[0], ops_per_key_max=ops[1])
-        if plain.workload in WORKLOADS and plain.vocabulary in ("kv", "txn"):
-            options |= _RESTING
         return options
 
     def _with_faults(
@@ -237,7 +247,7 @@ class Draws:
         """Draw the clients' timeout. It is never shorter than half of the system's default."""
         timeout_t = choices.choice("timeout", self._values.op_timeouts_t)
         if DriverOptions.of(spec).driver_retries:
-            timeout_t = _RETRY_TIMEOUT_T
+            timeout_t = RETRY_TIMEOUT_T
         if timeout_t is None:
             return {}
         timeout_s = max(

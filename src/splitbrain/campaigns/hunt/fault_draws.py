@@ -1,7 +1,6 @@
 """Draws the kinds of faults for a run of a program.
 
-A hunt on real nodes has time for dozens of runs, not thousands, so it cannot try the kinds one by
-one. It draws from three groups separately, and the size of one group does not affect the others:
+The kinds come from three groups, and the size of one group does not affect the others:
 
     main    kills, power losses, partitions and pauses, which cause failovers and recoveries
     own     the system's own operations, such as membership changes and compactions
@@ -17,13 +16,12 @@ from collections.abc import Mapping, Sequence
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.draws import possible_faults
+from splitbrain.runner.draws import withstood_faults
 from splitbrain.runner.faults import Faults, bundled_faults
-from splitbrain.systems.endpoints import has_endpoints
 
 RESTARTING = frozenset({"kill", "power"})
 SILENT = frozenset({"partition", "pause"})
@@ -33,7 +31,6 @@ LOST_REPLY = "lost-reply"
 _MAIN: Mapping[str, int] = {"kill": 3, "power": 3, "partition": 4, "pause": 2}
 _MILD: Mapping[str, int] = {"network": 4}
 """Faults and their weights. Faults that are not listed have a weight of 1."""
-_CLIENT_FAULTS = (LOST_REPLY, "late-request")
 _COUNTS: Mapping[str, Sequence[int]] = {
     "main": (0, 1, 1, 1, 1, 1, 2, 2, 2, 3),
     "own": (0, 0, 0, 1, 1, 2),
@@ -99,23 +96,16 @@ def fault_groups(
     own, generic = bundled_faults(system.faults_of).system, bundled_faults("").nemeses
     weights = {**_MAIN, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
     groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
-    for name, fault in _withstood_faults(spec, catalog, system).items():
+    for name, fault in _candidates(spec, catalog, system).items():
         is_mild = fault is generic.get(name) and not issubclass(fault, RoutineFault)
         group = "main" if name in _MAIN else "mild" if is_mild else "own"
         groups[group] += [name] * weights.get(name, 1)
     return groups
 
 
-def _withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+def _candidates(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
     """Return the faults to draw from. A fault that is a member of another is not drawn alone."""
-    faults = {} if has_endpoints(spec) else dict(possible_faults(spec, catalog, system))
-    if Fault.CLIENT_LINKS in fault_model_of(system, spec):
-        generic = bundled_faults("").nemeses
-        faults |= {
-            name: generic[name]
-            for name in _CLIENT_FAULTS
-            if name not in catalog.families and not generic[name].missing(spec, system)
-        }
+    faults = withstood_faults(spec, catalog, system)
     grouped = {member.name for fault in faults.values() for member in fault.members}
     needs_peers = {*BETWEEN_NODES, Fault.PAUSE} if len(spec.nodes) == 1 else ()
     return {

@@ -17,7 +17,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import OnlyIf, Values
+from splitbrain.contracts.variation import OnlyIf, Preset, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
@@ -98,6 +98,10 @@ class Etcd(DatabaseSystem):
         "watch-copies": OnlyIf(_watches, 5, 50),
     }
     # etcd ignores the settings that its version does not have.
+    hunt_presets: Mapping[str, Preset] = {
+        "always": {"etcd.election-timeout": 500},
+        "snapshots": {"snapshot-entries": 20},
+    }
     hunt_settings: Mapping[str, Values] = {
         "election-timeout": (200, 300, 500),  # milliseconds
         "pre-vote": (True, False),  # the default changed in 3.5

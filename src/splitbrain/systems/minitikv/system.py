@@ -17,6 +17,7 @@ from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.system import Bug, Choices, RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.variation import Preset
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
@@ -128,6 +129,12 @@ class Minitikv(System):
             "pd-failpoint-list",
         }
     )
+    hunt_presets: Mapping[str, Preset] = {
+        "always": {"scale": 0.2},
+        "snapshots": {"snapshot-every": 10, "snapshot-tail": 0},
+        "small-batches": {"entries-per-append": 1, "inflight": 1},
+        "retries": {"clients": "cut"},
+    }
     places = COVERAGE_POINTS
     fault_model: Mapping[Fault, Limit] = {
         **{fault: Limit() for fault in _TOLERATED_FAULTS},

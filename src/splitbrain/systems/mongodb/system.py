@@ -12,7 +12,7 @@ from splitbrain.contracts.routine import maintenance, operation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import OnlyIf, Values
+from splitbrain.contracts.variation import OnlyIf, Preset, Values
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.systems.endpoints import addresses_of, has_endpoints
 from splitbrain.systems.existing_system import client_faults_of
@@ -88,6 +88,14 @@ class MongoDB(NamespacedSystem):
         # Applications normally leave retries on, and MongoDB applies a retried write only once.
         "driver-retries": (None, True, True),
         "read-concern": OnlyIf(_has_one_snapshot, "local", "majority"),
+    }
+    hunt_presets: Mapping[str, Preset] = {
+        "shards": {"shards": 2},
+        "snapshots": {"mongodb.syncdelay": 1},
+        "small-batches": {
+            "mongodb.replBatchLimitOperations": 1,
+            "mongodb.bgSyncOplogFetcherBatchSize": 2,
+        },
     }
     # The first two belong to the replica set's configuration. The others are server parameters.
     # Those that add much work would overload a sharded cluster.

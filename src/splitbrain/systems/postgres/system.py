@@ -26,7 +26,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Node, Program, Testbed
-from splitbrain.contracts.variation import OnlyIf, Values, has_several_nodes
+from splitbrain.contracts.variation import OnlyIf, Preset, Values, has_several_nodes
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
@@ -129,6 +129,7 @@ class Postgres(WithVariants, DatabaseSystem):
     hunt_client_options: Mapping[str, Values] = {
         "isolation": OnlyIf(may_vary_isolation, "repeatable-read", "read-committed"),
     }
+    hunt_presets: Mapping[str, Preset] = {"always": {"failover-after-s": 1.0}}
     hunt_settings: Mapping[str, Values] = {
         "shared_buffers": ("1MB", "4MB"),
         "wal_buffers": ("32kB",),

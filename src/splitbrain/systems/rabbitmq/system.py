@@ -13,7 +13,7 @@ from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import Values
+from splitbrain.contracts.variation import Preset, Values
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
@@ -64,6 +64,10 @@ class RabbitMQ(DatabaseSystem):
     same_addresses = True
     needs: Mapping[str, str] = {"rabbitmq-server": "rabbitmq-server"}
     data_files = ("mnesia/*/quorum/*/*.wal",)
+    hunt_presets: Mapping[str, Preset] = {
+        "snapshots": {"rabbitmq.raft.wal_max_size_bytes": 32000},
+        "small-batches": {"rabbitmq.raft.wal_max_batch_size": 1},
+    }
     hunt_settings: Mapping[str, Values] = {
         "raft.wal_max_size_bytes": (32_000, 256_000),
         "raft.wal_max_batch_size": (1, 4),

@@ -1,0 +1,239 @@
+"""Turns the goals of a hunt's plan into configurations, and supplies the presets of sequences."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.hunt.distributions import FAULT_OPTIONS
+from splitbrain.campaigns.hunt.draws import RETRY_TIMEOUT_T, Draws, Hints
+from splitbrain.campaigns.hunt.goals import Faults, FullLoad, Goal, Sequences, Smoke
+from splitbrain.campaigns.hunt.scope import WORKLOADS
+from splitbrain.contracts.clients import DriverOptions
+from splitbrain.contracts.option import Options
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.variation import values_for
+from splitbrain.env.random import Random
+from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
+from splitbrain.nemesis.sequences.definition import PRESETS
+from splitbrain.runner.catalog import make_system
+from splitbrain.runner.resolve import resolve
+from splitbrain.runner.sequence_selection import SequenceSupport
+from splitbrain.runner.sequences import reject_conflicts
+from splitbrain.workloads.keys import KeyCount
+from splitbrain.workloads.txn_micros import MicroOptions
+
+_ATTEMPTS = 24
+_SURVEYED_CLUSTERS = 10
+_ALWAYS = "always"
+_SMOKE_S, _SMOKE_RATE_HZ = 2.0, 50.0
+_NEW_KEYS = MicroOptions.named(key_life=3)
+_MANY_KEYS = KeyCount.named(keys=50)
+_RETRIES = DriverOptions.named(driver_retries=True)
+_OPERATIONS_PER_T, _RATE_RANGE_HZ = 40.0, (20.0, 100.0)
+_PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
+"""A run may take this long for each play. It normally ends much sooner, after its last round."""
+
+
+class PlanDraws(Draws):
+    """Draws the configurations for goals."""
+
+    def draw_for(self, goal: Goal, seed: int, hints: Hints) -> TestSpec:
+        """Return a configuration that meets the goal, or a random one if there is none."""
+        presets: list[str] = []
+        if isinstance(goal, Sequences):
+            sequences = [self._catalog.sequences[name] for name in goal.names]
+            presets = [_ALWAYS, *(name for each in sequences for name in each.presets)]
+        for attempt, (spec, system, choices) in enumerate(
+            self._clusters(goal, seed, hints, presets)
+        ):
+            with contextlib.suppress(RequestError, Unsupported):
+                if isinstance(goal, Smoke | FullLoad):
+                    spec = self._calm(goal, spec, system, choices, hints)
+                elif isinstance(goal, Faults):
+                    possible = self._scope.faults_for(spec)
+                    names = _possible_names(goal, possible, attempt)
+                    spec = self._faulty(names, spec, system, choices, hints)
+                else:
+                    support = self._support(spec)
+                    possible = [name for name in goal.names if not support.why_not(name)]
+                    names = _possible_names(goal, possible, attempt)
+                    spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
+                    spec = self._sequenced(goal, spec, system, hints)
+                if self._scope.allows(spec):
+                    return spec
+        return self.draw(seed, hints)
+
+    def survey(self, workload: str) -> tuple[dict[str, int], dict[str, str]]:
+        """Find out which sequences a workload can play with some number of nodes and some options.
+
+        Returns:
+            The usual number of nodes for each sequence that applies, and a reason for each other one.
+        """
+        sizes: dict[str, int] = {}
+        reasons = dict.fromkeys(self._catalog.sequences, "")
+        clusters = self._clusters(Sequences(workload, ()), 0, Hints(), (_ALWAYS, *PRESETS))
+        largest = 0
+        for _, (spec, *_) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
+            try:
+                reject_conflicts(self._catalog.spec_for_builtins(spec), self._catalog)
+            except RequestError:
+                return {}, dict.fromkeys(
+                    reasons, "the given settings apply only to random faults"
+                )
+            support = self._support(spec)
+            for name in list(reasons):
+                if not (reason := support.why_not(name)):
+                    sizes[name] = len(spec.nodes)
+                    del reasons[name]
+                elif len(spec.nodes) > largest:
+                    reasons[name] = reason
+            largest = max(largest, len(spec.nodes))
+        return sizes, reasons
+
+    def _support(self, spec: TestSpec) -> SequenceSupport:
+        spec = replace(spec, nemesis=self._scope.named_faults)
+        return SequenceSupport(spec, self._catalog, all_withstood=self._scope.draws_faults)
+
+    def _clusters(
+        self, goal: Goal, seed: int, hints: Hints, presets: Sequence[str]
+    ) -> Iterator[tuple[TestSpec, System, Choices]]:
+        """Yield candidates. Unless the goal is varied, each size comes first with default settings."""
+        scope = self._scope
+        workloads = [name for name in scope.workloads if name not in hints.skipped]
+        is_varied = isinstance(goal, Faults) or getattr(goal, "is_varied", False)
+        for attempt in range(_ATTEMPTS):
+            choices = Choices(Random(seed).child("plan").child(str(attempt)))
+            workload = goal.workload or choices.choice("workload", workloads or scope.workloads)
+            plain = replace(scope.plain[workload], seed=seed)
+            system = make_system(plain, self._catalog)
+            counts = list(dict.fromkeys(scope.node_counts(plain)))
+            is_default = not is_varied and attempt < len(counts)
+            drawn = {"seed": seed, "nodes": choices.choice("nodes", scope.node_counts(plain))}
+            if is_default or (isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2):
+                drawn["nodes"] = counts[attempt if is_default else 0]
+            per_node = self._values.sequence_clients if presets else 1
+            drawn["concurrency"] = max(10, per_node * drawn["nodes"])
+            options = self._fixed_options(plain)
+            try:
+                default = resolve(scope.spec(workload, drawn, options), self._catalog).spec
+                if not is_default:
+                    if not isinstance(goal, FullLoad):
+                        options |= scope.builtin(self._workload_options(plain, choices, hints))
+                    options |= self._system_options(default, system, choices)
+                spec = resolve(scope.spec(workload, drawn, options), self._catalog).spec
+            except (RequestError, Unsupported):
+                continue
+            if spec.level == default.level or not isinstance(goal, FullLoad):
+                yield self._with_presets(spec, system, presets), system, choices
+
+    def _with_presets(self, spec: TestSpec, system: System, presets: Sequence[str]) -> TestSpec:
+        """Set those options of the presets that the test accepts and the system's tables allow."""
+        for name, options in system.hunt_presets.items():
+            if name not in (_ALWAYS, *PRESETS):
+                raise UnknownName("preset in hunt_presets", name, (_ALWAYS, *PRESETS))
+            for option in self._catalog.stored_options(options):
+                if option not in self._catalog.options:
+                    raise UnknownName("option in hunt_presets", option, self._catalog.options)
+        tables = {**system.hunt_options, **system.hunt_client_options}
+        wanted: dict[str, Scalar] = {}
+        if "many-keys" in presets:
+            wanted |= self._declared(spec, _MANY_KEYS)
+        if "retries" in presets:  # they are correct only if the system lists them
+            wanted |= {
+                k: v for k, v in _RETRIES.items() if v in values_for(spec, k, tables.get(k, ()))
+            }
+        for preset in () if RunOptions.of(spec).endpoints else presets:
+            wanted |= self._own(spec, system.hunt_presets.get(preset, {}))
+        for name, value in wanted.items():
+            is_ruled_out = name in tables and not values_for(spec, name, tables[name])
+            if name not in self._scope.given and not is_ruled_out:
+                with contextlib.suppress(RequestError, Unsupported):
+                    changed = replace(spec, options={**spec.options, name: value})
+                    spec = resolve(changed, self._catalog).spec
+        return spec
+
+    def _declared(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
+        declared = WORKLOADS.get(spec.workload, (1, Options))[1].declarations()
+        return {k: v for k, v in self._scope.builtin(options).items() if k in declared}
+
+    def _with_defaults(self, spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
+        return replace(spec, options={**self._scope.builtin(options), **spec.options})
+
+    def _paced(self, spec: TestSpec, rate_hz: float, length_s: float) -> TestSpec:
+        settings = self._scope.settings
+        return replace(
+            spec,
+            rate_hz=settings.get("rate", rate_hz),
+            time_limit_s=settings.get("time_limit", length_s),
+        )
+
+    def _calm(
+        self,
+        goal: Smoke | FullLoad,
+        spec: TestSpec,
+        system: System,
+        choices: Choices,
+        hints: Hints,
+    ) -> TestSpec:
+        spec = self._with_schedule(replace(spec, nemesis=()), system, choices)
+        if isinstance(goal, Smoke):
+            spec = self._paced(spec, _SMOKE_RATE_HZ, _SMOKE_S)
+            return replace(spec, time_limit_s=min(_SMOKE_S, spec.time_limit_s))
+        if goal.is_varied:
+            spec = self._with_defaults(spec, self._declared(spec, _NEW_KEYS))
+        return self._with_pace(spec, system, choices, hints)
+
+    def _faulty(
+        self,
+        names: Sequence[str],
+        spec: TestSpec,
+        system: System,
+        choices: Choices,
+        hints: Hints,
+    ) -> TestSpec:
+        """Let the faults overlap with one more, since few of them reveal a bug alone."""
+        main = self._with_faults(spec, system, choices, hints).nemesis[:1]
+        nemesis = tuple(dict.fromkeys((*names, *main, *self._scope.named_faults)))
+        spec = self._with_defaults(
+            replace(spec, nemesis=nemesis), RotationOptions.named(rotation="storm")
+        )
+        return self._with_pace(
+            self._with_schedule(spec, system, choices), system, choices, hints
+        )
+
+    def _sequenced(
+        self, goal: Sequences, spec: TestSpec, system: System, hints: Hints
+    ) -> TestSpec:
+        election_s = system.election_timeout_s(spec)
+        options = SequenceOptions.named(
+            sequence_rounds=goal.rounds,
+            sequence_variant=goal.variant,
+            tried_crash_points=crash_points_text(goal.crash_points),
+        )
+        if DriverOptions.of(spec).driver_retries:
+            options |= RunOptions.named(op_timeout=RETRY_TIMEOUT_T * election_s)
+        options = {name: value for name, value in options.items() if value}
+        slowest_hz, fastest_hz = _RATE_RANGE_HZ
+        rate_hz = float(round(min(fastest_hz, max(slowest_hz, _OPERATIONS_PER_T / election_s))))
+        play_s = _PLAY_LIMIT_T * election_s + _PLAY_LIMIT_STARTUPS * max(1.0, hints.startup_s)
+        length_s = float(round(goal.rounds * len(spec.sequences) * play_s))
+        return self._paced(
+            self._with_defaults(spec, {**FAULT_OPTIONS, **options}), rate_hz, length_s
+        )
+
+
+def _possible_names(
+    goal: Sequences | Faults, possible: Collection[str], attempt: int
+) -> tuple[str, ...]:
+    """Return the goal's names that are possible. The first attempts require all of them."""
+    names = tuple(name for name in goal.names if name in possible)
+    if not names or (names != goal.names and attempt < _ATTEMPTS // 2):
+        raise Unsupported("this cluster cannot meet the goal")
+    return names
