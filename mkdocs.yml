@@ -88,6 +88,7 @@ nav:
       - reference/exit-codes.md
       - reference/workloads.md
       - reference/faults.md
+      - reference/sequences.md
       - reference/anomalies.md
       - reference/models.md
       - reference/workload-models.md

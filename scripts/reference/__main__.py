@@ -12,6 +12,7 @@ PAGES = {
     "reference/cli.md": cli.page,
     "reference/options.md": components.options_page,
     "reference/faults.md": components.faults_page,
+    "reference/sequences.md": components.sequences_page,
     "reference/workloads.md": components.workloads_page,
     "reference/anomalies.md": components.anomalies_page,
     "reference/api.md": api.page,

@@ -1,4 +1,4 @@
-"""The pages that list options, faults, workloads, anomaly kinds and seeded bugs."""
+"""The pages that list options, faults, sequences, workloads, anomaly kinds and seeded bugs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from itertools import groupby
 
 from scripts.reference.markdown import code_list, docstring, fenced, inline, sentence, table
 from splitbrain.checkers.kind_descriptions import DESCRIPTIONS, ORDER_SUFFIXES, UNKNOWN_REASONS
-from splitbrain.commands.listing import bug_command
+from splitbrain.commands.listing import bug_command, needs_text
 from splitbrain.commands.option_listing import by_owner, entries
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.runner.catalog import builtin
@@ -28,6 +28,15 @@ Pass these names to `--nemesis`, or use them in a [schedule](../guides/schedules
 [Choosing faults](../guides/faults.md) for targets and timing, and
 [Fault models](../concepts/fault-models.md) for how a fault is proven. If your system or substrate
 does not support a fault, the run is rejected with the reason before it starts.
+"""
+SEQUENCES_INTRODUCTION = """
+Pass these names to `--sequence`, or to `sequences` in a drill or in Python. See
+[Fault sequences](../guides/fault-sequences.md) for how they are played, and how to write one. A
+sequence injects its optional faults only if the test supports them, and a hunt supplies its presets.
+
+`splitbrain list sequences --load FILE` also lists a plugin's sequences. With `--json`, each has the
+keys `name`, `description`, `needs`, `uses`, `min_nodes`, `presets`, `crash_points`,
+`stops_majority` and `spares_leader`.
 """
 WORKLOADS_INTRODUCTION = """
 A workload defines the operations that clients perform, and how the results are checked. It is the
@@ -90,6 +99,22 @@ def faults_page() -> Iterator[str]:
 
 def _summary(fault: type[FaultInjector]) -> str:
     return fault.description or next(docstring(fault.__doc__))
+
+
+def sequences_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Sequences", SEQUENCES_INTRODUCTION)
+    rows = [
+        (
+            f"`{name}`",
+            sentence(each.description) + " It steps through crash points." * each.crash_points,
+            needs_text(each),
+            ", ".join(each.uses),
+            ", ".join(each.presets),
+        )
+        for name, each in builtin().sequences.items()
+    ]
+    yield table(("Sequence", "Description", "Needs", "Optional faults", "Presets"), rows)
 
 
 def workloads_page() -> Iterator[str]:

@@ -94,9 +94,10 @@ SEEDS = "1..5"
 """The default seeds."""
 _SHARED_KEYS = (
     "seeds", "on", "time-limit", "faults", "nemesis", "nemesis-interval", "skip-unsupported",
+    "sequences",
 )  # fmt: skip
 """Keys that must be the same for all arms."""
-_SINGLE_VALUE_KEYS = ("workload", "on", "nemesis")
+_SINGLE_VALUE_KEYS = ("workload", "on", "nemesis", "sequences")
 """Keys for which a drill accepts a list of alternatives, but an arm accepts only one value."""
 
 

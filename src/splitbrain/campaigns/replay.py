@@ -3,7 +3,8 @@
 A simulated run must reproduce its history byte for byte, except for messages that another release
 worded differently. Runs on real nodes are never identical, so the replay issues the recorded faults
 and operations at their original times and compares only the verdicts. A fault that an
-event triggered waits for the same event again.
+event triggered waits for the same event again. Fault sequences are played again instead, because
+their steps depend on which nodes win the elections.
 """
 
 from __future__ import annotations
@@ -252,7 +253,9 @@ def _line(history: History, index: int) -> str | None:
 
 def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> ReplayResult:
     result = stored_verdict(original, catalog)
-    spec = _at_recorded_events(repeated_spec(original.spec, original.history), original.history)
+    spec = original.spec
+    if not spec.sequences:
+        spec = _at_recorded_events(repeated_spec(spec, original.history), original.history)
     finished = run(spec, catalog, store=store)
     before = _verdict_text(result.verdict, [anomaly.kind for anomaly in result.evidence])
     now = _verdict_text(finished.verdict, finished.kinds_in_order)

@@ -35,6 +35,11 @@ def faults(_context: click.Context, _parameter: click.Parameter, text: str) -> l
     return _list_matches([*_catalog().nemeses, *keywords], text)
 
 
+def sequences(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
+    """Complete the last name in a comma-separated list of fault sequences."""
+    return _list_matches([*_catalog().sequences, *(() if "," in text else ("all",))], text)
+
+
 def bugs(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
     """Complete the name of a seeded bug."""
     return _matches((bug for make in _catalog().systems.values() for bug in make().bugs), text)

@@ -50,6 +50,7 @@ _COMPLETERS: Mapping[str, Any] = {
     "on": completers.names("substrates"),
     "topology": completers.choices("3dc"),
     "nemesis": completers.faults,
+    "sequences": completers.sequences,
     "bugs": completers.bugs,
     "checks": completers.choices("replicas", "none"),
     "level": completers.levels,

@@ -20,6 +20,7 @@ from splitbrain.results.text import plural
 if TYPE_CHECKING:
     from splitbrain.contracts.system import Bug, System
     from splitbrain.env.coverage import CoveragePoint
+    from splitbrain.nemesis.sequences.definition import FaultSequence
     from splitbrain.results.hunts import PlaceCoverage
     from splitbrain.runner.catalog import Catalog
 
@@ -28,6 +29,7 @@ KINDS = (
     "systems",
     "substrates",
     "faults",
+    "sequences",
     "options",
     "models",
     "checkers",
@@ -45,6 +47,16 @@ _OLD_KINDS = {"nemeses": "faults", "places": "coverage-points", "moments": "trig
 FIELDS = ("name", "description")
 BUG_FIELDS = ("name", "id", "found", "anomalies", "command")
 """The columns of a listing."""
+SEQUENCE_FIELDS = (
+    "needs",
+    "uses",
+    "min_nodes",
+    "presets",
+    "crash_points",
+    "stops_majority",
+    "spares_leader",
+)
+"""The additional JSON keys of a sequence."""
 _HUNT_DIRECTORY = Path("store", "hunt")
 
 
@@ -77,8 +89,9 @@ def command(
 ) -> None:
     """List the available names of one KIND, with a description of each.
 
-    KIND is one of workloads, systems, substrates (where nodes run), faults, options, models,
-    checkers, anomalies, bugs, failpoints, coverage-points, trigger-points, drills or experiments.
+    KIND is one of workloads, systems, substrates (where nodes run), faults, sequences, options,
+    models, checkers, anomalies, bugs, failpoints, coverage-points, trigger-points, drills or
+    experiments.
     """
     from splitbrain.runner import catalog as catalogs
 
@@ -93,6 +106,9 @@ def command(
         raise RequestError("--directory applies only to 'list coverage-points'; remove it")
     if kind == "options":
         _print_options(catalog, system, as_json=as_json)
+        return
+    if kind == "sequences":
+        _print_sequences(rows, catalog, as_json=as_json)
         return
     if as_json:
         fields = BUG_FIELDS if kind == "bugs" else FIELDS
@@ -119,6 +135,36 @@ def _print_options(catalog: Catalog, system: str | None, *, as_json: bool) -> No
         click.echo(json.dumps({"options": rows}, default=str))
     else:
         click.echo("\n".join(lines(found)))
+
+
+def _print_sequences(
+    rows: Sequence[tuple[str, ...]], catalog: Catalog, *, as_json: bool
+) -> None:
+    if as_json:
+        entries = [
+            {"name": name, "description": text}
+            | {field: getattr(catalog.sequences[name], field) for field in SEQUENCE_FIELDS}
+            for name, text in rows
+        ]
+        click.echo(json.dumps({"sequences": entries}))
+        return
+    width = max(len(name) for name, _ in rows)
+    for name, text in rows:
+        click.echo(f"{name:{width}}  {text}".rstrip())
+        if needs := needs_text(catalog.sequences[name]):
+            click.echo(f"{'':{width}}  needs: {needs}")
+
+
+def needs_text(sequence: FaultSequence) -> str:
+    """List the faults and the cluster without which a sequence cannot be played."""
+    from splitbrain.nemesis.sequences.definition import ALIASES
+
+    needs = [" or ".join(ALIASES.get(need, (need,))) for need in sequence.needs]
+    if sequence.min_nodes > 1:
+        needs.append(f"at least {sequence.min_nodes} nodes")
+    if sequence.stops_majority:
+        needs.append("a system that withstands stopping a majority")
+    return ", ".join(needs)
 
 
 def _print_coverage(
@@ -219,6 +265,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
             **plugin_faults(catalog.families),
         }
         return [(name, each.description or summary_of(each)) for name, each in faults.items()]
+    if kind == "sequences":
+        return [(name, summary_of(each.script)) for name, each in catalog.sequences.items()]
     if kind == "systems":
         return [(name, summary_of(make, name)) for name, make in catalog.systems.items()]
     return [(name, summary_of(make)) for name, make in getattr(catalog, kind).items()]

@@ -71,7 +71,7 @@ def print_finished(finished: RunResult) -> None:
         click.echo("        this cause is likely, but others are possible")
     earned = finished.result.checkers.get("earned")
     stats = earned.stats if earned is not None else {}
-    if finished.overlap >= _OVERLAP_MIN:
+    if finished.overlap >= _OVERLAP_MIN and not finished.spec.sequences:
         hidden = stats.get("hidden")
         hidden_text = (
             f"; other faults always prevented observing the effect of {' and '.join(hidden)}"
@@ -240,7 +240,9 @@ def progress_text(state: Progress, rate: float) -> str:
     """
     text = f"{state.time_s:5.1f} s {state.phase:5} {rate:4.0f} op/s"
     text += f"  ok {state.ok}  fail {state.fail}  info {state.info}"
-    if state.faults:
+    if state.step:
+        text += f"  {visible(state.step)}"
+    elif state.faults:
         text += "  " + ", ".join(_with_counts(state.faults))
     if state.crashes:
         text += f"  {state.crashes} crashed"

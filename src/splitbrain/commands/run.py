@@ -56,7 +56,13 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
             "--seed",
             "--test-count",
         ),
-        "Faults": ("--nemesis", "--nemesis-interval", "--faults", "--skip-unsupported"),
+        "Faults": (
+            "--nemesis",
+            "--nemesis-interval",
+            "--sequence",
+            "--faults",
+            "--skip-unsupported",
+        ),
         "Checking": ("--level", "--check", "--stop-on-anomaly"),
         "Existing clusters and hosts": EXISTING_NODES_FLAGS,
         "Output": ("--results-dir", "--json", "--dry-run"),
@@ -64,6 +70,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     exit_codes=VERDICT_EXIT_CODES,
     examples=(
         "splitbrain run register --on sim --nemesis partition,kill --time-limit 20",
+        "splitbrain run kv --on sim --nodes 3 --sequence deposed-leader",
         "splitbrain run append --system postgres --nodes 1 --nemesis kill",
         "splitbrain run register --system etcd --nemesis all --option keys=3",
     ),
@@ -143,13 +150,16 @@ def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = 
     faults = ", ".join(spec.nemesis)
     if spec.schedule:
         faults += f"{' and ' if faults else ''}{len(spec.schedule)} scheduled"
+    plan = f"faults: {faults or 'none'}"
+    if spec.sequences:
+        plan = f"sequences: {', '.join(spec.sequences)}"
     sites = f" ({spec.topology})" if spec.topology else ""
     bugs = f", seeded bug: {', '.join(spec.bugs)}" if spec.bugs else ""
     click.echo(
         f"{spec.workload} on {spec.system} ({spec.substrate}): "
         f"{plural(len(spec.nodes), 'node')}{sites}, "
         f"{plural(spec.concurrency, 'worker')}, {spec.time_limit_s:g} s, "
-        f"faults: {faults or 'none'}{bugs}, seed {spec.seed}"
+        f"{plan}{bugs}, seed {spec.seed}"
     )
     if names := sorted(outside_model):
         noun = "fault" if len(names) == 1 else "faults"

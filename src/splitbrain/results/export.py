@@ -27,6 +27,7 @@ from typing import Any, Final, TextIO
 import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
@@ -41,7 +42,7 @@ from splitbrain.results.runs import is_run, read_spec
 FORMATS: Final = ("edn", "jsonl")
 _BATCH: Final = 4096
 
-HARNESS: Final = frozenset({REPLICAS, "dump", "phase", "probes"})
+HARNESS: Final = frozenset({REPLICAS, SEQUENCE_STEP, "dump", "phase", "probes"})
 """The harness's internal operations."""
 _READS: Final = frozenset({"read", "get", "txn"})
 _KNOSSOS: Final[Mapping[str, str]] = {"get": "read", "put": "write", "delete": "write"}

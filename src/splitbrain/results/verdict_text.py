@@ -8,7 +8,8 @@
 
 A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
 that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
-was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.
+was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.  A run
+with fault sequences also shows the steps of the play that led to the anomaly.
 
 The text is a pure function of the result, the history and the events, and never changes the verdict.
 
@@ -24,8 +25,10 @@ from __future__ import annotations
 
 import math
 import re
+import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -36,6 +39,7 @@ from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.observations import unchecked
+from splitbrain.checkers.plays import CUT_SHORT, NOT_STARTED, PlayRecord
 from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
@@ -44,6 +48,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
 from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
 from splitbrain.results.leaders import with_leaders
+from splitbrain.results.plays import faults_in, plays_of, suspect_of
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
     and_list,
@@ -65,6 +70,8 @@ LINE_MAX: Final = 300
 """The maximum number of characters in a line of evidence."""
 LINES_MAX: Final = 8
 """The maximum number of lines for the events of an anomaly, or for a free-form text."""
+STEPS_MAX: Final = 16
+"""The maximum number of lines for the steps of a fault sequence."""
 TRACEBACK_MAX: Final = 12
 """The maximum number of lines for the traceback of a crash."""
 CONCLUSIONS_MAX: Final = 5
@@ -150,7 +157,8 @@ def verdict_text(
         hints = _hints(result)
         lines += _anomaly_lines(anomalies[0], history, hints)
         lines += _level_lines(result, anomalies[0])
-        lines += _fault_lines(anomalies[0], history, bands, nodes, AFTERMATH_NS)
+        plays = plays_of(history) if spec and spec.sequences else ()
+        lines += _context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
         if spec is None:  # a run has a report that lists every key
@@ -159,9 +167,11 @@ def verdict_text(
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:
         lines += _injected_lines(bands_of(history, faults))
+        lines += _played_lines(result)
         lines += _labeled("assumed", result.assumed)
         lines += [("skipped", text) for text in unchecked(result)]
     elif result.verdict == UNKNOWN:
+        lines += _played_lines(result)
         lines += [("advice", advice_for(result, spec))]
     lines += _skipped_lines(spec, history)
     return VerdictText(
@@ -179,11 +189,12 @@ def anomaly_text(
     nodes: Sequence[str] = (),
     *,
     aftermath_ns: int = -1,
+    plays: Sequence[PlayRecord] = (),
 ) -> VerdictText:
     """Return one anomaly as a headline and evidence, including the faults around it."""
     title, lines = _anomaly_headline(anomaly, history)
     lines += _anomaly_lines(anomaly, history)
-    lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    lines += _context_lines(anomaly, history, bands, plays, nodes, aftermath_ns)
     lines += _traceback_lines([anomaly], history)
     return VerdictText(verdict=INVALID, headline=title, evidence=_printable(lines))
 
@@ -535,6 +546,32 @@ def circumstances(
     return "; ".join(f"{label}: {text}" for label, text in lines)
 
 
+def _context_lines(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    plays: Sequence[PlayRecord],
+    nodes: Sequence[str],
+    aftermath_ns: int,
+) -> list[Line]:
+    """Describe the faults around an anomaly, and the play that led to it."""
+    suspect = suspect_of(anomaly, history, plays, bands)
+    if suspect is None:
+        return _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    own_bands = faults_in(suspect.play, plays, bands)
+    bands = [band for band in bands if band in own_bands or (band.tried and band.tried.clean)]
+    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    position = f" (play {suspect.number} of {len(plays)})" if len(plays) > 1 else ""
+    lines.append(("sequence", f"{suspect.play.sequence}{position}"))
+    steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in suspect.steps]
+    lines += _elided(steps, STEPS_MAX)
+    if names := list(dict.fromkeys(play.sequence for play in suspect.alternatives)):
+        lines.append(
+            ("note", f"a later play could also have lost the data: {_name_list(names)}")
+        )
+    return lines
+
+
 def _fault_lines(
     anomaly: Anomaly,
     history: Sequence[Op],
@@ -642,6 +679,23 @@ def _injected_lines(bands: Sequence[Application]) -> list[Line]:
     return [("faults", text), *_event_lines(bands)]
 
 
+def _played_lines(result: Result) -> list[Line]:
+    """List the sequences that counted, and the others with their reasons."""
+    stats = result.checkers["earned"].stats if "earned" in result.checkers else {}
+    counts = stats.get("sequences", {})
+    played = ", ".join(f"{name} ({n} times)" if n > 1 else name for name, n in counts.items())
+    names_by_problem: dict[str, list[str]] = {}
+    for name, problem in stats.get("incomplete_sequences", {}).items():
+        if not result.summary.startswith(f"the {name} sequence "):
+            names_by_problem.setdefault(problem, []).append(name)
+    problems = [f"{', '.join(names)}: {why}" for why, names in names_by_problem.items()]
+    wrap = partial(textwrap.wrap, width=HEADLINE_MAX, break_on_hyphens=False)
+    return [
+        *_labeled("played", wrap(played)),
+        *_labeled("incomplete", (line for text in problems for line in wrap(text)), STEPS_MAX),
+    ]
+
+
 _FAULT_NOUNS: Final = {
     "power": "power loss",
     "oom": "out-of-memory kill",
@@ -702,6 +756,8 @@ def meaning_of(result: Result, whole: Result) -> str:
     earned = whole.checkers.get("earned", whole)
     if earned.stats.get("faults") == {} and result.reason in _WITHOUT_FAULTS:
         return f"{_WITHOUT_FAULTS[result.reason]}, although no fault was injected"
+    if result.reason == "no-effect" and result.stats.get("incomplete_sequences"):
+        return "a requested fault sequence was never completed"
     return REASONS.get(result.reason or "", "")
 
 
@@ -756,6 +812,8 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
             "check these clients' addresses and their nodes' logs; if a node serves requests only "
             "as the leader, make the client find the leader"
         )
+    if spec is not None and spec.sequences and (advice := _sequence_advice(decider, spec)):
+        return advice
     if decider.summary.startswith(NO_WRITE):
         return (
             "schedule the fault later, or run longer; if the server opens its port before it is "
@@ -768,6 +826,26 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     return advice.replace("`", "")
 
 
+def _sequence_advice(decider: Result, spec: TestSpec) -> str:
+    """Return the advice for a run whose sequences did not count, or ""."""
+    if decider.summary.startswith(NO_WRITE):
+        return "fix the errors that clients report, so that writes succeed before the sequences begin"
+    problems = list(decider.stats.get("incomplete_sequences", {}).values())
+    if decider.reason != "no-effect" or not problems:
+        return ""
+    if problems[0] not in (CUT_SHORT, NOT_STARTED):
+        return (
+            "find the sequence's last step in the report, and check the nodes' logs at that time; "
+            "if the sequence does not suit this system, remove it from --sequence"
+        )
+    started = max(1, len(spec.sequences) - problems.count(NOT_STARTED))
+    seconds = spec.time_limit_s * max(2.0, 1.5 * len(spec.sequences) / started)
+    example = (
+        f" (try --time-limit {10 * math.ceil(seconds / 10)})" if 0 < seconds < math.inf else ""
+    )
+    return f"run longer{example}{', or play fewer sequences' * (len(spec.sequences) > 1)}"
+
+
 _USUAL_INTERVAL_S: Final = 5.0
 """The assumed nemesis interval.  The real default depends on the system, not only on the spec."""
 
@@ -778,7 +856,7 @@ def _longer_time_limit_s(spec: TestSpec, *, needs_faults: bool) -> int:
     In the first round, a random fault and the quiet period after it take at most two intervals.
     """
     estimates = [2 * spec.time_limit_s]
-    if needs_faults and spec.nemesis:
+    if needs_faults and spec.nemesis and not spec.sequences:
         interval_s = spec.nemesis_interval_s or _USUAL_INTERVAL_S
         estimates.append(2 * interval_s * (len(spec.nemesis) + 1))
     if needs_faults:

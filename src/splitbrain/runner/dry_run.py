@@ -136,6 +136,8 @@ class _Rehearsal:
         )
         packages = tuple(test.packages(run_context))
         composed_nemesis = ComposedNemesis([package.nemesis for package in packages])
+        for name in spec.sequences:
+            self._add_line(f"sequence {name}: the commands depend on the running system")
         shift_ns, end_ns = schedule_timing(spec, ready_ns=0)
         faults = any_of(
             *(lift(package.generator) for package in packages),

@@ -21,6 +21,7 @@ from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.harness.driver import Progress
+from splitbrain.nemesis.sequences.definition import FaultSequence
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog, with_faults
@@ -37,7 +38,9 @@ ARGUMENTS: Final[Mapping[str, Any]] = {
 }
 """The arguments of the pytest marker, with their defaults."""
 
-_NOT_ONLY_TEXT: Final = frozenset({"workload", "system", "nemesis", "faults", "operations"})
+_NOT_ONLY_TEXT: Final = frozenset(
+    {"workload", "system", "nemesis", "sequences", "faults", "operations"}
+)
 """Settings that accept objects or rows in Python."""
 
 _DEFAULT_DIRECTORY: Final = Path("store")
@@ -70,8 +73,8 @@ def run(
         progress: called with the state of the test about five times a second.
         **settings: the options of ``splitbrain run``, with the same defaults. Examples are
             ``system``, ``on``, ``nemesis``, ``time_limit``, ``seed``, ``bugs``, ``options`` and
-            ``load``. ``system`` and ``nemesis`` also accept objects, and ``faults`` and
-            ``operations`` also accept lists of rows.
+            ``load``. ``system``, ``nemesis`` and ``sequences`` also accept objects, and ``faults``
+            and ``operations`` also accept lists of rows.
 
     Raises:
         RequestError: a setting is unknown or invalid. Nothing was started.
@@ -289,12 +292,32 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
             fault = name
         faults.append(fault)
     arguments["nemesis"] = ",".join(faults) or "none"
+    arguments["sequences"], tables["sequences"] = _named_sequences(arguments["sequences"])
     has_objects = any(tables.values())
     catalog = with_faults(catalog, tables.pop("families"))
     changes: dict[str, Any] = {
         table: ChainMap(own, getattr(catalog, table)) for table, own in tables.items() if own
     }
     return msgspec.structs.replace(catalog, **changes), has_objects
+
+
+def _named_sequences(given: Any) -> tuple[tuple[str, ...], dict[str, FaultSequence]]:
+    """Return the names of all sequences, and those that were given as objects."""
+    names: list[str] = []
+    objects: dict[str, FaultSequence] = {}
+    for each in _as_tuple(given):
+        if isinstance(each, str):
+            names.append(each)
+        elif isinstance(each, FaultSequence):
+            name = _object_name(each.script, "sequence")
+            names.append(f"{name}-{len(names) + 1}" if name in objects else name)
+            objects[names[-1]] = each
+        else:
+            raise RequestError(
+                f"invalid value {each!r} for 'sequences': expected a name, or a function with the "
+                "decorator splitbrain.sequence(...)"
+            )
+    return tuple(names), objects
 
 
 def _object_name(value: Any, kind: str) -> str:

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.contracts.spec import ScriptedOperation
+from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.nesting import limit_depth, reject_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
@@ -35,6 +35,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS
 from splitbrain.history.text import read_utf8
+from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.results.runs import read_spec
 
 _COLUMNS = ("time", "worker", "f", "key", "value", "index")
@@ -61,6 +62,19 @@ def operations_of(history: History, concurrency: int) -> tuple[ScriptedOperation
         if op.type == "invoke"
         and op.process != NEMESIS
         and (end_ns is None or op.time_ns < end_ns)
+    )
+
+
+def with_recorded_operations(spec: TestSpec, history: History) -> TestSpec:
+    """Return a spec that repeats a run's operations, without its random faults or its sequences."""
+    unused = SequenceOptions.declarations() if spec.sequences else ()
+    return msgspec.structs.replace(
+        spec,
+        nemesis=(),
+        nemesis_interval_s=None,
+        sequences=(),
+        options={name: value for name, value in spec.options.items() if name not in unused},
+        operations=operations_of(history, spec.concurrency),
     )
 
 

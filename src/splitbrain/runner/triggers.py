@@ -29,6 +29,7 @@ from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import TriedFault
 from splitbrain.runner.cpu_time import cpu_s
+from splitbrain.runner.script import with_recorded_operations
 
 _AFTER_S: Final = 0.2
 """A repetition ends this long after the time of the anomaly."""
@@ -104,8 +105,11 @@ class _Repetitions:
     ) -> None:
         main_ns = phase_marks(run.history).get("main", 0)
         limit_s = min(run.spec.time_limit_s, (until_ns - main_ns) / 1e9 + _AFTER_S)
-        # The recorded schedule replaces the random faults.
-        self._spec = msgspec.structs.replace(run.spec, nemesis=(), time_limit_s=limit_s)
+        # The recorded schedule replaces the random faults. Sequences also direct the clients.
+        spec = (
+            with_recorded_operations(run.spec, run.history) if run.spec.sequences else run.spec
+        )
+        self._spec = msgspec.structs.replace(spec, nemesis=(), time_limit_s=limit_s)
         self._faults = run.faults
         self._simulate = simulate
         self._repetition_s = pace * (until_ns / 1e9 + _AFTER_S)
@@ -161,7 +165,11 @@ def _without(faults: Sequence[ScheduledFault], band: Application) -> list[Schedu
     """Return the schedule without one fault and its stop."""
     kept, stop_name = [], ""
     for fault in faults:
-        if fault.f == f"start-{band.fault}" and fault.time_ns == band.start_ns:
+        if (fault.f, fault.time_ns, fault.id) == (
+            f"start-{band.fault}",
+            band.start_ns,
+            band.id,
+        ):
             stop_name = f"stop-{band.fault}"
         elif fault.f == stop_name and fault.id == band.id:
             stop_name = ""

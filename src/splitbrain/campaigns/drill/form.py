@@ -127,7 +127,7 @@ ACCEPT_KEYS = {field.encode_name: field.name for field in msgspec.structs.fields
 
 
 class ScenarioForm(msgspec.Struct, frozen=True, kw_only=True, rename={"seeds_needed": "found"}):
-    """One ``[[scenario]]``, before its ``workload``, ``on`` and ``nemesis`` lists are expanded.
+    """One ``[[scenario]]``, before its lists of alternatives are expanded.
 
     Attributes:
         line: the line number of its header.
@@ -144,6 +144,7 @@ class ScenarioForm(msgspec.Struct, frozen=True, kw_only=True, rename={"seeds_nee
     workload: NonEmptyStrTuple
     on: NonEmptyStrTuple = (DEFAULTS["on"],)
     nemesis: Annotated[tuple[tuple[str, ...], ...], Meta(min_length=1)] = ((),)
+    sequences: NonEmptyStrTuple = ("none",)
     seeds: Annotated[tuple[Seed, ...], Meta(min_length=1, max_length=SEEDS_MAX)] = (1,)
     expect: Expect = "valid"
     accept: Accept = Accept()
@@ -162,7 +163,9 @@ KEYS: Mapping[str, Any] = {
     **{key: field.type for key, field in _FORM_FIELDS.items()},
 }
 """The keys of a scenario, except its name, and the types of their values."""
-_LIST_KEYS = frozenset({"workload", "on", "nemesis", "seeds", "bugs", "load", "kinds"})
+_LIST_KEYS = frozenset(
+    {"workload", "on", "nemesis", "sequences", "seeds", "bugs", "load", "kinds"}
+)
 """Keys that accept either a single value or a list."""
 
 

@@ -1,7 +1,7 @@
 """Expands a drill file into scenarios, each with a spec that can be run.
 
-There is one scenario for each combination of the ``workload``, ``on`` and ``nemesis`` lists. If a
-list has several elements, the element becomes part of the scenario's name:
+There is one scenario for each combination of the ``workload``, ``on``, ``nemesis`` and ``sequences``
+lists. If a list has several elements, the element becomes part of the scenario's name:
 
     registers/cas-register/sim/partition+kill
 
@@ -30,7 +30,7 @@ from splitbrain.campaigns.drill.form import (
     ScenarioForm,
     read_form,
 )
-from splitbrain.contracts.option import STANDARD_NAMES
+from splitbrain.contracts.option import STANDARD_NAMES, split_list
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import (
     MalformedFile,
@@ -58,6 +58,7 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
         kinds: a run that is expected to be invalid must have one of these anomalies. If empty, any
             anomaly counts.
         schedule: the name of its fault schedule, or empty if it has none.
+        sequences: its fault sequences as the file names them, which may be ``all``.
         missing: the dependency that is not installed on this machine and how to install it, or
             empty if nothing is missing.
     """
@@ -71,11 +72,14 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
     seeds_needed: int | None = None
     kinds: tuple[str, ...] = ()
     schedule: str = ""
+    sequences: tuple[str, ...] = ()
     missing: str = ""
 
     @property
     def faults(self) -> tuple[str, ...]:
         """The names of the scenario's faults, for display."""
+        if self.sequences:
+            return tuple(f"sequence {name}" for name in self.sequences)
         return (*self.spec.nemesis, *([f"schedule {self.schedule}"] if self.schedule else []))
 
 
@@ -191,13 +195,17 @@ def _expand(
     except SplitbrainError as error:
         problems.append(_problem(form, error, "load"))
         return
-    for workload, on, nemesis in itertools.product(form.workload, form.on, form.nemesis):
+    for workload, on, nemesis, names in itertools.product(
+        form.workload, form.on, form.nemesis, form.sequences
+    ):
+        sequences = () if names == "none" else tuple(split_list(names))
         try:
             given = {
                 **form.settings,
                 "workload": workload,
                 "on": on,
                 "nemesis": ",".join(nemesis),
+                "sequences": sequences,
                 "seed": form.seeds[0],
             }
             # Ignore the drill's default, which is for fault schedules
@@ -210,7 +218,7 @@ def _expand(
         if missing and form.install:
             missing = f"{missing.rstrip('.')}. To install it, run: {form.install}"
         yield Scenario(
-            name=_name(form, workload, on, nemesis),
+            name=_name(form, workload, on, nemesis, sequences),
             line=form.line,
             spec=spec,
             seeds=form.seeds,
@@ -219,6 +227,7 @@ def _expand(
             seeds_needed=form.seeds_needed,
             kinds=form.kinds,
             schedule=Path(form.settings.get("faults", "")).stem,
+            sequences=sequences,
             missing=missing,
         )
 
@@ -232,13 +241,19 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
         make_substrate = catalog.substrates[given["on"]]
         if not isinstance(error, NotInstalled) and make_substrate().supports:
             raise
-        # A schedule can only be read for a test that can be run, so omit it.
-        without_faults = {**given, "faults": None, "skip_unsupported": False}
+        # Schedules and sequences can only be resolved for a test that can be run, so omit them.
+        without_faults = {**given, "faults": None, "sequences": (), "skip_unsupported": False}
         return make_spec(without_faults, catalog), _one_line(error)
     return spec, ""
 
 
-def _name(form: ScenarioForm, workload: str, on: str, nemesis: tuple[str, ...]) -> str:
+def _name(
+    form: ScenarioForm,
+    workload: str,
+    on: str,
+    nemesis: tuple[str, ...],
+    sequences: tuple[str, ...],
+) -> str:
     parts = [form.name]
     if len(form.workload) > 1:
         parts.append(workload)
@@ -246,6 +261,8 @@ def _name(form: ScenarioForm, workload: str, on: str, nemesis: tuple[str, ...]) 
         parts.append(on)
     if len(form.nemesis) > 1:
         parts.append("+".join(nemesis) or "none")
+    if len(form.sequences) > 1:
+        parts.append("+".join(sequences) or "none")
     return "/".join(parts)
 
 
@@ -255,6 +272,7 @@ _KEY_OF_KIND: Mapping[str, str] = {
     "substrate": "on",
     "fault": "nemesis",
     "scheduled fault": "faults",
+    "sequence": "sequences",
     "bug": "bugs",
     "option": "options",
     "topology": "topology",
@@ -282,6 +300,7 @@ def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Probl
         key = "faults"
     elif isinstance(error, Unsupported):
         key = "faults" if text.startswith("scheduled") else "nemesis"
+        key = "sequences" if " sequence " in text else key
     elif match := _NAMED_FLAG.match(text):  # in a drill file, a flag is written as a key
         key = match[2]
         text = f"{match[1] or ''}{key}{text[match.end() :]}"

@@ -22,11 +22,16 @@ from splitbrain.campaigns.shrink.execution import SmallRun, with_test
 from splitbrain.campaigns.shrink.flaky_search import FlakySearch
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import size_of
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
+from splitbrain.nemesis.sequence_options import SequenceOptions
+from splitbrain.results.anomalies import findings
+from splitbrain.results.bands import bands_of
 from splitbrain.results.hunts import Shrunk
+from splitbrain.results.plays import plays_of, suspect_of
 from splitbrain.results.runs import point_latest
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.report import write_run_report
@@ -101,7 +106,7 @@ class ConfigurationShrinker:
         self._limit_s, self._signals, self._progress = seconds, signals, progress
         self._began_s = time.monotonic()
         self._seeds = Random(first.seed).stream("shrink")
-        self._overhead_s = max(0.0, first.seconds - first.spec.time_limit_s)
+        self._overhead_s = max(0.0, first.seconds - self._main_s(first.spec))
         """The expected duration of a run, apart from its main phase."""
         self._size = size_of(first, first.spec)
         self._directories: list[Path] = []
@@ -132,7 +137,12 @@ class ConfigurationShrinker:
     def _search(self, fixed: frozenset[str], measured_runs: int) -> TestSpec:
         first = self._first
         reductions = Reductions(
-            first.spec, self._kind, self._catalog, is_invalid=first.invalid, fixed=fixed
+            first.spec,
+            self._kind,
+            self._catalog,
+            is_invalid=first.invalid,
+            fixed=fixed,
+            suspect=self._suspect(),
         )
         search = FlakySearch(reductions.apply(first.spec, ()) or first.spec, reductions)
         while (candidate := search.propose()) is not None:
@@ -152,7 +162,24 @@ class ConfigurationShrinker:
                 self._tried += 1
 
     def _run_s(self, spec: TestSpec) -> float:
-        return spec.time_limit_s + self._overhead_s
+        return self._main_s(spec) + self._overhead_s
+
+    def _main_s(self, spec: TestSpec) -> float:
+        """Estimate the length of the main phase, which ends early after a number of rounds."""
+        if not (spec.sequences and SequenceOptions.of(spec).sequence_rounds):
+            return spec.time_limit_s
+        first, marks = self._first, phase_marks(self._first.history)
+        played_s = (marks.get("heal", first.seconds * 1e9) - marks.get("main", 0)) / 1e9
+        return played_s * len(spec.sequences) / len(first.spec.sequences)
+
+    def _suspect(self) -> str:
+        """Return the name of the sequence that probably led to the first failure, or ""."""
+        history = self._first.history
+        plays = plays_of(history)
+        for _, anomaly in findings(self._first.result)[:1] if plays else ():
+            if suspect := suspect_of(anomaly, history, plays, bands_of(history)):
+                return suspect.play.sequence
+        return plays[-1].sequence if plays else ""  # no play follows once a cluster is stuck
 
     def _can_run(self, spec: TestSpec, reserved_s: float) -> bool:
         remaining_s = self._limit_s - (time.monotonic() - self._began_s) - reserved_s
@@ -189,7 +216,7 @@ class ConfigurationShrinker:
         if result.interrupted:
             raise KeyboardInterrupt
         self._errors = 0
-        overhead_s = max(0.0, time.monotonic() - began_s - spec.time_limit_s)
+        overhead_s = max(0.0, time.monotonic() - began_s - self._main_s(spec))
         self._overhead_s = (self._overhead_s + overhead_s) / 2
         # The running server's settings can reveal that this configuration permits the anomaly.
         is_expected = bool(result.cause) and not self._first.cause

@@ -160,6 +160,7 @@ def settings_of(
         "concurrency": spec.concurrency,
         "rate": spec.rate_hz,
         "time_limit": spec.time_limit_s,
+        "sequences": spec.sequences,
         "nemesis": ",".join(spec.nemesis) or "none",
         "nemesis_interval": spec.nemesis_interval_s,
         "bugs": spec.bugs,

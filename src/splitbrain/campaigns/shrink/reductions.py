@@ -19,12 +19,14 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import Choices, explanation_of, fault_model_of
 from splitbrain.contracts.test import Test
 from splitbrain.env.random import Random
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import resolve
+from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
@@ -65,6 +67,7 @@ _TIMING = frozenset(
         **SimOptions.declarations(),
         **TestbedOptions.declarations(),
         **TriggerOptions.declarations(),
+        **SequenceOptions.declarations(),
     }
 )
 """The options that change only the timing of a simulation."""
@@ -92,6 +95,7 @@ class Reductions:
         kind: the kind of its anomaly, or the reason for its unknown verdict.
         is_invalid: whether its verdict is invalid.
         fixed: the options that must be kept.
+        suspect: the fault sequence that probably led to the failure.
     """
 
     def __init__(
@@ -102,8 +106,9 @@ class Reductions:
         *,
         is_invalid: bool,
         fixed: frozenset[str],
+        suspect: str = "",
     ) -> None:
-        self._kind, self._catalog = kind, catalog
+        self._kind, self._catalog, self._suspect = kind, catalog, suspect
         self._original = test = resolve(original, catalog)
         self._explanation = explanation_of(test.system, test.spec, kind, None)
         self._fixed = frozenset(map(catalog.option_key, fixed))
@@ -132,7 +137,8 @@ class Reductions:
 
     def of(self, spec: TestSpec) -> Sequence[Reduction]:
         """Return the single steps by which a configuration can be reduced."""
-        return (*self._of_options(spec), *self._of_faults(spec), *self._of_size(spec))
+        faults = self._of_sequences(spec) if spec.sequences else self._of_faults(spec)
+        return (*self._of_options(spec), *faults, *self._of_size(spec))
 
     def _of_options(self, spec: TestSpec) -> Iterator[Reduction]:
         for name in spec.options:
@@ -146,6 +152,12 @@ class Reductions:
         for name in spec.nemesis:
             risk = min(0.85, needed_faults / len(spec.nemesis))
             yield Reduction(setting="fault", value=name, risk=risk, gain=4.0)
+
+    def _of_sequences(self, spec: TestSpec) -> Iterator[Reduction]:
+        share = 0.3 if self._suspect in spec.sequences else 1.0
+        for name in spec.sequences if len(spec.sequences) > 1 else ():
+            risk = 0.85 if name == self._suspect else share / len(spec.sequences)
+            yield Reduction(setting="sequence", value=name, risk=risk, gain=4.0)
 
     def _of_size(self, spec: TestSpec) -> Iterator[Reduction]:
         if self._is_scripted:  # a script refers to nodes, workers and times
@@ -168,6 +180,8 @@ class Reductions:
             yield Reduction(
                 setting="rate", value=_DEFAULT.rate_hz, risk=risk, dilutes=is_slower
             )
+        if SequenceOptions.of(spec).sequence_rounds:  # the run ends before its time limit
+            return
         interval_s = 0.0
         if spec.nemesis:
             election_s = self._original.system.election_timeout_s(spec)
@@ -200,8 +214,10 @@ class Reductions:
         def number(setting: str, default: float) -> float:
             return min(map(float, values(setting)), default=default)
 
-        nemesis = tuple(name for name in spec.nemesis if name not in values("fault"))
         nodes = self._counted_nodes(spec)[: int(number("nodes", len(spec.nodes)))]
+        if values("sequence"):
+            spec = self._without_sequences(spec, values("sequence"))
+        nemesis = tuple(name for name in spec.nemesis if name not in values("fault"))
         removed = {*values("option"), *self._unneeded}
         if spec.nemesis and not nemesis:
             removed |= self._builtin(_SCHEDULE)
@@ -221,6 +237,22 @@ class Reductions:
         )
         further_nodes = make_system(smaller, self._catalog).further_nodes(smaller)
         return replace(smaller, nodes=(*nodes, *further_nodes))
+
+    def _without_sequences(self, spec: TestSpec, removed: Sequence[object]) -> TestSpec:
+        """Remove sequences, with their crash points and the faults that the others do not use."""
+        names = tuple(name for name in spec.sequences if name not in removed)
+        if not names:
+            raise RequestError("the smaller test has no sequence left")
+        tried = SequenceOptions.of(spec).crash_points
+        points = crash_points_text({name: tried[name] for name in names})
+        option = SequenceOptions.named(tried_crash_points=points)
+        options = {name: value for name, value in spec.options.items() if name not in option}
+        return replace(
+            spec,
+            sequences=names,
+            nemesis=SequenceSupport(spec, self._catalog, all_withstood=False).faults_for(names),
+            options={**options, **option} if points else options,
+        )
 
     def permits_script(self, spec: TestSpec) -> bool:
         """Whether a failure of a smaller simulated test would still be a bug in the program.

@@ -234,12 +234,23 @@ class Search:
             self.use_script()
         if not self.spec.operations:
             minimize(
+                self.spec.sequences,
+                lambda kept: self.try_spec(
+                    replace(self.spec, sequences=kept), retry_s=_RETRY_S
+                ),
+                min_count=1,
+            )
+            minimize(
                 self.spec.nemesis,
                 lambda kept: self.try_spec(replace(self.spec, nemesis=kept), retry_s=_RETRY_S),
             )
             self.simplify_cluster()
-            while self.spec.rate_hz > 1 and self.try_spec(
-                replace(self.spec, rate_hz=self.spec.rate_hz / 2), retry_s=_RETRY_S
+            while (
+                self.spec.rate_hz > 1
+                and not self.spec.sequences
+                and self.try_spec(
+                    replace(self.spec, rate_hz=self.spec.rate_hz / 2), retry_s=_RETRY_S
+                )
             ):
                 pass
             self.use_script(retry_s=_RETRY_S)

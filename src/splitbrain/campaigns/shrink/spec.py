@@ -16,7 +16,7 @@ from splitbrain.contracts.option import split_list
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
-from splitbrain.runner.script import operations_of
+from splitbrain.runner.script import with_recorded_operations
 
 _TIDY_NS = 10_000_000
 
@@ -54,13 +54,7 @@ def requested_faults(history: History) -> tuple[ScheduledFault, ...]:
 
 def scripted_spec(spec: TestSpec, history: History) -> TestSpec:
     """Return a spec that repeats a run's faults and operations at their recorded times."""
-    return replace(
-        spec,
-        nemesis=(),
-        nemesis_interval_s=None,
-        schedule=requested_faults(history),
-        operations=operations_of(history, spec.concurrency),
-    )
+    return replace(with_recorded_operations(spec, history), schedule=requested_faults(history))
 
 
 def repeated_spec(spec: TestSpec, history: History) -> TestSpec:

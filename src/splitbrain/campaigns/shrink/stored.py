@@ -38,7 +38,7 @@ def shrink_run(
     """Shrink a stored run, and write the shrunk run and a pytest file.
 
     On real nodes, the recorded faults and operations are shrunk if they reproduce the anomaly
-    reliably. Otherwise the run's configuration is shrunk.
+    reliably. Otherwise, or if the run played fault sequences, its configuration is shrunk.
 
     Args:
         load: the plugin files. The default is those that the run used.
@@ -69,7 +69,7 @@ def shrink_run(
     script = repeated_spec(spec, original.history)
     if spec.operations:  # the run had no random configuration
         search.shrink(script)
-    elif search.is_reliable(script):
+    elif not spec.sequences and search.is_reliable(script):
         search.reduce()
     else:
         first = _result_of(original, result, catalog)
@@ -89,8 +89,8 @@ def shrink_run(
         if not search.failed:
             raise CannotError(
                 f"cannot shrink the run: the {kind} anomaly did not occur when the run was "
-                "repeated, either exactly or with new seeds. Allow more runs with --minutes "
-                "and --attempts"
+                f"repeated{'' if spec.sequences else ', either exactly or'} with new seeds. "
+                "Allow more runs with --minutes and --attempts"
             )
     search.count()
     return with_test(

@@ -289,7 +289,9 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     hidden_count = data.get("hidden")
     node = data.get("node") if isinstance(data.get("node"), str) else None
     log = as_list(data.get("log")) or list(page.data.log_tails.get(node or "", ()))
-    text = anomaly_text(anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS)
+    text = anomaly_text(
+        anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS, plays=page.plays
+    )
     has_trigger = any(band.triggered(case.occurred_ns) for band in page.bands)
     messages, more_messages = _node_messages(case, page, limits)
     shown_operations = case.first_operations(limits.rows)

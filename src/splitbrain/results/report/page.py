@@ -20,6 +20,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
+from splitbrain.results.plays import plays_of
 from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.size_limits import (
     MESSAGE_MAX,
@@ -133,6 +134,7 @@ class Page:
             ),
             [],
         )
+        self.plays = self.make_part("Fault sequences", lambda: plays_of(data.history), ())
         self.drawn_bands = _choose_drawn(self.bands)
         self.nemesis = [op for op in data.history if op.process == NEMESIS]
         self.frame = self.make_part("Operations", lambda: frame_of(data.history), frame_of(()))

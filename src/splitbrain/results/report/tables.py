@@ -281,6 +281,8 @@ def spec_rows(spec: TestSpec | None) -> Pairs:
         return []
     rows: Pairs = []
     for name, value in msgspec.structs.asdict(spec).items():
+        if name == ("nemesis_interval_s" if spec.sequences else "sequences"):
+            continue
         if name == "options":
             rows += [
                 (f"option {cut(key_text(k), NAME_MAX)}", value_text(abbreviate(v, _VALUE_MAX)))

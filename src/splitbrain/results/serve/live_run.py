@@ -21,6 +21,7 @@ import numpy.typing as npt
 
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.invariants import BROKEN
+from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.history.history import UNPAIRED_EVENTS, renumbered
@@ -212,6 +213,7 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         phase: start, main, heal, final or end.
+        step: the current fault sequence and its latest step, or "".
         now_ns: the time of the last event.
         planned_s: the planned length of the main phase.
         behind: whether part of the history has not been read yet.
@@ -225,6 +227,7 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     phase: str
+    step: str = ""
     now_ns: int
     planned_s: float
     nodes: tuple[str, ...]
@@ -263,7 +266,7 @@ class LiveRun:
         self._spec: TestSpec | None = None
         self._history: GrowingFile[Op] | None = None
         self._figures = LiveFigures()
-        self._phase = "start"
+        self._phase, self._step = "start", ""
         self._now_ns = 0
         self._open_invocations: dict[int, int] = {}
         self._faults: dict[str, list[Op]] = {}
@@ -292,6 +295,7 @@ class LiveRun:
             bands = self._bands()
             return LiveStatus(
                 phase=self._phase,
+                step=self._step,
                 now_ns=self._now_ns,
                 planned_s=self._spec.time_limit_s if self._spec else 0.0,
                 nodes=self._spec.nodes if self._spec else (),
@@ -355,7 +359,11 @@ class LiveRun:
     def _add_nemesis_event(self, op: Op) -> None:
         value = value_of(op)
         if op.f == "phase":
-            self._phase = str(value.get("phase", ""))
+            self._phase, self._step = str(value.get("phase", "")), ""
+        elif op.f == SEQUENCE_STEP:
+            self._step = ": ".join(
+                str(value[key]) for key in ("sequence", "text") if key in value
+            )
         elif op.f == "node-crash":
             self._crashes.append(Notice(op.time_ns, f"{op.node}: {value.get('reason', '')}"))
         elif op.f == BROKEN:

@@ -209,6 +209,8 @@ def _run_fields(files: _Files) -> dict[str, Any]:
 
 
 def _fault_names(spec: TestSpec) -> tuple[str, ...]:
+    if spec.sequences:
+        return tuple(f"sequence {name}" for name in spec.sequences)
     scheduled = (fault.f.removeprefix("start-") for fault in spec.schedule)
     return tuple(
         dict.fromkeys(

@@ -1,0 +1,83 @@
+"""Finds the play of a fault sequence that led to an anomaly."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from splitbrain.checkers.plays import SEQUENCE_STEP, PlayRecord, Step, plays
+from splitbrain.checkers.verdict import Anomaly
+from splitbrain.history.history import History, Mispaired
+from splitbrain.history.op import Op
+from splitbrain.results.anomalies import failing_operation, pick
+from splitbrain.results.bands import Application
+
+_LOSSES: Final = frozenset({"lost", "lost-write", "lost-element", "lost-event"})
+"""The kinds of anomalies that a client may observe long after their cause."""
+
+
+class Suspect(msgspec.Struct, frozen=True, kw_only=True):
+    """The play that most likely led to an anomaly.
+
+    Attributes:
+        number: its position in the run, from 1.
+        steps: its steps up to the anomaly.
+        alternatives: the later plays that could also have lost the data.
+    """
+
+    play: PlayRecord
+    number: int
+    steps: tuple[Step, ...]
+    alternatives: tuple[PlayRecord, ...]
+
+
+def plays_of(history: Sequence[Op]) -> tuple[PlayRecord, ...]:
+    """Return the plays of a history. One with mismatched events has none."""
+    if not any(op.f == SEQUENCE_STEP for op in history):
+        return ()
+    try:
+        return plays(history if isinstance(history, History) else History(history))
+    except Mispaired:
+        return ()
+
+
+def faults_in(
+    play: PlayRecord, plays: Sequence[PlayRecord], bands: Sequence[Application]
+) -> list[Application]:
+    """Return the faults of a play. If the play was cut short, one may follow its last step."""
+    end_ns = float("inf") if play is plays[-1] else play.end_ns
+    return [band for band in bands if play.begin_ns <= band.start_ns <= end_ns]
+
+
+def suspect_of(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    plays: Sequence[PlayRecord],
+    bands: Sequence[Application],
+) -> Suspect | None:
+    """Return the last play that injected a fault before an anomaly, or None if none did.
+
+    For lost data, return the first play with an active fault after the data was last observed.
+    """
+    operation = failing_operation(anomaly, pick(history, anomaly.ops)) if plays else None
+    if operation is None:
+        return None
+    invoked_ns, failed_ns = (op.time_ns for op in operation)
+    earlier = [band for band in bands if band.start_ns <= failed_ns and not band.missed]
+    candidates = [play for play in plays if faults_in(play, plays, earlier)][-1:]
+    if anomaly.kind in _LOSSES:
+        times_ns = (step.time_ns for step in anomaly.steps if 0 <= step.op < operation[0].index)
+        observed_ns = max(times_ns, default=invoked_ns)
+        active = [band for band in earlier if band.until_ns(failed_ns) >= observed_ns]
+        candidates = [play for play in plays if faults_in(play, plays, active)] or candidates
+    if not candidates:
+        return None
+    play, *alternatives = candidates
+    return Suspect(
+        play=play,
+        number=plays.index(play) + 1,
+        steps=tuple(step for step in play.steps if step.time_ns <= failed_ns),
+        alternatives=tuple(alternatives),
+    )

@@ -1,0 +1,51 @@
+"""The report's table of the plays of fault sequences."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from splitbrain.results.plays import suspect_of
+from splitbrain.results.report.page import Page
+from splitbrain.results.report.size_limits import NAME_MAX, cut, fit
+
+_TEXT_MAX = 300
+_STEPS_BUDGET = 20_000
+
+
+def sequences_section(page: Page) -> dict[str, Any] | None:
+    """Return the template context, or None for a run without sequences.
+
+    If not all plays fit, those that led to the first anomaly or did not count take priority.
+    """
+    spec, plays = page.data.spec, page.plays
+    if spec is None or not spec.sequences:
+        return None
+    suspect = None
+    if page.findings:
+        suspect = suspect_of(page.findings[0].anomaly, page.data.history, plays, page.bands)
+    rows: list[dict[str, Any]] = []
+    for number, play in enumerate(plays, start=1):
+        steps = ((step.time_ns, cut(step.text, _TEXT_MAX)) for step in play.steps)
+        rows.append(
+            {
+                "number": number,
+                "sequence": cut(play.sequence, NAME_MAX),
+                "variant": play.variant,
+                "begin_ns": play.begin_ns,
+                "end_ns": play.end_ns,
+                "problem": cut(play.problem, _TEXT_MAX),
+                "steps": fit(steps, _STEPS_BUDGET)[0],
+                "step_count": len(play.steps),
+                "is_suspect": suspect is not None and suspect.play is play,
+            }
+        )
+    rows, omitted = fit(
+        sorted(rows, key=lambda row: (not row["is_suspect"], not row["problem"]))
+    )
+    started = {play.sequence for play in plays}
+    return {
+        "rows": sorted(rows, key=lambda row: row["number"]),
+        "total": len(plays),
+        "omitted": omitted,
+        "not_started": [name for name in spec.sequences if name not in started],
+    }
