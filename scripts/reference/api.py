@@ -31,6 +31,7 @@ TOPICS = {
     "Checkers": "Checker History Op Result Anomaly Step Observation Budget",
     "Models": "SequentialObject ANY LinearizableChecker",
     "Faults": "fault FaultInjector Injection Proof Shape Harm Stream",
+    "Fault sequences": "sequence Play",
     "Simulation": "CoveragePoint Agreement",
 }
 

@@ -64,7 +64,7 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     for text in ("deposed-leader (play 1 of 2)", "(old leader)"):
         assert text in output
         assert text in report
-    assert "  trigger " in output
+    assert json.loads((tmp_path / "store/latest/result.json").read_text())["tried_faults"]
     assert report.count("likely led to the first anomaly") == 1
     assert "byte for byte" in cli("replay store/latest")
     assert "sequence-step" not in cli("export store/latest --format edn")
@@ -128,7 +128,7 @@ def test_loss_is_attributed_to_the_first_play_with_a_fault_after_the_write():
     assert text.evidence[-3:] == (
         ("sequence", "b (play 2 of 4)"),
         ("14.000 s", "step of b"),
-        ("note", "a later play could also have lost the data: c"),
+        ("note", "1 later play (c) could also have lost the data"),
     )
 
 

@@ -18,9 +18,8 @@ from typing import Any
 import msgspec
 
 import splitbrain
-from splitbrain.campaigns.shrink.spec import repeated_spec
-from splitbrain.checkers.bands import fault_bands, phase_marks
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.campaigns.shrink.spec import at_recorded_events, repeated_spec
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
@@ -255,7 +254,7 @@ def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> Repl
     result = stored_verdict(original, catalog)
     spec = original.spec
     if not spec.sequences:
-        spec = _at_recorded_events(repeated_spec(spec, original.history), original.history)
+        spec = at_recorded_events(repeated_spec(spec, original.history), original.history)
     finished = run(spec, catalog, store=store)
     before = _verdict_text(result.verdict, [anomaly.kind for anomaly in result.evidence])
     now = _verdict_text(finished.verdict, finished.kinds_in_order)
@@ -266,29 +265,6 @@ def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> Repl
         run=str(finished.directory),
         finished=finished,
     )
-
-
-def _at_recorded_events(spec: TestSpec, history: History) -> TestSpec:
-    """Make each triggered fault wait for the event that triggered it, and drop those that missed.
-
-    For example, a fault that waited for any disk call now waits for one call on one node.
-    """
-    bands = fault_bands(history)
-    recorded = {band.id: band.value.get("parameters") or {} for band in bands}
-    events = {
-        id_: {name: values[name] for name in ("at", "node", "any_node") if name in values}
-        for id_, values in recorded.items()
-        if "event" in values and "struck_ns" in values
-    }
-    missed_ids = {band.id for band in bands if band.missed and events}
-    schedule = tuple(
-        msgspec.structs.replace(fault, parameters={**fault.parameters, **events[fault.id]})
-        if fault.id in events and fault.f.startswith("start-")
-        else fault
-        for fault in spec.schedule
-        if fault.id not in missed_ids
-    )
-    return msgspec.structs.replace(spec, schedule=schedule)
 
 
 def _verdict_text(verdict: str, kinds: Sequence[str]) -> str:

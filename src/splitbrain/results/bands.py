@@ -294,8 +294,6 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
         return f"the clock of {targets} jumped {direction} by {span(abs(delta_ms) * 1e6)}"
     if band.fault == "client-pause" and "ttls" in band.parameters and not targets:
         return "a client that held a lock was paused"
-    if band.fault == "delay" and band.parameters.get("links") and not targets:
-        return "messages between nodes were delayed"
     name = _CLIENT_EFFECTS.get(band.fault) or band.fault.replace("-", " ")
     return f"{name} on {targets}" if targets else name
 

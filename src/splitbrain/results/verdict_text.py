@@ -566,9 +566,8 @@ def _context_lines(
     steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in suspect.steps]
     lines += _elided(steps, STEPS_MAX)
     if names := list(dict.fromkeys(play.sequence for play in suspect.alternatives)):
-        lines.append(
-            ("note", f"a later play could also have lost the data: {_name_list(names)}")
-        )
+        later = f"{plural(len(suspect.alternatives), 'later play')} ({_name_list(names)})"
+        lines.append(("note", f"{later} could also have lost the data"))
     return lines
 
 

@@ -9,6 +9,7 @@ operations.
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import shutil
 import time
@@ -22,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.spec import (
+    at_recorded_events,
     faults_of,
     keys_of,
     only_around,
@@ -42,6 +44,7 @@ from splitbrain.campaigns.shrink.spec import (
     without_node,
 )
 from splitbrain.checkers.bands import phase_marks
+from splitbrain.checkers.plays import plays
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
@@ -118,6 +121,8 @@ class Search:
     def shrink(self, spec: TestSpec) -> Shrunk:
         """Return the smallest test found within the time limit."""
         self.repeat(spec)
+        if spec.sequences:
+            self.run_briefly(self.drop_plays, fraction=0.5)
         if not self.use_script():
             self.shrink_random_test()
         if self.spec.operations:
@@ -204,11 +209,28 @@ class Search:
 
     # --- steps ------------------------------------------------------------------------------------
 
+    def drop_plays(self) -> None:
+        """Remove sequences and later plays. Unlike a script, the remaining plays adapt to that."""
+        minimize(
+            self.spec.sequences,
+            lambda kept: self.try_spec(replace(self.spec, sequences=kept)),
+            min_count=1,
+        )
+        main_ns = phase_marks(self.run.history)["main"]
+        limits_s = [
+            round((play.begin_ns - main_ns) / 1e9, 3) for play in plays(self.run.history)[1:]
+        ]
+        bisect.bisect_left(
+            limits_s, True, key=lambda s: self.try_spec(replace(self.spec, time_limit_s=s))
+        )
+
     def use_script(self, *, retry_s: float = 0.0) -> bool:
         """Replace the random faults and operations with the recorded ones."""
         scripted = scripted_spec(self.spec, self.run.history)
         if not scripted.operations:
             return False
+        if self.spec.sequences:
+            scripted = at_recorded_events(scripted, self.run.history)
         # The shorter spec has no operations if the anomaly does not refer to any.
         shorter_spec = only_until(scripted, self.anomaly_end_ns())
         if shorter_spec.operations and self.try_spec(shorter_spec, retry_s=retry_s):
@@ -233,13 +255,6 @@ class Search:
         ):
             self.use_script()
         if not self.spec.operations:
-            minimize(
-                self.spec.sequences,
-                lambda kept: self.try_spec(
-                    replace(self.spec, sequences=kept), retry_s=_RETRY_S
-                ),
-                min_count=1,
-            )
             minimize(
                 self.spec.nemesis,
                 lambda kept: self.try_spec(replace(self.spec, nemesis=kept), retry_s=_RETRY_S),
@@ -267,10 +282,10 @@ class Search:
     def _with_operations(self, operations: Iterable[ScriptedOperation]) -> TestSpec:
         return replace(self.spec, operations=tuple(operations))
 
-    def run_briefly(self, step: Callable[[], None]) -> None:
+    def run_briefly(self, step: Callable[[], None], fraction: float = _BRIEF_FRACTION) -> None:
         """Limit a step to a fraction of the time, since runs get faster once nodes are removed."""
         limit_s = self._limit_s
-        self._limit_s = min(limit_s, self.elapsed_s + _BRIEF_FRACTION * limit_s)
+        self._limit_s = min(limit_s, self.elapsed_s + fraction * limit_s)
         step()
         if self._limit_s:  # zero means that the user interrupted the search
             self._limit_s = limit_s

@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.checkers.bands import phase_marks
+from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.contracts.option import split_list
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
@@ -83,6 +83,33 @@ def repeated_spec(spec: TestSpec, history: History) -> TestSpec:
         schedule=schedule,
         time_limit_s=max(spec.time_limit_s, round((last_ns - marks["main"]) / 1e9 + 1, 1)),
     )
+
+
+def at_recorded_events(spec: TestSpec, history: History) -> TestSpec:
+    """Make each triggered fault wait for the event that triggered it, and drop those that missed.
+
+    For example, a fault that waited for any disk call now waits for one call on one node.
+    """
+    bands = fault_bands(history)
+    recorded = {band.id: band.value.get("parameters") or {} for band in bands}
+    events = {
+        id_: {name: values[name] for name in ("at", "node", "any_node") if name in values}
+        for id_, values in recorded.items()
+        if "event" in values and "struck_ns" in values
+    }
+    missed_ids = {band.id for band in bands if band.missed and events}
+    schedule = tuple(
+        replace(
+            fault,
+            parameters={n: v for n, v in fault.parameters.items() if n != "except"}
+            | events[fault.id],
+        )
+        if fault.id in events and fault.f.startswith("start-")
+        else fault
+        for fault in spec.schedule
+        if fault.id not in missed_ids
+    )
+    return replace(spec, schedule=schedule)
 
 
 def faults_of(schedule: Iterable[ScheduledFault]) -> tuple[Fault, ...]:

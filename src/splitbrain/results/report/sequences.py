@@ -32,7 +32,6 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
                 "sequence": cut(play.sequence, NAME_MAX),
                 "variant": play.variant,
                 "begin_ns": play.begin_ns,
-                "end_ns": play.end_ns,
                 "problem": cut(play.problem, _TEXT_MAX),
                 "steps": fit(steps, _STEPS_BUDGET)[0],
                 "step_count": len(play.steps),
@@ -45,6 +44,7 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
     started = {play.sequence for play in plays}
     return {
         "rows": sorted(rows, key=lambda row: row["number"]),
+        "is_ambiguous": suspect is not None and bool(suspect.alternatives),
         "total": len(plays),
         "omitted": omitted,
         "not_started": [name for name in spec.sequences if name not in started],
