@@ -73,7 +73,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
         "System under test": ("--system", "--on", "--bug", "--option", "--load"),
         "Test settings for programs": (
             "--nodes", "--topology", "--time-limit", "--concurrency", "--rate", "--nemesis",
-            "--nemesis-interval", "--level", "--check", "--stop-on-anomaly",
+            "--nemesis-interval", "--sequence", "--level", "--check", "--stop-on-anomaly",
         ),
         "Existing clusters and hosts": EXISTING_NODES_FLAGS,
         "Output": ("--directory", "--results-dir", "--json"),
@@ -209,16 +209,31 @@ class Screen(LiveScreen):
     def __init__(self, *, as_json: bool) -> None:
         super().__init__(as_json=as_json)
         self._groups: set[Hashable] = set()
+        self._announced: dict[str, Finding] = {}
 
     def progress(self, figures: Figures) -> None:
+        for finding in figures.followed:
+            if finding.key not in self._announced:
+                self._announced[finding.key] = finding
+                self.announce(finding)
         self.live.show(figures_text(figures), figures.seconds)
+
+    def announce(self, finding: Finding) -> None:
+        """Print a finding before it is reproduced and shrunk."""
+        from splitbrain.campaigns.hunt.findings import group_of
+
+        self._groups.add(group_of(finding))
+        lines = (f"\n{finding.cause}", finding.sentence, *finding.details, *_evidence(finding))
+        self._print("\n".join((*lines, "reproducing this failure ...")))
 
     def finding(self, finding: Finding) -> None:
         """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
         from splitbrain.campaigns.hunt.findings import group_of
 
         is_known = finding.spec.substrate != "sim" and group_of(finding) in self._groups
-        if is_known and finding.directory and not (finding.gone or finding.test):
+        if announced := self._announced.get(finding.key):
+            self._print(finding_text(finding, announced))
+        elif is_known and finding.directory and not (finding.gone or finding.test):
             self._print(f"\n{finding.cause}: the same kind of failure as an earlier finding")
             self._print(f"report  {finding.directory}/report.html")
         else:
@@ -235,6 +250,7 @@ class Screen(LiveScreen):
     ) -> None:
         """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
         from splitbrain.campaigns.hunt.findings import by_cause
+        from splitbrain.results.hunt_text import tried_lines
 
         knowledge = outcome.own
         finding_count = len(by_cause(outcome.findings))
@@ -246,18 +262,15 @@ class Screen(LiveScreen):
             self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
         if outcome.nondeterminism:
             self._print(f"warning    {outcome.nondeterminism.splitlines()[0]}")
-        if knowledge.faults:
-            per_minute = 60 * knowledge.faults / outcome.seconds
-            self._print(
-                f"faults     {knowledge.faults:,} injected, {per_minute:.0f} per minute"
-            )
+        output = hunt_output(request, outcome, coverage_points, program)
+        for line in tried_lines(output):
+            self._print(line)
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
         if outcome.page is not None:
             self._print(f"page       {outcome.page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
-            output = hunt_output(request, outcome, coverage_points, program)
             click.echo(msgspec.json.encode(output))
 
 
@@ -306,11 +319,14 @@ def hunt_output(
         faults=knowledge.faults,
         nondeterminism=outcome.nondeterminism,
         unsupported=outcome.unsupported,
+        tried=knowledge.tried,
+        sequences=next(iter(knowledge.sequences.values()), {}),
+        left_out=outcome.left_out,
     )
 
 
 def figures_text(figures: Figures) -> str:
-    """Format the progress of a hunt as one line.
+    """Format the progress of a hunt as one line. A step takes the place of the less useful counts.
 
     >>> from splitbrain.campaigns.hunt.request import Figures
     >>> figures_text(Figures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
@@ -319,21 +335,23 @@ def figures_text(figures: Figures) -> str:
     minutes, seconds = divmod(int(figures.seconds), 60)
     counts = {"coverage point": figures.places, "fault": figures.faults}
     coverage = "".join(f"{plural(count, noun)}, " for noun, count in counts.items() if count)
+    effort = f" ({duration_text(figures.simulated_s)} of test time), {coverage}"
     return (
-        f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "
-        f"({duration_text(figures.simulated_s)} of test time), "
-        f"{coverage}{plural(figures.findings, 'finding')}"
+        f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')}"
+        f"{', ' if figures.step else effort}{plural(figures.findings, 'finding')}"
         f"{', reproducing a failure' if figures.followed else ''}"
+        f"{f'; {figures.step}' if figures.step else ''}"
     )
 
 
-def finding_text(finding: Finding) -> str:
-    """Format a finding as its verdict, followed by how to reproduce it."""
-    from splitbrain.results.merged_log import merged_log_of
-
+def finding_text(finding: Finding, announced: Finding | None = None) -> str:
+    """Format a finding as its verdict, unless that was ``announced``, and how to reproduce it."""
     if finding.gone:
         return f"\n{finding.cause}: no longer reproduces"
-    lines = [f"\n{finding.cause}", finding.sentence, *finding.details]
+    lines = [f"\n{finding.cause}{' (continued)' if announced else ''}"]
+    verdict = (finding.sentence, *finding.details)
+    if announced is None or verdict != (announced.sentence, *announced.details):
+        lines += verdict
     if finding.small is not None:
         lines.append(f"shrunk  to {shrunk_text(finding.small)}")
     if finding.failed < finding.tried or (
@@ -345,14 +363,7 @@ def finding_text(finding: Finding) -> str:
             "note    the rerun failed with a different history, so the test is not "
             "deterministic"
         )
-    if finding.directory:
-        lines.append(f"report  {finding.directory}/report.html")
-    if merged_log := merged_log_of(finding.directory):
-        lines.append(f"logs    {merged_log}")
-    if finding.test:
-        lines.append(f"test    {finding.test}")
-    if finding.command:
-        lines.append(f"repeat  {finding.command}")
+    lines += _evidence(finding)
     if (
         finding.spec.substrate != "sim"
         and finding.kinds
@@ -361,3 +372,16 @@ def finding_text(finding: Finding) -> str:
     ):
         lines.append(f"shrink  splitbrain shrink {shlex.quote(str(finding.directory))}")
     return "\n".join(lines)
+
+
+def _evidence(finding: Finding) -> list[str]:
+    """List the files of a finding, and the command that repeats it."""
+    from splitbrain.results.merged_log import merged_log_of
+
+    rows = {
+        "report": finding.directory and f"{finding.directory}/report.html",
+        "logs": merged_log_of(finding.directory),
+        "test": finding.test,
+        "repeat": finding.short_command,
+    }
+    return [f"{label:8}{value}" for label, value in rows.items() if value]

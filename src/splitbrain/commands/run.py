@@ -102,19 +102,40 @@ def command(
     splitbrain starts a cluster, runs WORKLOAD against it while injecting faults, checks the
     recorded history, and writes an HTML report. For the available workloads, see 'splitbrain list
     workloads'.
+
+    If WORKLOAD is the path of a run directory, such as store/latest, that run's test is run again
+    with the same settings, seed and plugins.
     """
     from splitbrain.runner.request import Request
 
-    request = Request(settings, dry_run=dry_run)
+    stored = _stored_spec(settings) if "/" in settings["workload"] else None
+    request = Request(settings, dry_run=dry_run, spec=stored)
     test = request.test(request.spec.seed)
     if not (as_json or dry_run):
         is_plugin = test.spec.system in request.catalog.plugin_systems
         announce(test.spec, _outside_model(test), is_plugin=is_plugin)
-    print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
+    if stored is None:
+        print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return
     _run_all(request, test, test_count, store, as_json=as_json)
+
+
+def _stored_spec(settings: dict[str, Any]) -> TestSpec:
+    """Read the spec of the run directory that takes the place of the workload."""
+    from splitbrain.results.runs import read_spec
+
+    spec = read_spec(Path(settings["workload"], "spec.json"))
+    source_of = click.get_current_context().get_parameter_source
+    for name in sorted(settings.keys() - {"workload", "seed", "load", "stop_on_anomaly"}):
+        if source_of(name) is click.core.ParameterSource.COMMANDLINE:
+            raise click.UsageError(
+                f"{SETTINGS[name].flag} cannot be used with the run directory {settings['workload']}, "
+                "which has its own settings. To change them, copy the command from the run's report"
+            )
+    seed = spec.seed if settings["seed"] is None else settings["seed"]
+    return msgspec.structs.replace(spec, seed=seed, load=tuple(settings["load"]) or spec.load)
 
 
 def _print_dry_run(test: Test, *, as_json: bool) -> None:

@@ -115,6 +115,9 @@ def command(
 class Trials(Screen):
     """Prints one line for each seeded bug."""
 
+    def announce(self, finding: Finding) -> None:
+        """Print nothing until the hunt for the bug has ended."""
+
     def finding(self, finding: Finding) -> None:
         """Print nothing, because the bug's own line includes the finding."""
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Mapping
 from typing import Literal
 
 import msgspec
 
+from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
+
+NOT_REACHED = "not reached before the hunt ended"
 
 
 class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,7 +69,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         identical: whether a rerun produced the same history.
         small: the run after shrinking.
         directory: the directory of the run that has the report.
-        command: the command that repeats that run.
+        command: the command that repeats that run, with all its settings as flags. The short
+            form is `splitbrain run DIRECTORY`.
         test: the pytest file that reproduces the shrunk run.
         first_seen: the date on which it was found.
         last_seen: the date on which it was last run.
@@ -95,6 +100,13 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def key(self) -> str:
         """Identifies the finding in the hunt directory."""
         return finding_key(self.cause, self.spec)
+
+    @property
+    def short_command(self) -> str:
+        """A command that reads the settings from the run's directory, if the finding has one."""
+        if not self.directory:
+            return self.command
+        return shlex.join(("splitbrain", "run", self.directory))
 
     @property
     def faults(self) -> tuple[str, ...]:
@@ -150,12 +162,30 @@ class SequenceTally(msgspec.Struct, frozen=True, kw_only=True):
         """The number of all plays, whether or not they counted."""
         return self.counted + sum(self.problems.values())
 
+    @property
+    def distinct_crash_points(self) -> tuple[str, ...]:
+        return tuple(
+            point for point in dict.fromkeys(self.crash_points) if point != NO_NEW_CALL
+        )
+
     def __add__(self, newer: SequenceTally) -> SequenceTally:
         return SequenceTally(
             counted=self.counted + newer.counted,
             problems=dict(Counter(self.problems) + Counter(newer.problems)),
             crash_points=self.crash_points + newer.crash_points,
         )
+
+
+def by_reason(reasons: Mapping[str, str]) -> dict[str, list[str]]:
+    """Group names by their reason.
+
+    >>> by_reason({"kill": "a", "power": "b", "pause": "a"})
+    {'a': ['kill', 'pause'], 'b': ['power']}
+    """
+    groups: dict[str, list[str]] = {}
+    for name, reason in reasons.items():
+        groups.setdefault(reason, []).append(name)
+    return groups
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
@@ -202,6 +232,10 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             usually empty.
         unsupported: the error that ended the hunt, if a Python program could not be simulated;
             usually empty.
+        tried: the number of runs with each value of `workloads`, `faults`, `nodes`, `systems` and
+            `substrates`. Runs without faults are counted under the fault `none`.
+        sequences: the plays and the crash points of each fault sequence that was played.
+        left_out: for `workloads`, `faults` and `sequences`, the reason why each was not tried.
     """
 
     exit: int
@@ -221,6 +255,9 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     behaviors: Mapping[str, int] = {}
     nondeterminism: str = ""
     unsupported: str = ""
+    tried: Mapping[str, Mapping[str, int]] = {}
+    sequences: Mapping[str, SequenceTally] = {}
+    left_out: Mapping[str, Mapping[str, str]] = {}
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

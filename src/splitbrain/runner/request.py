@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, NonEmptyStr, StrTuple
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError, UnknownName
@@ -131,6 +132,7 @@ class Request:
         dry_run: whether the test will only be printed, so that its substrate need not be available.
         catalog: the catalog in which to look up names. Defaults to the built-in catalog plus the
             plugin files.
+        spec: the spec of a stored run, to use instead of the one that ``settings`` describes.
 
     Attributes:
         spec: the test's spec, with the given seed or a random one.
@@ -145,12 +147,14 @@ class Request:
         *,
         dry_run: bool = False,
         catalog: Catalog | None = None,
+        spec: TestSpec | None = None,
     ) -> None:
         self._settings = {**DEFAULTS, **settings}
         self._has_objects = False
-        catalog = catalog or catalogs.load(self._settings["load"], catalogs.builtin())
+        load = spec.load if spec else self._settings["load"]
+        catalog = catalog or catalogs.load(load, catalogs.builtin())
         self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
-        self.spec = make_spec(self._settings, self.catalog)
+        self.spec = spec or make_spec(self._settings, self.catalog)
 
     @classmethod
     def from_python(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
+import re
+import shlex
 import signal
 from pathlib import Path
 from typing import Any
@@ -140,10 +142,11 @@ def hunt(
     seconds: int = 5,
     substrate: str = "sim",
     simulates_program: bool = False,
+    watcher: Any = None,
     **request_fields: Any,
 ) -> Any:
     """Run a hunt in which each run takes one second. The seeds are 1, 2, 3 and so on."""
-    watcher = Watcher()
+    watcher = watcher or Watcher()
     now_s = [0]
 
     def configuration(choice: Choice) -> TestSpec:
@@ -181,6 +184,27 @@ def test_first_failure_of_a_cause_is_rerun_and_shrunk(tmp_path: Path) -> None:
     (stored_finding,) = Records(tmp_path).read().findings.values()
     assert finding.details == stored_finding.details == ("seed 77",), "from the shrunk run"
     assert (stored_finding.runs, stored_finding.small) == (2, SMALL)
+
+
+def test_a_finding_is_printed_before_its_rerun_starts(tmp_path, capsys) -> None:
+    class Printing(Scripted):
+        def start(self, task):
+            print(type(task).__name__)
+            super().start(task)
+
+    hunt(tmp_path, Printing({1: STALE}), watcher=Screen(as_json=False), first=True)
+    order = re.findall(
+        r"^(Run|Shrink|Report|seed \d+|repeat.*)$", capsys.readouterr().out, re.MULTILINE
+    )
+    assert order == [
+        "Run",
+        "seed 1",
+        "Run",
+        "Shrink",
+        "Report",
+        "seed 77",
+        "repeat  splitbrain run 'of 77'",
+    ]
 
 
 class Slow(Scripted):
@@ -318,6 +342,12 @@ def test_unreadable_record_is_not_overwritten(tmp_path: Path, invoke: Any) -> No
         result = invoke("hunt", "--minutes", "1", "--directory", tmp_path)
         assert (result.exit_code, words in result.output) == (2, True), result.output
         assert file.read_text() == text
+
+
+def test_a_record_with_the_behaviors_of_an_earlier_version_is_continued(tmp_path) -> None:
+    record = {"format": 1, "runs": 2, "behaviors": {"etcd": {"log": {"elected": {"runs": 2}}}}}
+    (tmp_path / "hunt.json").write_text(json.dumps(record))
+    assert hunt(tmp_path, Scripted({}))[0].total.runs == 7
 
 
 def test_failure_to_save_is_reported_once(tmp_path: Path) -> None:
@@ -471,7 +501,7 @@ def test_uncaught_exception_is_a_finding_even_without_an_anomaly(
         assert finding.sentence in Path(finding.directory, "report.html").read_text()
 
 
-def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None:
+def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path, invoke: Any) -> None:
     spec = TestSpec(
         workload="bank",
         substrate="sim",
@@ -495,6 +525,12 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
     assert (Path(finding.directory) / "report.html").exists()
     assert Path(finding.test).exists()
     assert "--bug start-ts-cached" in finding.command
+    words = shlex.split(finding.short_command)[1:]
+    assert invoke(*words).exit_code == 1
+    old, new = (Path(it, "history.jsonl") for it in (finding.directory, "store/latest"))
+    assert old.read_bytes() == new.read_bytes()
+    assert json.loads(invoke(*words, "--seed", "5", "--dry-run").stdout)["seed"] == 5
+    assert "--nodes cannot be used" in invoke(*words, "--nodes", "3").output
 
 
 def test_signal_stops_the_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:

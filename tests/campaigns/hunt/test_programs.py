@@ -37,7 +37,7 @@ def test_a_hunt_finds_stale_reads_and_lists_unreached_code(tmp_path):
     assert "never_called" in page
     tried = page.partition('id="tried"')[2].partition("</section>")[0]
     assert "register <small>(" in tried
-    assert "power" in tried.partition("never tried")[2]
+    assert "power" in page.partition('id="left-out"')[2].partition("</section>")[0]
     assert "Rarely reached" not in page, "nothing is rare after so few runs"
     assert "answered-share" not in page
     assert ">Copy</button>" in page

@@ -112,6 +112,11 @@ class ClusterWorkers:
             return 0
         return int(not self._pool.running or (self._has_room() and not self._is_any_slow()))
 
+    def step_of(self, number: int) -> str:
+        """Return the fault sequence that a task is playing, with its latest step, or ""."""
+        job = self._jobs.get(number)
+        return job.heartbeat.step if job and job.heartbeat.phase == "main" else ""
+
     def _has_room(self) -> bool:
         if not self._samples or self._samples[-1][0] - self._samples[0][0] < _WINDOW_S:
             return False

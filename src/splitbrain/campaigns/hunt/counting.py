@@ -24,9 +24,10 @@ def totals_of(
     """
     run, seen = reply.value, reply.observation
     run_tally = Tally(runs=1, configurations=(spec,))
-    counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried_in(spec))
+    tried = tried_in(spec, None if seen is None else seen.faults)
+    counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried)
     if seen is not None:
-        counted += HuntTotals(faults=seen.faults, sequences=played_in(spec, seen.plays))
+        counted += HuntTotals(faults=len(seen.faults), sequences=played_in(spec, seen.plays))
     if doubt:
         seconds = run.seconds if isinstance(run, RunResult) else 0.0
         counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})

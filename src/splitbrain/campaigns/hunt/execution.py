@@ -44,11 +44,12 @@ from splitbrain.campaigns.hunt.tasks import (
     Workers,
     command_of,
 )
+from splitbrain.campaigns.hunt.untried import untried
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
-from splitbrain.errors import HostError
+from splitbrain.errors import HostError, SplitbrainError
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
@@ -75,6 +76,7 @@ def run_hunt(
         jobs: the largest number of runs at once. The default is as many as this machine allows.
         dask: the address of a Dask scheduler.
     """
+    chooser = target.chooser(request.seed)
     with ExitStack() as stack:
         signals = stack.enter_context(Signals(own_process=True).campaign())
         workers: Workers
@@ -101,18 +103,24 @@ def run_hunt(
         result = Hunt(
             request,
             configuration=target.configuration,
-            chooser=target.chooser(request.seed),
+            chooser=chooser,
             workers=workers,
             reporter=reporter,
             catalogs=catalogs,
             fixed=target.given_options,
             simulates_program=target.simulates_program,
+            step_of=workers.step_of if isinstance(workers, ClusterWorkers) else lambda _: "",
             stopped=lambda: signals.count > 0 or is_scheduler_lost(),
         ).run()
         result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
-    records = Records(request.directory)
+    records, catalog = Records(request.directory), catalogs.of(target.load)
     try:
-        write_page(records, result.total, catalogs.of(target.load), catalogs)
+        left_out = untried(target, result.own, chooser.skipped, catalog)
+        result = msgspec.structs.replace(result, left_out=left_out)
+    except SplitbrainError as error:  # for example, from a plugin's workload that was not used
+        reporter.complain(f"cannot list what the hunt left out: {error}")
+    try:
+        write_page(records, result.total, catalog, catalogs, result.left_out)
     except HostError as error:  # the result is still valid without the page
         reporter.complain(str(error))
         return result
@@ -128,6 +136,7 @@ class Hunt:
         stopped: returns whether the user has requested a stop.
         fixed: the options that shrinking must keep.
         simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
+        step_of: returns the step of a fault sequence that the task with a number has reached.
 
     Raises:
         MalformedFile, NewerStore: the directory is corrupt, or was written by a newer version.
@@ -146,6 +155,7 @@ class Hunt:
         chooser: Chooser | None = None,
         fixed: frozenset[str] = frozenset(),
         simulates_program: bool = False,
+        step_of: Callable[[int], str] = lambda _: "",
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._request = request
@@ -154,6 +164,7 @@ class Hunt:
         self._reporter = reporter
         self._catalogs = catalogs
         self._is_stopped = stopped
+        self._step_of = step_of
         self._chooser = chooser or Steering(request.seed)
         self._state = HuntState(request, reporter.complain, clock)
         self._example = configuration(Choice(0))
@@ -166,6 +177,8 @@ class Hunt:
             self._policy = SimulationPolicy(self._state)
         self._run_numbers = count(1)
         self._running_tasks: dict[int, Task] = {}
+        self._plan_steps: dict[int, str] = {}
+        """The ``Choice.step`` of each unfinished run, by the number of its task."""
         self._followups: dict[int, Finding] = {}
         """Findings, by the number of their follow-up task."""
         self._pass_counts: Counter[str] = Counter()
@@ -251,8 +264,10 @@ class Hunt:
                 return
             else:
                 number = next(self._run_numbers)
-                spec = self._configuration(self._chooser.choose(number, self._state.total))
+                choice = self._chooser.choose(number, self._state.total)
+                spec = self._configuration(choice)
                 task = self._state.make_run(spec)
+                self._plan_steps[task.number] = choice.step
                 if number == 1:
                     self._state.queue.extend(self._policy.first_tasks(spec))
             self._running_tasks[task.number] = task
@@ -270,6 +285,7 @@ class Hunt:
 
     def _handle_reply(self, reply: Reply) -> None:
         task = self._running_tasks.pop(reply.number)
+        self._plan_steps.pop(reply.number, None)
         if self._policy.intercept(task, reply):
             return
         failure = _failure_of(task, reply)
@@ -367,6 +383,11 @@ class Hunt:
         )
         self._reporter.finding(self._state.own.findings[finding.key])
 
+    def _current_step(self) -> str:
+        """Return the step of the oldest run that is playing a sequence, or else that of the plan."""
+        steps = (*map(self._step_of, self._plan_steps), *self._plan_steps.values())
+        return next(filter(None, steps), "")
+
     def _figures(self) -> Figures:
         findings = [each for each in self._state.own.findings.values() if not each.gone]
         return Figures(
@@ -376,7 +397,8 @@ class Hunt:
             places=self._policy.coverage_points(self._example.system),
             findings=len(by_cause(findings)),
             kinds=tuple(finding.cause.kind for finding in findings),
-            followed=len(self._followups),
+            followed=tuple(self._followups.values()),
+            step=self._current_step(),
             faults=self._state.own.faults,
         )
 

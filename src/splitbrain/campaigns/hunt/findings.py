@@ -179,10 +179,13 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
 
-def tried_in(spec: TestSpec) -> Mapping[str, Mapping[str, int]]:
-    """Return one run's part of ``HuntTotals.tried``."""
-    starts = (fault.f for fault in spec.schedule if fault.f.startswith("start-"))
-    faults = (*spec.nemesis, *(f.removeprefix("start-") for f in starts))
+def tried_in(
+    spec: TestSpec, faults: Sequence[str] | None = None
+) -> Mapping[str, Mapping[str, int]]:
+    """Return one run's part of ``HuntTotals.tried``, given the injected faults if they are known."""
+    if faults is None and not spec.sequences:
+        starts = (fault.f for fault in spec.schedule if fault.f.startswith("start-"))
+        faults = (*spec.nemesis, *(f.removeprefix("start-") for f in starts))
     return {
         "systems": {spec.system: 1},
         "substrates": {spec.substrate: 1},

@@ -25,6 +25,7 @@ class Heartbeat(msgspec.Struct, frozen=True):
     directory: Path | None = None
     time_s: float = 0.0
     stall_s: float = 0.0
+    step: str = ""
 
 
 def silence_limit_s(task: Task) -> float:
@@ -55,4 +56,6 @@ class ReportingObserver(Observer):
         current = (min(state.time_s, self._main_end_s), state.phase, state.ops, state.faults)
         if current != self._reported and time.monotonic() >= self._next_s:
             self._reported, self._next_s = current, time.monotonic() + _PERIOD_S
-            report_status(Heartbeat(state.phase, self.directory, state.time_s, self.stall_s))
+            report_status(
+                Heartbeat(state.phase, self.directory, state.time_s, self.stall_s, state.step)
+            )

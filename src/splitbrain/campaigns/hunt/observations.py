@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.bands import phase_marks
+from splitbrain.checkers.bands import effect_of, fault_bands, phase_marks
 from splitbrain.checkers.plays import PlayRecord, plays
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.system import fault_model_of
@@ -31,7 +31,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     """The summary of one run.
 
     Attributes:
-        faults: the number of faults that were injected.
+        faults: the name of each fault that was injected.
         startup_s: the time until the system was ready.
         overloaded: whether the machine stalled for long enough to act as an unplanned fault.
         unimplemented: a function of the workload that the client does not implement, or "".
@@ -39,7 +39,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         plays: the plays of the run's fault sequences.
     """
 
-    faults: int = 0
+    faults: tuple[str, ...] = ()
     startup_s: float = 0.0
     overloaded: bool = False
     unimplemented: str = ""
@@ -83,7 +83,7 @@ def history_observation(run: StoredRun) -> Observation:
     """Return the part of a summary that also applies to a simulated program."""
     completions = _completions(run)
     return Observation(
-        faults=len(_starts(run)),
+        faults=_injected(run),
         startup_s=phase_marks(run.history).get("main", 0) / 1e9,
         unimplemented=_unimplemented(completions),
         obstacle=_obstacle(completions, run.events),
@@ -95,13 +95,9 @@ def _completions(run: StoredRun) -> list[Op]:
     return [op for op in run.history if op.process != NEMESIS and op.type != "invoke"]
 
 
-def _starts(run: StoredRun) -> list[Mapping[str, Any]]:
-    """Return the parameters of each fault that was injected."""
-    return [
-        fault.parameters
-        for fault in run.faults
-        if fault.f.startswith("start-") and fault.parameters.get("struck_ns", 0) is not None
-    ]
+def _injected(run: StoredRun) -> tuple[str, ...]:
+    bands = fault_bands(run.history)
+    return tuple(it.fault for it in bands if not it.missed and effect_of(it) != "denied")
 
 
 def _obstacle(completions: Sequence[Op], events: Iterable[Mapping[str, Any]]) -> str:

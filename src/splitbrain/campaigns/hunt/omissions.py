@@ -13,6 +13,7 @@ from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.resolve import abilities_of
@@ -48,7 +49,10 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
             return f"not in the fault model of {spec.system}"
         if kinds and kinds.isdisjoint(available):
             return reasons[min(kinds)]
-        return fault.missing(spec, system) or _UNNAMED_FAULT
+        missing = fault.missing(spec, system) or ""
+        if issubclass(fault, RoutineFault) and "does not declare" in missing:
+            return f"{spec.system} declares no such operation. See docs/guides/routine-operations.md"
+        return missing or _UNNAMED_FAULT
 
     hidden = set(used)
     for name, fault in nemeses.items():

@@ -264,6 +264,9 @@ class RealPolicy(Policy):
         if is_new and self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
             task = self._state.make_run(failure.spec, alone=True)
             self._unconfirmed[task.number] = failure
+            self._state.complain_once(
+                f"repeating a run alone, to rule out overload: {failure.sentence}"
+            )
             self._state.queue.append(task)
 
     def _discard(self, reply: Reply) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePath
 from typing import Any
 from urllib.parse import quote
@@ -132,9 +132,13 @@ def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]
 
 
 def write_page(
-    records: Records, knowledge: HuntTotals, catalog: Catalog, catalogs: Catalogs
+    records: Records,
+    knowledge: HuntTotals,
+    catalog: Catalog,
+    catalogs: Catalogs,
+    left_out: Mapping[str, Mapping[str, str]] | None = None,
 ) -> None:
-    """Write the HTML page of the hunt directory.
+    """Write the HTML page of the hunt directory. ``left_out`` is that of the latest hunt.
 
     Raises:
         HostError: the page cannot be written, or would overwrite a file that splitbrain did not
@@ -167,6 +171,8 @@ def write_page(
         places=coverage(knowledge, catalog),
         faults=knowledge.faults,
         tried=knowledge.tried,
+        sequences=knowledge.sequences,
+        left_out=left_out or {},
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Protocol
 
@@ -39,9 +40,10 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         places: the number of coverage points reached, including by earlier hunts.
-        followed: the number of findings that are being rerun or shrunk.
+        followed: the findings that are being rerun or shrunk.
         faults: the number of faults that were injected into real nodes or a simulated program.
         kinds: the kind of each finding.
+        step: what one of the current runs is doing.
     """
 
     seconds: float
@@ -49,16 +51,17 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     simulated_s: float
     places: int
     findings: int
-    followed: int = 0
+    followed: tuple[Finding, ...] = ()
     faults: int = 0
     kinds: tuple[str, ...] = ()
+    step: str = ""
 
 
 class Reporter(Protocol):
     """Displays the progress and the findings of a hunt."""
 
     def progress(self, figures: Figures) -> None:
-        """Called several times per second."""
+        """Called several times per second, and before the follow-up of a finding starts."""
 
     def finding(self, finding: Finding) -> None:
         """Called once for each cause, after its follow-up tasks have finished."""
@@ -80,6 +83,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
         unsupported: the error that ended the hunt, if a program could not be simulated.
         nondeterminism: how two runs of a simulated program with one seed differed, if they did.
+        left_out: the reason for each workload, fault and sequence that this hunt did not try.
     """
 
     own: HuntTotals
@@ -92,6 +96,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     substrate: str = "sim"
     unsupported: str = ""
     nondeterminism: str = ""
+    left_out: Mapping[str, Mapping[str, str]] = {}
 
     @property
     def findings(self) -> tuple[Finding, ...]:

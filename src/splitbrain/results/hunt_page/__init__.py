@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from splitbrain.contracts.settings import duration_text
-from splitbrain.results.hunts import Finding, PlaceCoverage
+from splitbrain.results.hunts import Finding, PlaceCoverage, SequenceTally, by_reason
 from splitbrain.results.report.template import page_assets, resource, templates_of
 
 _HERE = "splitbrain.results.hunt_page"
@@ -74,6 +74,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         commands: for each rarely reached coverage point, the command of a run that reached it.
         faults: the number of faults that were injected into real nodes and simulated programs.
         tried: the number of runs with each value of the main settings, by setting.
+        sequences: the plays of fault sequences, by system and sequence.
+        left_out: why the latest hunt did not try something, by its kind and name.
     """
 
     runs: int
@@ -88,6 +90,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     faults: int = 0
     code: Sequence[ListedCode] = ()
     tried: Mapping[str, Mapping[str, int]] = {}
+    sequences: Mapping[str, Mapping[str, SequenceTally]] = {}
+    left_out: Mapping[str, Mapping[str, str]] = {}
 
 
 def hunt_page(campaign: Campaign) -> str:
@@ -97,6 +101,7 @@ def hunt_page(campaign: Campaign) -> str:
     context = {
         "campaign": campaign,
         "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
+        "left_out": {kind: by_reason(it) for kind, it in campaign.left_out.items() if it},
         "never_reached": [place for place in places if place.is_missed],
         "prevented": [place for place in places if not place.runs and place.prevented],
         "reached": sorted(

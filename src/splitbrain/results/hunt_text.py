@@ -1,0 +1,72 @@
+"""The lines of a hunt's summary that list what it tried and what it left out."""
+
+from __future__ import annotations
+
+import textwrap
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+
+from splitbrain.results.hunts import HuntOutput, by_reason
+from splitbrain.results.text import plural
+
+_WIDTH = 100
+_LABEL_WIDTH = 11
+_CRASH_POINTS_MAX = 12
+
+
+def tried_lines(hunt: HuntOutput) -> Iterator[str]:
+    """Yield the lines. The page and the JSON have all crash points, and the complete reasons."""
+    yield from _rows("workloads", [_counts(hunt.tried.get("workloads", {}), "run")])
+    faults = [_counts(hunt.tried.get("faults", {}), "run")]
+    if hunt.faults:
+        faults.append(
+            f"{hunt.faults:,} injected, {60 * hunt.faults / hunt.seconds:.0f} per minute"
+        )
+    yield from _rows("faults", faults)
+    counted = {name: tally.counted for name, tally in hunt.sequences.items() if tally.counted}
+    problems = (
+        f"{name}: {plural(plays, 'play')} did not count, because {reason}"
+        for name, tally in hunt.sequences.items()
+        for reason, plays in tally.problems.items()
+    )
+    yield from _rows("sequences", [_counts(counted, "play"), *problems])
+    points = list(
+        dict.fromkeys(
+            it for tally in hunt.sequences.values() for it in tally.distinct_crash_points
+        )
+    )
+    if points:
+        names = ", ".join(points[:_CRASH_POINTS_MAX]) + ", ..." * (
+            len(points) > _CRASH_POINTS_MAX
+        )
+        yield from _rows("crashes", [f"{plural(len(points), 'crash point')}: {names}"])
+    omissions = (
+        f"{kind if names[1:] else kind[:-1]} {', '.join(names)}: {reason.partition('. ')[0]}"
+        for kind, reasons in hunt.left_out.items()
+        for reason, names in by_reason(reasons).items()
+    )
+    yield from _rows("left out", omissions)
+
+
+def _counts(counts: Mapping[str, int], unit: str) -> str:
+    """List names with their counts, the most frequent first.
+
+    >>> _counts({"kv": 1, "set": 3}, "run")
+    'set (3 runs), kv (1)'
+    """
+    return ", ".join(
+        f"{name} ({f'{count:,}' if index else plural(count, unit)})"
+        for index, (name, count) in enumerate(Counter(counts).most_common())
+    )
+
+
+def _rows(label: str, texts: Iterable[str]) -> Iterator[str]:
+    for index, text in enumerate(filter(None, texts)):
+        yield textwrap.fill(
+            text.replace(" (", "\N{NO-BREAK SPACE}("),
+            _WIDTH,
+            initial_indent=("" if index else label).ljust(_LABEL_WIDTH),
+            subsequent_indent=" " * (_LABEL_WIDTH + 2),
+            break_long_words=False,
+            break_on_hyphens=False,
+        ).replace("\N{NO-BREAK SPACE}", " ")
