@@ -30,6 +30,7 @@ nav:
           - guides/ssh.md
       - Faults:
           - guides/clocks.md
+          - guides/fault-sequences.md
           - guides/client-faults.md
           - guides/power-loss.md
           - guides/disk-faults.md

@@ -149,6 +149,7 @@ class Earned:
         incomplete = incomplete_sequences(expect.sequences, records)
         lists = {
             "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
+            "sequences_omitted": sorted({name for play in records for name in play.omitted}),
             "incomplete_sequences": incomplete,
             "never_served": never_served,
             "hidden": hidden_kinds,

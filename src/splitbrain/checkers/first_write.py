@@ -32,6 +32,11 @@ def is_write(op: Op) -> bool:
     return may_write(op.f) and not _is_read_only_transaction(op)
 
 
+def is_read(op: Op) -> bool:
+    """Whether an operation observes data, and neither stores nor overwrites any."""
+    return not is_write(op) and op.f != "delete"
+
+
 def has_written(history: History, before_ns: int) -> bool:
     """Whether a write was acknowledged before the given time.
 

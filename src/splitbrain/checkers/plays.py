@@ -1,8 +1,8 @@
 """Reads the *plays* of a history: the executions of fault sequences.
 
 A play consists of nemesis events named ``sequence-step``. Each value has the field ``sequence``.
-The first event also has ``variant``, each step has ``text`` and possibly ``crash_point``, and the
-last event has ``problem`` and the ids of the ``faults`` that the play relies on.
+The first event also has ``variant`` and ``omitted``. Each step has ``text`` and possibly
+``crash_point``. The last event has ``problem`` and the ids of the ``faults`` that the play relies on.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         crash_points: the result of each search for an untried disk call, in order. It is either a
             trigger point or ``NO_NEW_CALL``.
+        omitted: the optional faults and mechanisms that the test does not support.
         problem: why the play does not count, or "" if it reached all its states and its faults
             took effect.
     """
@@ -46,6 +47,7 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
     end_ns: int
     steps: tuple[Step, ...] = ()
     crash_points: tuple[str, ...] = ()
+    omitted: tuple[str, ...] = ()
     problem: str = ""
 
 
@@ -70,6 +72,7 @@ def _record(events: Sequence[Op], bands: Mapping[str, Band]) -> PlayRecord:
     return PlayRecord(
         sequence=str(values[0].get("sequence")),
         variant=values[0]["variant"],
+        omitted=tuple(values[0].get("omitted", ())),
         begin_ns=events[0].time_ns,
         end_ns=events[-1].time_ns,
         steps=tuple(

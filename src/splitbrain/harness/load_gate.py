@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.first_write import is_write
+from splitbrain.checkers.first_write import is_read, is_write
 from splitbrain.contracts.director import Load
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.harness import context
@@ -59,7 +59,9 @@ class LoadGate:
             offer = generator.op(test, ctx)
             if not isinstance(offer, Emit):
                 return offer
-            if not load.prefers or is_write(offer.op) == (load.prefers == "writes"):
+            if not load.prefers or (is_write if load.prefers == "writes" else is_read)(
+                offer.op
+            ):
                 break
         assert isinstance(offer, Emit)
         op = at_time(offer.op, max(offer.op.time_ns, self._due_ns))

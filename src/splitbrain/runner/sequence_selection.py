@@ -96,7 +96,9 @@ class SequenceSupport:
         model = fault_model_of(self._system, spec)
         for name in reversed(ALIASES.get(need, (need,))):
             fault = self._faults.nemeses.get(name)
-            kind = Fault.CLIENT_LINKS if name == "client-delay" else getattr(fault, "kind", None)
+            kind = (
+                Fault.CLIENT_LINKS if name == "client-delay" else getattr(fault, "kind", None)
+            )
             if kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
             if fault and (reason := fault.missing(spec, self._system)):

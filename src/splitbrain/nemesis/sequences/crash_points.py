@@ -38,6 +38,18 @@ def next_calls(results: Sequence[str]) -> tuple[list[str], list[str]]:
     True
     """
     results = current_pass(results)
-    tried = [point for point in results if point != NO_NEW_CALL]
+    tried = [point for point in dict.fromkeys(results) if point != NO_NEW_CALL]
     tiers = 1 + results.count(NO_NEW_CALL) + len(tried) // _POINTS_PER_TIER
     return [call for tier in _TIERS[:tiers] for call in tier], tried
+
+
+def point_to_repeat(results: Sequence[str]) -> str:
+    """Return the latest point if it has had only its kill, and still needs its power loss.
+
+    A kill keeps the state between two calls, which a power loss may undo.
+
+    >>> point_to_repeat(["a", "a", "b"]), point_to_repeat(["a", "a"])
+    ('b', '')
+    """
+    latest = results[-1] if results else NO_NEW_CALL
+    return latest if latest != NO_NEW_CALL and latest not in results[-2:-1] else ""

@@ -19,7 +19,7 @@ from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis.faults.partition import cut_between
 from splitbrain.nemesis.sequences.clients import Clients
-from splitbrain.nemesis.sequences.crash_points import next_calls
+from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
 from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
 from splitbrain.nemesis.sequences.faults import SequenceFaults, Started
 from splitbrain.nemesis.trigger_points import WITHIN_S_MAX
@@ -86,6 +86,7 @@ class Play:
         self._faults, self._run = stage.faults, stage.faults.context.run
         self._crash_points = crash_points
         self._stream = self._run.random.stream("play", sequence.script.__name__, variant)
+        self._call_fault = ""
         self._parts: dict[str, str] = {}
         self.nodes, self.variant, self.leader_roles = stage.nodes, variant, stage.leader_roles
         self.election_ms = 1000 * self._run.election_s
@@ -263,7 +264,11 @@ class Play:
 
     async def crash(self, *nodes: Nodes) -> None:
         """Crash the nodes at the same time, usually by a power loss if the system withstands one."""
-        fault, names = self._crash_fault(), self._names(nodes)
+        # Every fourth variant prefers a kill, which keeps the writes that were not synced.
+        fault, names = (
+            self._crash_faults()[-1 if self.variant % 4 == 3 else 0],
+            self._names(nodes),
+        )
         started = [self._faults.start(Injection(fault, (node,))) for node in names]
         if started:
             self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}")
@@ -310,9 +315,17 @@ class Play:
         return ""
 
     async def _crash_at_call(self, node: str, step: Coroutine[Any, Any, None], at: str) -> str:
-        calls, tried = ([at], []) if at else next_calls(self._crash_points)
+        faults, repeated = self._crash_faults(), ""
+        if not at:
+            repeated = point_to_repeat(self._crash_points) if len(faults) > 1 else ""
+            self._call_fault = faults[0 if repeated else -1]
+        calls, tried = (
+            ([at or repeated], []) if at or repeated else next_calls(self._crash_points)
+        )
         trigger = {"at": calls, "except": tried, "node": node, "within_s": WITHIN_S_MAX}
-        crash = self._faults.start(Injection(self._crash_fault(), self._names([node]), trigger))
+        crash = self._faults.start(
+            Injection(self._call_fault or faults[0], self._names([node]), trigger)
+        )
         await asyncio.sleep(_ARM_S)
         task = asyncio.create_task(step)
         try:
@@ -330,12 +343,12 @@ class Play:
             await self._faults.stop([crash])
             if not task.cancelled():
                 task.result()
-            point, text = "", f"{node} did not reach {at or 'a new crash point'}"
+            point, text = "", f"{node} did not reach {at or repeated or 'a new crash point'}"
         if at:
             self._record(text=text)
         else:
-            self._crash_points.append(point or NO_NEW_CALL)
-            self._record(text=text, crash_point=point or NO_NEW_CALL)
+            self._crash_points.append(repeated or point or NO_NEW_CALL)
+            self._record(text=text, crash_point=self._crash_points[-1])
         return point
 
     async def promote(self, node: str) -> None:
@@ -388,12 +401,12 @@ class Play:
             raise Abandoned(f"the test does not support the {fault} fault")
         return self._stream.choice(self._usable(fault))
 
-    def _crash_fault(self) -> str:
-        """Every fourth variant prefers a kill, which keeps the writes that were not synced."""
+    def _crash_faults(self) -> Sequence[str]:
+        """Return ``power``, ``kill``, or both in that order."""
         declared = (*self._sequence.needs, *self._sequence.uses)
         name = next((it for it in ("crash", *_CRASH_TEXTS) if it in declared), "crash")
         self._choose(name)
-        return self._usable(name)[-1 if self.variant % 4 == 3 else 0]
+        return self._usable(name)
 
     async def _strike(self, injection: Injection, text: str) -> Started:
         started = self._faults.start(injection)

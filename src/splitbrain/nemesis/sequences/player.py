@@ -100,7 +100,11 @@ class Player:
         stage.reports_leader |= bool(await stage.faults.query_leaders())
         stage.faults.injected.clear()
         play = Play(stage, sequence, variant, self._crash_points[name], record)
-        record(variant=variant)
+        omitted = [fault for fault in sequence.uses if not stage.usable[fault]]
+        omitted += (
+            ["crash points"] if sequence.crash_points and not stage.sees_disk_calls else []
+        )
+        record(variant=variant, omitted=omitted)
         problem = ""
         try:
             await sequence(play)

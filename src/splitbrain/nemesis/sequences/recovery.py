@@ -29,15 +29,18 @@ async def crash_while_writing(play: Play) -> None:
 
 @sequence(needs="crash", presets="snapshots", crash_points=True, stops_majority=True)
 async def crash_during_recovery(play: Play) -> None:
-    """Crashes all nodes under load, and crashes one of them again while it recovers."""
+    """Crashes all nodes, and then a majority again at the same disk call of their recovery."""
+    first, *rest = majority = play.nodes[: len(play.nodes) // 2 + 1]
     await play.writes(20)
-    node = await play.leader("old leader")
-    await play.burst(10, of="writes")
     await play.crash(play.nodes)
-    await play.crash_during(node, play.recover(play.nodes))
-    await play.recover(node)
+    point = await play.crash_during(first, play.recover(play.nodes))
+    for node in rest if point else ():
+        await play.crash(node)
+        await play.crash_during(node, play.recover(node), at=point)
+    await play.crash(play.others(majority))
+    await play.recover(majority)
     await play.writes(5)
-    await play.crash(play.nodes)
+    await play.crash(majority)
 
 
 FAULT_SEQUENCES = by_name(blackout, crash_while_writing, crash_during_recovery)

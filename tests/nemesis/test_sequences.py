@@ -1,0 +1,162 @@
+"""Fault sequences find their bugs, spare correct systems, and count only if they really happened."""
+
+from __future__ import annotations
+
+import re
+import runpy
+from pathlib import Path
+
+import pytest
+
+import splitbrain as sb
+from splitbrain.checkers.bands import fault_bands
+from splitbrain.checkers.plays import NO_NEW_CALL, plays
+from splitbrain.errors import HarnessError, RequestError, Unsupported
+from splitbrain.harness.driver import _Driver
+from splitbrain.nemesis.faults.nodes import PowerLoss
+from splitbrain.runner.catalog import builtin
+from splitbrain.systems.minitikv import system as minitikv
+
+ROOT = Path(__file__).parents[2]
+PLUGIN = """
+import splitbrain as sb
+
+@sb.sequence(needs=("crash", "partition"))
+async def script(play):
+    {}
+
+FAULT_SEQUENCES = {{"script": script}}
+"""
+
+
+def play(sequences, workload="kv", options=(), **settings):
+    defaults = {"on": "sim", "nodes": 3, "concurrency": 30, "seed": 1, "time_limit": 600}
+    options = {"sequence-rounds": 1, **dict(options)}
+    settings = {**defaults, "results_dir": None, **settings}
+    return sb.run(workload, sequences=sequences, options=options, **settings)
+
+
+@pytest.fixture
+def script(tmp_path):
+    def run(*lines, **settings):
+        (tmp_path / "own.py").write_text(PLUGIN.format("\n    ".join(lines)))
+        return play("script", load=tmp_path / "own.py", **settings)
+
+    return run
+
+
+def test_every_sequence_completes_on_correct_minitikv():
+    result = play(list(builtin().sequences))
+    assert result.valid, result.sentence
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("workload", ["kv", "set", "append", "bank"])
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+def test_later_variants_raise_no_false_alarm(workload, nodes):
+    result = play("all", workload, {"sequence-variant": nodes}, nodes=nodes, seed=nodes)
+    assert result.valid, result.sentence
+
+
+@pytest.mark.parametrize(
+    ("sequence", "bug", "options"),
+    [
+        ("expired-lease", "read-index-no-quorum", {}),
+        ("forgetful-voter", "vote-not-durable", {}),
+        ("rival-leaders", "commit-old-term", {"entries-per-append": 1, "inflight": 1}),
+        ("unanswered-writes", "cas-retry", {}),
+    ],
+)
+def test_sequence_finds_its_bug_without_internal_invariants(
+    monkeypatch, sequence, bug, options
+):
+    monkeypatch.setattr(_Driver, "_record_violations", lambda _: None)
+    monkeypatch.setattr(minitikv, "drawn_knobs", lambda _: {})
+    assert play(sequence, bugs=bug, options={**options, "sequence-rounds": 3}).invalid
+
+
+def test_clients_work_only_as_directed_and_proofs_do_not_delay_steps(script):
+    result = script(
+        "await play.isolate('n1')",
+        "await play.burst(7, 'n2', of='reads')",
+        "await play.sleep(5)",
+    )
+    (record,) = plays(result.history)
+    during = [op for op in result.history if record.begin_ns < op.time_ns < record.end_ns]
+    invoked = [op for op in during if op.type == "invoke"]
+    (proof,) = (op for op in during if op.f == "start-partition" and "proof" in op.value)
+    assert len(invoked) in (6, 7)  # the first may share its instant with the start of the play
+    assert {op.node for op in invoked} == {"n2"}
+    assert {op.f for op in invoked} == {"read"}
+    assert invoked[-1].index < proof.index
+    assert all(each["effective"] for each in proof.value["proof"])
+
+
+@pytest.mark.parametrize(
+    ("lines", "problem"),
+    [
+        (["await play.crash('n1', 'n2')", "await play.writes(1)"], "only 0 of 1 writes"),
+        (["await play.leader(besides=await play.leader())"], "no other node became the leader"),
+        (["await play.writes(1)"], "injected no fault"),
+        (["await play.crash('n1')", "await play.sleep(1000)"], "ended before the sequence did"),
+    ],
+)
+def test_play_that_misses_its_state_is_unknown_and_healed(script, lines, problem):
+    result = script(*lines, time_limit=20)
+    assert result.unknown
+    assert problem in result.result.summary
+    assert all(band.end_ns for band in fault_bands(result.history))
+
+
+def test_play_whose_fault_does_nothing_is_unknown(monkeypatch):
+    async def do_nothing(*_):
+        pass
+
+    monkeypatch.setattr(PowerLoss, "_take_down", do_nothing)
+    assert "its power fault had no confirmed effect" in play("blackout").result.summary
+
+
+def test_sequences_stay_within_a_minority(monkeypatch, script):
+    model = {sb.Fault.KILL: sb.Limit(nodes="minority"), sb.Fault.PARTITION: sb.Limit()}
+    monkeypatch.setattr(minitikv.Minitikv, "fault_model", model)
+    with pytest.raises(Unsupported, match="stops a majority"):
+        play("blackout")
+    result = script("await play.crash(play.nodes)")
+    assert "only on a minority" in result.result.summary
+    assert [band.fault for band in fault_bands(result.history)] == ["kill"]
+
+
+def test_mistakes_are_rejected(script):
+    with pytest.raises(HarnessError, match="must list it in needs or uses"):
+        script("await play.inject('pause', 'n1')")
+    with pytest.raises(Unsupported, match="not in --nemesis"):
+        play("blackout", nemesis="partition")
+    with pytest.raises(RequestError, match="cannot be used with --sequence"):
+        play("blackout", nemesis_interval=1)
+
+
+def test_documented_sequence_runs(tmp_path):
+    guide = (ROOT / "docs/guides/fault-sequences.md").read_text()
+    (tmp_path / "own.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[0])
+    assert play("restarted-old-leader", load=tmp_path / "own.py").valid
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("on", ["sim", pytest.param("local", marks=pytest.mark.deep)])
+@pytest.mark.parametrize("bug", ["fixed", "non-atomic-rewrite"])
+def test_crash_points_find_a_log_that_is_rewritten_in_place(tmp_path, on, bug):
+    runpy.run_path(str(ROOT / "benchmarks/planted_bugs.py"))["write_service"](bug, tmp_path)
+    result = play(
+        "crash-during-recovery",
+        options={"sequence-rounds": 3},
+        system="replicated-register",
+        load=tmp_path / "replicated_register.py",
+        on=on,
+        concurrency=6,
+        results_dir=tmp_path,
+    )
+    assert result.verdict == ("valid" if bug == "fixed" else "invalid"), result.sentence
+    points = [
+        it for each in plays(result.history) for it in each.crash_points if it != NO_NEW_CALL
+    ]
+    assert points[0] == points[1] not in points[2:]  # once with a kill, once with a power loss
