@@ -149,6 +149,11 @@ class DaskClusters:
         """Whether the connection to the scheduler is permanently closed."""
         return self._dask.lost
 
+    def step_of(self, number: int) -> str:
+        """Return the fault sequence that a task is playing, with its latest step, or ""."""
+        links = (link for link in self._links.values() if number in link.tasks)
+        return next((link.state.steps.get(number, "") for link in links), "")
+
     # --- assigning tasks --------------------------------------------------------------------------
 
     @property

@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
@@ -50,6 +50,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
         received: the number of tasks in all requests so far.
         has_room: whether another task could start now.
         clusters_max: the number of clusters that the machine's cores and memory allow.
+        steps: the current step of each task's fault sequence, by task number.
         error: why the worker cannot continue.
     """
 
@@ -58,6 +59,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
     clusters_max: int = 0
     replies: Sequence[Packed[Reply]] = ()
     complaints: Sequence[str] = ()
+    steps: Mapping[int, str] = {}
     error: str = ""
 
 
@@ -103,6 +105,7 @@ class _Supervisor:
             has_room=bool(self._workers.free) and not self._waiting,
             clusters_max=self._clusters_max,
             replies=[pack_reply(each, self._tasks.pop(each.number)) for each in self._replies],
+            steps={number: self._workers.step_of(number) for number in self._tasks},
             complaints=tuple(self._complaints),
         )
         self._replies.clear()
