@@ -109,7 +109,9 @@ def run_hunt(
             catalogs=catalogs,
             fixed=target.given_options,
             simulates_program=target.simulates_program,
-            step_of=workers.step_of if isinstance(workers, ClusterWorkers) else lambda _: "",
+            step_of=workers.step_of
+            if isinstance(workers, ClusterWorkers | DaskClusters)
+            else lambda _: "",
             stopped=lambda: signals.count > 0 or is_scheduler_lost(),
         ).run()
         result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
