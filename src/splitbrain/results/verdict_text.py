@@ -683,6 +683,7 @@ def _played_lines(result: Result) -> list[Line]:
     stats = result.checkers["earned"].stats if "earned" in result.checkers else {}
     counts = stats.get("sequences", {})
     played = ", ".join(f"{name} ({n} times)" if n > 1 else name for name, n in counts.items())
+    omitted = " or ".join(stats.get("sequences_omitted", ()))
     names_by_problem: dict[str, list[str]] = {}
     for name, problem in stats.get("incomplete_sequences", {}).items():
         if not result.summary.startswith(f"the {name} sequence "):
@@ -691,6 +692,7 @@ def _played_lines(result: Result) -> list[Line]:
     wrap = partial(textwrap.wrap, width=HEADLINE_MAX, break_on_hyphens=False)
     return [
         *_labeled("played", wrap(played)),
+        *_labeled("skipped", wrap(omitted and f"the steps that need {omitted}")),
         *_labeled("incomplete", (line for text in problems for line in wrap(text)), STEPS_MAX),
     ]
 
