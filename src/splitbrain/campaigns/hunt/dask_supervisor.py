@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import shutil
 import tempfile
 import threading
@@ -163,7 +164,13 @@ async def relay(
     return await asyncio.to_thread(exchange)
 
 
+def _is_not_poll(record: logging.LogRecord) -> bool:
+    """Filter out the line that Dask logs for each call of ``relay``, several times a second."""
+    return record.levelno > logging.INFO or record.args != (relay.__name__,)
+
+
 def _start(name: str, threads: int) -> None:
+    logging.getLogger("distributed.worker").addFilter(_is_not_poll)
     store = Path(tempfile.mkdtemp(prefix="splitbrain-hunt-"))
     supervisor = _supervisors[name] = WorkerProcess(__name__)
 
