@@ -296,6 +296,10 @@ def test_repeat_command_produces_the_same_spec(tmp_path: Path) -> None:
     specs = (
         TestSpec(workload="register", substrate="sim", seed=3, options=default_options),
         TestSpec(
+            workload="kv", substrate="sim", nemesis=("kill",), options=default_options,
+            sequences=("blackout", "fresh-leader"),
+        ),
+        TestSpec(
             workload="cas-register", substrate="sim", nodes=("n1", "n2", "n3"), concurrency=7,
             rate_hz=1234567.5, time_limit_s=0.1, nemesis=("kill", "clock"),
             nemesis_interval_s=2.25, seed=99, bugs=("ack-on-append",),

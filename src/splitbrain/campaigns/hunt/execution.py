@@ -270,8 +270,7 @@ class Hunt:
                 spec = self._configuration(choice)
                 task = self._state.make_run(spec)
                 self._plan_steps[task.number] = choice.step
-                if number == 1:
-                    self._state.queue.extend(self._policy.first_tasks(spec))
+                self._state.queue.extend(self._policy.extra_tasks(spec))
             self._running_tasks[task.number] = task
             self._workers.start(task)
 

@@ -71,8 +71,8 @@ class Policy(ABC):
         """Whether a task that is not a follow-up may finish after the time limit."""
         return False
 
-    def first_tasks(self, spec: TestSpec) -> Iterable[Task]:
-        """Return the tasks that accompany the first run."""
+    def extra_tasks(self, spec: TestSpec) -> Iterable[Task]:
+        """Return the tasks that accompany a new run."""
         return ()
 
     def intercept(self, task: Task, reply: Reply) -> bool:
@@ -122,7 +122,7 @@ class SimulationPolicy(Policy):
 
 
 class SimulatedProgramPolicy(SimulationPolicy):
-    """The first configuration also runs twice, to check that the program is deterministic.
+    """The first run, and the first with faults, are repeated to check for nondeterminism.
 
     The hunt stops if the program does something that the simulator does not support, but continues
     after a run that only used too much CPU time.
@@ -131,12 +131,16 @@ class SimulatedProgramPolicy(SimulationPolicy):
     def __init__(self, state: HuntState, catalogs: Catalogs) -> None:
         super().__init__(state)
         self._catalogs = catalogs
-        self._needs_determinism_check = False
+        self._has_started = self._has_checked_faults = self._needs_determinism_check = False
 
     def may_start_run(self) -> bool:
         return super().may_start_run() and not self._has_only_errors
 
-    def first_tasks(self, spec: TestSpec) -> Iterable[Task]:
+    def extra_tasks(self, spec: TestSpec) -> Iterable[Task]:
+        is_first, self._has_started = not self._has_started, True
+        if self._has_checked_faults or self.nondeterminism or not (is_first or spec.nemesis):
+            return ()
+        self._has_checked_faults = bool(spec.nemesis)
         return (RunTwice(self._state.next_number(), spec),)
 
     def intercept(self, task: Task, reply: Reply) -> bool:
@@ -151,7 +155,7 @@ class SimulatedProgramPolicy(SimulationPolicy):
                 self.unsupported = self.unsupported or self._with_command(value, task.spec)
         elif isinstance(task, RunTwice):  # an error also occurs in the ordinary run of the spec
             self._state.add(HuntTotals(processor_s=reply.processor_s))
-            if isinstance(value, str) and value:
+            if isinstance(value, str) and value and not self.nondeterminism:
                 self.nondeterminism = value
                 self._state.complain(value)
         else:

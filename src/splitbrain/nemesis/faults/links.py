@@ -343,7 +343,10 @@ class _LinkFault(FaultInjector):
                 for end in (0, 1)
             )
             delay_ms = _min_delay_ms(injection.parameters)
-            return _latency_proof(target, total, delay_ms, min_ms, max_ms)
+            proof = _latency_proof(target, total, delay_ms, min_ms, max_ms)
+            # All replies may have come from a leader that another fault has since taken down.
+            is_masked = proof.effective is None and injection.parameters.get("replies_only")
+            return msgspec.structs.replace(proof, masked=mask) if is_masked else proof
         count, lower_bound, probability_name, outcome = _hit_counts(self.effect, total, settled)
         expected = total.sent * float(injection.parameters.get(probability_name, 0.0))
         observed_text = f"{count} of {total.sent} messages {outcome} ({expected:.0f} expected)"

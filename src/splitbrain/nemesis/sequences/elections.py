@@ -56,7 +56,7 @@ async def sleeping_leader(play: Play) -> None:
 @sequence(needs="crash", uses="delay", min_nodes=3)
 async def fresh_leader(play: Play) -> None:
     """Crashes a leader as it acknowledges a write, and reads as soon as it has a successor."""
-    await play.slow_links(play.pick(_HOP, 0.25))
+    slow = await play.slow_links(play.pick(0.08, _HOP, 0.04))
     old = await play.leader("old leader")
     await play.writes(play.pick(3, 1, 8), old)
     await play.crash(old)
@@ -64,6 +64,8 @@ async def fresh_leader(play: Play) -> None:
     with play.load(of="reads"):
         await play.leader("new leader", besides=old)
     await play.burst(20, play.others(old), of="reads")
+    await play.sleep(0.5)
+    await play.heal(slow)
     await play.reads(count=5)
 
 

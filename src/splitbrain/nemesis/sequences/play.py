@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import re
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, TypeVar
 
@@ -46,6 +47,7 @@ class Stage(msgspec.Struct, kw_only=True):
         serving: the nodes whose clients succeeded before the first fault.
         limit_s: the longest wait for a state.
         rate_hz: the rate of operations during such a wait.
+        turns: how often each name in ``usable`` was used. Its faults take turns.
     """
 
     faults: SequenceFaults
@@ -58,6 +60,7 @@ class Stage(msgspec.Struct, kw_only=True):
     rate_hz: float
     serving: tuple[str, ...] = ()
     reports_leader: bool = False
+    turns: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 class Play:
@@ -399,7 +402,9 @@ class Play:
     def _choose(self, fault: str) -> str:
         if not self.has(fault):
             raise Abandoned(f"the test does not support the {fault} fault")
-        return self._stream.choice(self._usable(fault))
+        usable = self._run.random.stream("sequence-order", fault).shuffled(self._usable(fault))
+        self._stage.turns[fault] += 1
+        return usable[self._stage.turns[fault] % len(usable)]
 
     def _crash_faults(self) -> Sequence[str]:
         """Return ``power``, ``kill``, or both in that order."""

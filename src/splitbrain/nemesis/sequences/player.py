@@ -19,7 +19,7 @@ from splitbrain.nemesis.sequences.play import Play, Stage
 _WAIT_T: Final = 12.0
 _WAIT_STARTUPS: Final = 2.0
 """A wait is limited to this many election timeouts, plus this many startups of the system."""
-_RECOVERY_WAITS: Final = 3
+_RECOVERY_WAITS: Final = 2
 _OPS_PER_T: Final = 30.0
 _RATE_RANGE_HZ: Final = 30.0, 100.0
 _READS_PER_NODE: Final = 4

@@ -93,14 +93,17 @@ async def interrupted_membership_change(play: Play) -> None:
         await play.heal(change)
 
 
-@sequence(needs="maintenance", uses=("crash", "delay"), presets="shards")
+@sequence(needs="maintenance", uses=("crash", "delay"), presets=("shards", "many-keys"))
 async def interrupted_maintenance(play: Play) -> None:
     """Runs maintenance actions with requests in flight, and crashes the leader during the last."""
     await play.writes(20)
-    await play.slow_links(0.05)
+    await play.slow_links(play.pick(0.04, 0.08))
     with play.load():
-        for _ in range(2):
-            await play.inject("maintenance")
+        for _ in range(3):
+            await play.sleep(0.3)
+            action = play.launch("maintenance")
+            await play.burst(20, of="writes")
+            await play.heal(action)
         leader = await play.leader()
         play.launch("maintenance")
         await play.sleep(play.pick(0.1, 0.02, 0.3))
