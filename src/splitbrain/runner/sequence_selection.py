@@ -99,7 +99,7 @@ class SequenceSupport:
             kind = (
                 Fault.CLIENT_LINKS if name == "client-delay" else getattr(fault, "kind", None)
             )
-            if kind in model and kind in self._reasons:
+            if kind and kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
             if fault and (reason := fault.missing(spec, self._system)):
                 return f"but {name} {reason}"

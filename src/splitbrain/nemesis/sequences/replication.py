@@ -14,6 +14,7 @@ async def divergent_log(play: Play) -> None:
     cut = await play.isolate(old)
     await play.burst(10, old, of="writes")
     await play.leader("new leader", besides=old)
+    await play.reads(count=5)
     await play.writes(play.pick(3, 20, 1))
     await play.heal(cut)
     await play.promote(old)
