@@ -47,7 +47,7 @@ def script(tmp_path):
 
 def test_every_sequence_completes_on_correct_minitikv():
     result = play(list(builtin().sequences))
-    assert result.valid, result.sentence
+    assert result.valid, result.result.summary
 
 
 @pytest.mark.deep
@@ -55,7 +55,7 @@ def test_every_sequence_completes_on_correct_minitikv():
 @pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_later_variants_raise_no_false_alarm(workload, nodes):
     result = play("all", workload, {"sequence-variant": nodes}, nodes=nodes, seed=nodes)
-    assert result.valid, result.sentence
+    assert result.valid, result.result.summary
 
 
 @pytest.mark.parametrize(
@@ -95,9 +95,13 @@ def test_clients_work_only_as_directed_and_proofs_do_not_delay_steps(script):
 @pytest.mark.parametrize(
     ("lines", "problem"),
     [
-        (["await play.crash('n1', 'n2')", "await play.writes(1)"], "only 0 of 1 writes"),
+        (["await play.crash('n1', 'n2')", "await play.writes(1)"], "too few writes"),
         (["await play.leader(besides=await play.leader())"], "no other node became the leader"),
-        (["await play.writes(1)"], "injected no fault"),
+        (["await play.crash('n1')"], "injected no partition fault"),
+        (
+            ["try: await play.leader(besides=play.nodes)", "except Exception: pass"],
+            "no other node",
+        ),
         (["await play.crash('n1')", "await play.sleep(1000)"], "ended before the sequence did"),
     ],
 )
@@ -160,3 +164,10 @@ def test_crash_points_find_a_log_that_is_rewritten_in_place(tmp_path, on, bug):
         it for each in plays(result.history) for it in each.crash_points if it != NO_NEW_CALL
     ]
     assert points[0] == points[1] not in points[2:]  # once with a kill, once with a power loss
+
+
+def test_a_fault_with_a_size_limit_is_not_used(monkeypatch):
+    model = {sb.Fault.KILL: sb.Limit(), sb.Fault.CLOCK_JUMP: sb.Limit(size=0.1)}
+    monkeypatch.setattr(minitikv.Minitikv, "fault_model", model)
+    with pytest.raises(Unsupported, match="only up to a certain size"):
+        play("clock-rollback")

@@ -210,6 +210,9 @@ class Earned:
         crashes = [band for band in bands if band.fault in _CRASHES]
         restarts = merge(crashes, recovery_ns=restart_ns, end_ns=end_ns)
         answered = attempted = ok_outside = 0
+        # A sequence's clients mostly work while it waits for a node, at the start or after a fault.
+        # Their errors therefore count only once that node has responded.
+        responsive: set[tuple[int, str | None]] = set()
         for op, completion in history.invocations():
             until_ns = end_ns if completion is None else completion.time_ns
             if not inside(spans, op.time_ns, until_ns):
@@ -218,9 +221,12 @@ class Earned:
                 if code == "no-dump":  # most clients cannot dump a node, and send no request
                     continue
                 attempted += 1
+                period = bisect(spans, (op.time_ns, 0)), op.node
+                is_awaited = self._expectation.sequences and period not in responsive
                 if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
                     answered += 1
-                elif inside(restarts, op.time_ns, until_ns):
+                    responsive.add(period)
+                elif is_awaited or inside(restarts, op.time_ns, until_ns):
                     attempted -= 1
                 elif completion is not None:
                     unanswered.append(completion)
@@ -345,7 +351,8 @@ class Earned:
             effects = set(map(effect_of, applications))
             is_optional = self._expectation.sequences and not applications
             if name not in self._required and "effective" not in effects and not is_optional:
-                is_masked = effects == {"masked"}
+                masks = {it.get("masked") for band in applications for it in observations(band)}
+                is_masked = effects == {"masked"} and masks != {IDLENESS}
                 why = (
                     "masked by other faults"
                     if is_masked

@@ -2,7 +2,8 @@
 
 A play consists of nemesis events named ``sequence-step``. Each value has the field ``sequence``.
 The first event also has ``variant`` and ``omitted``. Each step has ``text`` and possibly
-``crash_point``. The last event has ``problem`` and the ids of the ``faults`` that the play relies on.
+``crash_point``. The last event has ``problem`` and ``faults``, which lists the ids of the faults that
+met each need of the sequence.
 """
 
 from __future__ import annotations
@@ -12,7 +13,14 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.bands import Band, effect_of, fault_bands, observations, value_of
+from splitbrain.checkers.bands import (
+    IDLENESS,
+    Band,
+    effect_of,
+    fault_bands,
+    observations,
+    value_of,
+)
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -68,28 +76,45 @@ def plays(history: History, bands: Sequence[Band] | None = None) -> tuple[PlayRe
 
 def _record(events: Sequence[Op], bands: Mapping[str, Band]) -> PlayRecord:
     values = [value_of(op) for op in events]
-    faults = (bands[id_] for id_ in values[-1].get("faults", ()) if id_ in bands)
+    unmet_needs = (
+        _unconfirmed(need, [bands[id_] for id_ in ids if id_ in bands])
+        for need, ids in values[-1].get("faults", {}).items()
+    )
     return PlayRecord(
         sequence=str(values[0].get("sequence")),
         variant=values[0]["variant"],
-        omitted=tuple(values[0].get("omitted", ())),
+        omitted=tuple(name for value in values for name in value.get("omitted", ())),
         begin_ns=events[0].time_ns,
         end_ns=events[-1].time_ns,
         steps=tuple(
             Step(op.time_ns, str(op.value["text"])) for op in events if "text" in value_of(op)
         ),
         crash_points=tuple(value["crash_point"] for value in values if "crash_point" in value),
-        problem=values[-1].get("problem", CUT_SHORT) or _unconfirmed(faults),
+        problem=values[-1].get("problem", CUT_SHORT) or next(filter(None, unmet_needs), ""),
     )
 
 
-def _unconfirmed(faults: Iterable[Band]) -> str:
-    for band in faults:
-        if effect_of(band) in ("denied", "unproven"):
-            seen = (it.get("observed") for it in observations(band) if not it.get("effective"))
-            why = band.error or next(filter(None, seen), "")
-            return f"its {band.fault} fault had no confirmed effect{why and f' ({why})'}"
-    return ""
+def _unconfirmed(need: str, faults: Sequence[Band]) -> str:
+    """Return why these injections do not meet a need, or "".
+
+    A routine operation may find nothing to do, so it is enough that one of several has an effect.
+    """
+    faults = [band for band in faults if not band.missed]
+    if not faults:
+        return f"it injected no {need} fault"
+    denied = [band for band in faults if effect_of(band) == "denied" and not band.once]
+    if not denied and any(map(_has_struck, faults)):
+        return ""
+    band = (denied or faults)[0]
+    seen = (it.get("observed") for it in observations(band) if not it.get("effective"))
+    why = band.error or next(filter(None, seen), "")
+    return f"its {band.fault} fault had no confirmed effect{why and f' ({why})'}"
+
+
+def _has_struck(band: Band) -> bool:
+    """Whether a fault was confirmed, or was hidden by another fault of the sequence."""
+    is_idle = all(proof.get("masked") == IDLENESS for proof in observations(band))
+    return effect_of(band) in ("effective", "masked") and not is_idle
 
 
 def incomplete_sequences(names: Iterable[str], records: Sequence[PlayRecord]) -> dict[str, str]:

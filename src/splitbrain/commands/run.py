@@ -116,6 +116,10 @@ def command(
         announce(test.spec, _outside_model(test), is_plugin=is_plugin)
     if stored is None:
         print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
+    omitted = [name for name in request.catalog.sequences if name not in test.spec.sequences]
+    if omitted and "all" in settings["sequences"]:
+        note = f"these sequences do not apply (name one to see why): {', '.join(omitted)}"
+        click.echo(f"note    {note}", err=as_json or dry_run)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from splitbrain.checkers.first_write import is_write
 from splitbrain.checkers.plays import SEQUENCE_STEP, PlayRecord, Step, plays
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History, Mispaired
@@ -65,6 +66,8 @@ def suspect_of(
     if operation is None:
         return None
     invoked_ns, failed_ns = (op.time_ns for op in operation)
+    if anomaly.kind in _LOSSES and len(anomaly.ops) == 1 and is_write(operation[0]):
+        failed_ns = history[-1].time_ns  # the evidence is the lost write itself
     earlier = [band for band in bands if band.start_ns <= failed_ns and not band.missed]
     candidates = [play for play in plays if faults_in(play, plays, earlier)][-1:]
     if anomaly.kind in _LOSSES:

@@ -49,7 +49,10 @@ class SequenceSupport:
         promised = [
             self._nemeses[it] for it in system.further_faults(spec) if it in self._nemeses
         ]
-        kinds = set(fault_model_of(system, spec))
+        # Sequences choose their own magnitudes, which could exceed a limit.
+        kinds = {
+            kind for kind, limit in fault_model_of(system, spec).items() if limit.size is None
+        }
         self._kinds = available & kinds.union(
             *(it.kinds for it in (*named.values(), *promised))
         )
@@ -60,7 +63,8 @@ class SequenceSupport:
         for need in (*sequence.needs, *sequence.uses):
             self._check_name(need, name)
         missing = (need for need in sequence.needs if not self._matches(need))
-        return why_unsuitable(sequence, self._spec, self._system) or next(
+        faults = [fault for need in sequence.needs for fault in self._matches(need)]
+        return why_unsuitable(sequence, self._spec, self._system, faults) or next(
             (f"it needs {need_text(need)}, {self._why_missing(need)}" for need in missing), ""
         )
 
@@ -99,6 +103,8 @@ class SequenceSupport:
             kind = (
                 Fault.CLIENT_LINKS if name == "client-delay" else getattr(fault, "kind", None)
             )
+            if kind and kind in model and model[kind].size is not None:
+                return f"which {spec.system} withstands only up to a certain size"
             if kind and kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
             if fault and (reason := fault.missing(spec, self._system)):

@@ -60,11 +60,15 @@ def matching_faults(need: str, nemeses: Faults, kinds: Collection[Fault]) -> dic
     return {name: members[name][1] for name in wanted if name in members}
 
 
-def why_unsuitable(sequence: FaultSequence, spec: TestSpec, system: System) -> str:
-    """Return why a sequence does not suit the size or the fault model of a cluster, or ""."""
+def why_unsuitable(
+    sequence: FaultSequence, spec: TestSpec, system: System, faults: Collection[str]
+) -> str:
+    """Return why a sequence with these faults does not suit a cluster or its fault model, or ""."""
     if len(system.client_nodes(spec)) < sequence.min_nodes:
         return f"it needs at least {sequence.min_nodes} nodes"
-    if sequence.stops_majority and minority_kinds(fault_model_of(system, spec)):
+    if sequence.stops_majority and minority_kinds(fault_model_of(system, spec)).intersection(
+        faults
+    ):
         return (
             f"it stops a majority of the nodes, which {spec.system} does not claim to withstand"
         )
@@ -98,7 +102,11 @@ def program_of(
         for need in (*sequence.needs, *sequence.uses)
     }
     for name, sequence in sequences.items():
-        reasons = [why_unsuitable(sequence, spec, system)]
+        reasons = [
+            why_unsuitable(
+                sequence, spec, system, [it for need in sequence.needs for it in usable[need]]
+            )
+        ]
         reasons += [
             f"it needs {need_text(need)}; add it to --nemesis"
             for need in sequence.needs

@@ -17,6 +17,7 @@ from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
@@ -84,6 +85,11 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     if sequences := split_list(",".join(values["sequences"])):
         spec = with_sequences(spec, sequences, faults, catalog)
         faults = spec.nemesis
+    elif (
+        unused := SequenceOptions.declarations().keys()
+        & catalog.spec_for_builtins(spec).options.keys()
+    ):
+        raise RequestError(f"option {min(unused)} requires --sequence; remove the option")
     elif "all" in faults:
         named_faults = tuple(name for name in faults if name != "all")
         spec, possible_faults = _all_faults(spec, catalog, system)

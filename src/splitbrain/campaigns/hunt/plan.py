@@ -88,14 +88,16 @@ class Plan:
     def _groups(self, workload: str) -> list[list[str]]:
         """Group the sequences that need the same cluster.
 
-        Large groups come first, followed by those whose settings a random run is least likely to draw.
+        Large groups come first, followed by those with crash points or many presets, which random
+        runs are least likely to match.
         """
         groups = defaultdict(list)
         for name, size in self._inventory.sizes[workload].items():
             sequence = self._inventory.sequences[name]
             groups[size, sequence.presets, sequence.crash_points].append(name)
         order = sorted(
-            groups, key=lambda key: (len(groups[key]) < _PLAYS_PER_RUN, -len(key[1]))
+            groups,
+            key=lambda key: (len(groups[key]) < _PLAYS_PER_RUN, -len(key[1]) - 2 * key[2]),
         )
         return [groups[key] for key in order]
 

@@ -14,6 +14,7 @@ MAINTENANCE: Final = "maintenance"
 """Stands for all routine operations of a system, such as compactions and shard moves."""
 ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
     "crash": ("power", "kill"),
+    "failover": ("transfer", "power", "kill"),
     "membership": ("change-members", "move-peer"),
     "slow-replies": ("lost-reply", "client-delay"),
 }
@@ -24,8 +25,12 @@ PRESETS: Final = ("small-batches", "snapshots", "retries", "shards", "many-keys"
 Script = Callable[[Any], Awaitable[None]]
 
 
-class Abandoned(Exception):
-    """A play cannot reach the state that its next step needs."""
+class Abandoned(BaseException):
+    """A play cannot reach the state that its next step needs.
+
+    ``except Exception`` in a sequence does not catch it. Details go in parentheses, which a hunt omits
+    when it counts the reasons.
+    """
 
 
 class FaultSequence(msgspec.Struct, frozen=True, kw_only=True):

@@ -161,6 +161,17 @@ class Play:
         nodes = self.nodes[first:] + self.nodes[:first]
         return sorted(nodes, key=lambda node: not self._faults.is_available(node))
 
+    @contextlib.contextmanager
+    def optional(self, ability: str) -> Iterator[None]:
+        """Continue after a ``with`` block whose wait reaches its limit.
+
+        The verdict then reports that the steps that need ``ability`` were skipped.
+        """
+        try:
+            yield
+        except Abandoned as reason:
+            self._record(text=f"continued although {reason}", omitted=[ability])
+
     async def sleep(self, election_timeouts: float) -> None:
         """Wait for a fixed time."""
         await asyncio.sleep(election_timeouts * self._run.election_s)
@@ -176,8 +187,8 @@ class Play:
         if not await self._stage.clients.work_until(
             load, lambda: load.acknowledged_writes >= count, limit_s
         ):
-            text = f"only {load.acknowledged_writes} of {count} writes were acknowledged"
-            raise Abandoned(f"{text} within {limit_s:.0f} s")
+            counts = f"{load.acknowledged_writes} of {count} within {limit_s:.0f} s"
+            raise Abandoned(f"too few writes were acknowledged ({counts})")
         self._record(text=f"the system acknowledged {counted(count, 'write')}")
 
     async def reads(self, *via: Nodes, count: int = 10) -> None:
@@ -198,7 +209,7 @@ class Play:
         if not await self._stage.clients.work_until(
             load, lambda: not missing(), self._stage.limit_s
         ):
-            raise self._timeout(f"the clients of {', '.join(missing())} were not served")
+            raise self._timeout("a node did not serve its clients", f"{', '.join(missing())}, ")
         self._record(text=f"clients read through {self._text(nodes)}")
 
     # --- load -------------------------------------------------------------------------------------
@@ -210,8 +221,7 @@ class Play:
 
         ``of`` selects reads or writes. By default, the clients of all nodes take part.
         """
-        if of not in ("", "reads", "writes"):
-            raise ValueError(f"expected 'reads' or 'writes' for the argument of, not {of!r}")
+        self._check_kind(of)
         rate_hz, nodes = _BURST_FACTOR * self._stage.rate_hz, self._names(via)
         load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
         through = f" through {self._text(nodes)}" if nodes else ""
@@ -224,6 +234,7 @@ class Play:
     @contextlib.contextmanager
     def load(self, *, of: Literal["", "reads", "writes"] = "") -> Iterator[None]:
         """Keep all clients working at the test's rate during a ``with`` block."""
+        self._check_kind(of)
         self._record(text=f"all clients began to send {of or 'operations'}")
         with self._stage.clients.working(Load(rate_hz=self._run.spec.rate_hz, prefers=of)):
             yield
@@ -272,6 +283,8 @@ class Play:
             self._crash_faults()[-1 if self.variant % 4 == 3 else 0],
             self._names(nodes),
         )
+        states = {node: self._run.testbed.node(node).state().status for node in names}
+        names = tuple(node for node in names if states[node] != "killed")
         started = [self._faults.start(Injection(fault, (node,))) for node in names]
         if started:
             self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}")
@@ -302,7 +315,8 @@ class Play:
 
         Args:
             step: a call without ``await``, such as ``play.writes(20)`` or ``play.recover(node)``.
-            at: a disk call to use instead, such as the result of an earlier crash.
+            at: a disk call to use instead, such as the result of an earlier crash. If it is any
+                other call and the node does not make it, the play does not count.
 
         Returns:
             The disk call at which the node crashed, or "".
@@ -314,6 +328,8 @@ class Play:
                 await step
             elif point := await self._crash_at_call(node, step, at):
                 return point
+        if at and at not in self._crash_points:
+            raise Abandoned(f"a node did not reach its crash point ({node}, {at})")
         await self.crash(node)
         return ""
 
@@ -392,6 +408,10 @@ class Play:
 
     # --- helpers ----------------------------------------------------------------------------------
 
+    def _check_kind(self, of: str) -> None:
+        if of not in ("", "reads", "writes"):
+            raise self._mistake(f"passes of={of!r}, but only 'reads' and 'writes' are valid")
+
     def _usable(self, fault: str) -> Sequence[str]:
         for declared in (fault, *(name for name, each in ALIASES.items() if fault in each)):
             if declared in (*self._sequence.needs, *self._sequence.uses):
@@ -429,8 +449,8 @@ class Play:
     def _text(self, nodes: Iterable[str]) -> str:
         return ", ".join(f"{n} ({self._parts[n]})" if n in self._parts else n for n in nodes)
 
-    def _timeout(self, text: str) -> Abandoned:
-        return Abandoned(f"{text} within {self._stage.limit_s:.0f} s")
+    def _timeout(self, text: str, detail: str = "") -> Abandoned:
+        return Abandoned(f"{text} ({detail}within {self._stage.limit_s:.0f} s)")
 
     def _mistake(self, text: str) -> HarnessError:
         return HarnessError(f"the sequence {self._sequence.script.__name__} {text}")

@@ -19,7 +19,10 @@ from splitbrain.nemesis.sequences.play import Play, Stage
 _WAIT_T: Final = 12.0
 _WAIT_STARTUPS: Final = 2.0
 """A wait is limited to this many election timeouts, plus this many startups of the system."""
-_RECOVERY_WAITS: Final = 2
+_WAIT_MAX_S: Final = 60.0
+"""Slow recoveries extend that limit up to this time."""
+_SLOW_RECOVERY_T: Final = 4.0
+_RECOVERY_MIN_S: Final = 30.0
 _OPS_PER_T: Final = 30.0
 _RATE_RANGE_HZ: Final = 30.0, 100.0
 _READS_PER_NODE: Final = 4
@@ -54,6 +57,7 @@ class Player:
             limit_s=_WAIT_T * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
             rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
         )
+        self._limit_s = self._stage.limit_s
 
     async def play(self) -> None:
         """Play until the last round or the time limit, or until the cluster does not recover."""
@@ -111,15 +115,24 @@ class Player:
         except Abandoned as reason:
             problem = str(reason)
         await play.heal()
-        injected = {each.fault for each in stage.faults.injected}
-        if not injected and sequence.needs:
-            problem = problem or "it injected no fault"
-        needed = {fault for need in sequence.needs for fault in stage.usable[need]}
-        record(
-            problem=problem,
-            faults=[it.id for it in stage.faults.injected if it.fault in needed],
-        )
-        return await self._recover()
+        faults = {
+            need: [it.id for it in stage.faults.injected if it.fault in stage.usable[need]]
+            for need in sequence.needs
+        }
+        record(problem=problem, faults=faults)
+        ended_ns = self._run.testbed.time_ns()
+        has_recovered = await self._recover()
+        self._adapt_limit(bool(problem), (self._run.testbed.time_ns() - ended_ns) / 1e9)
+        return has_recovered
+
+    def _adapt_limit(self, was_abandoned: bool, recovery_s: float) -> None:
+        """Wait longer for a system that recovers slowly, and less for one that cannot fail over."""
+        stage = self._stage
+        is_slow = recovery_s > _SLOW_RECOVERY_T * self._run.election_s
+        if is_slow:
+            waited_s = recovery_s + (stage.limit_s if was_abandoned else 0)
+            self._limit_s = max(self._limit_s, min(_WAIT_MAX_S, 1.5 * waited_s))
+        stage.limit_s = self._limit_s / 2 if was_abandoned and not is_slow else self._limit_s
 
     async def _recover(self) -> bool:
         """Wait until every node serves reads, which come first because writes can hide a loss."""
@@ -142,7 +155,7 @@ class Player:
         has_recovered = await stage.clients.work_until(
             mixed,
             lambda: (is_served() and mixed.acknowledged_writes > 1) or has_crashed(),
-            _RECOVERY_WAITS * stage.limit_s,
+            max(_RECOVERY_MIN_S, 2 * self._limit_s),
         )
         return has_recovered and not has_crashed()
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from splitbrain.nemesis.sequences.definition import by_name, sequence
 from splitbrain.nemesis.sequences.play import Play
 
+_MAJORITY = "service by a majority of the nodes"
+
 
 @sequence(needs="crash", stops_majority=True)
 async def blackout(play: Play) -> None:
@@ -15,7 +17,8 @@ async def blackout(play: Play) -> None:
     await play.writes(1)
     await play.crash(play.nodes)
     if len(play.nodes) > 2 and play.pick(True, False):
-        await play.recover(play.others(leader))
+        with play.optional(_MAJORITY):
+            await play.recover(play.others(leader))
 
 
 @sequence(needs="crash", presets="snapshots", crash_points=True, stops_majority=True)
@@ -34,13 +37,15 @@ async def crash_during_recovery(play: Play) -> None:
     await play.writes(20)
     await play.crash(play.nodes)
     point = await play.crash_during(first, play.recover(play.nodes))
-    for node in rest if point else ():
-        await play.crash(node)
-        await play.crash_during(node, play.recover(node), at=point)
-    await play.crash(play.others(majority))
-    await play.recover(majority)
+    with play.optional(_MAJORITY):
+        for node in rest if point else ():
+            await play.crash(node)
+            await play.crash_during(node, play.recover(node), at=point)
+        await play.crash(play.others(majority))
+        await play.recover(majority)
+    await play.recover(play.nodes)
     await play.writes(5)
-    await play.crash(majority)
+    await play.crash(play.nodes)
 
 
 FAULT_SEQUENCES = by_name(blackout, crash_while_writing, crash_during_recovery)

@@ -21,7 +21,7 @@ async def unanswered_writes(play: Play) -> None:
 
 
 @sequence(
-    needs=("slow-replies", "crash"), uses="transfer", presets=("retries", "shards", "many-keys")
+    needs=("slow-replies", "failover"), uses="crash", presets=("retries", "shards", "many-keys")
 )
 async def unanswered_failover(play: Play) -> None:
     """Withholds the replies to many writes, so that their retries reach a new or restarted leader."""
@@ -29,7 +29,7 @@ async def unanswered_failover(play: Play) -> None:
     fault = await _withhold_replies(play, 2.5)
     with play.load():
         await play.sleep(1.0)
-    if play.has("transfer") and play.pick(True, True, False):
+    if play.has("transfer") and (play.pick(True, True, False) or not play.has("crash")):
         await play.inject("transfer")
     else:
         await play.crash(leader)
@@ -44,6 +44,7 @@ async def _withhold_replies(play: Play, duration: float) -> Started:
     if play.has("lost-reply"):
         after_ms = min(30_000, max(50, delay_ms))
         return await play.inject("lost-reply", share=1.0, after_ms=after_ms, ending="close")
+    delay_ms = min(delay_ms, round(1.5 * play.election_ms))  # only arrivals prove a delay
     return await play.inject(
         "client-delay", play.nodes, delay_ms=delay_ms, jitter_ms=0, replies_only=True
     )
