@@ -81,30 +81,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     if not existing_nodes:
         spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
     spec = with_checks(spec, system)
-    faults = faults_of(values["nemesis"])
-    if sequences := split_list(",".join(values["sequences"])):
-        spec = with_sequences(spec, sequences, faults, catalog)
-        faults = spec.nemesis
-    elif (
-        unused := SequenceOptions.declarations().keys()
-        & catalog.spec_for_builtins(spec).options.keys()
-    ):
-        raise RequestError(f"option {min(unused)} requires --sequence; remove the option")
-    elif "all" in faults:
-        named_faults = tuple(name for name in faults if name != "all")
-        spec, possible_faults = _all_faults(spec, catalog, system)
-        required_option = RotationOptions.named(
-            required_faults=",".join(named_faults) or "none"
-        )
-        spec = msgspec.structs.replace(spec, options={**required_option, **spec.options})
-        faults = possible_faults + named_faults
-    spec = msgspec.structs.replace(spec, nemesis=tuple(dict.fromkeys(faults)))
-    for name in RotationOptions.of(spec).required or ():
-        if name not in spec.nemesis:
-            raise RequestError(
-                f"option required-faults lists the fault {name}, which is not enabled; add "
-                f"{name} to --nemesis"
-            )
+    spec = _with_faults(spec, values, catalog, system)
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
 
@@ -134,6 +111,35 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         script_ready_ns=ready_ns,
     )
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
+
+
+def _with_faults(
+    spec: TestSpec, values: Mapping[str, Any], catalog: Catalog, system: System
+) -> TestSpec:
+    """Apply ``--nemesis`` and ``--sequence``."""
+    for name in () if values["sequences"] else SequenceOptions.declarations():
+        if name in catalog.spec_for_builtins(spec).options:
+            raise RequestError(f"option {name} requires --sequence; remove the option")
+    faults = faults_of(values["nemesis"])
+    if sequences := split_list(",".join(values["sequences"])):
+        spec = with_sequences(spec, sequences, faults, catalog)
+        faults = spec.nemesis
+    elif "all" in faults:
+        named_faults = tuple(name for name in faults if name != "all")
+        spec, possible_faults = _all_faults(spec, catalog, system)
+        required_option = RotationOptions.named(
+            required_faults=",".join(named_faults) or "none"
+        )
+        spec = msgspec.structs.replace(spec, options={**required_option, **spec.options})
+        faults = possible_faults + named_faults
+    spec = msgspec.structs.replace(spec, nemesis=tuple(dict.fromkeys(faults)))
+    for name in RotationOptions.of(spec).required or ():
+        if name not in spec.nemesis:
+            raise RequestError(
+                f"option required-faults lists the fault {name}, which is not enabled; add "
+                f"{name} to --nemesis"
+            )
+    return spec
 
 
 def _all_faults(
