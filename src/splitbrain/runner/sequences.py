@@ -9,10 +9,12 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, fault_model_of
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultSet
+from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE, FaultSequence
 from splitbrain.nemesis.sequences.player import Program
+from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import Faults
 
@@ -21,7 +23,6 @@ _NOT_MAINTENANCE = frozenset(
     | {"add-store", "remove-store", "replace-store"}
 )
 """Routine operations that have their own sequences, or that stop or replace nodes."""
-_RANDOM_FAULT_OPTIONS = ("rotation", "quiet", "shapes", "at", "moments")
 
 
 def sequence_named(name: str, catalog: Catalog) -> FaultSequence:
@@ -93,7 +94,7 @@ def program_of(
     sees_disk_calls: bool,
 ) -> Program:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
-    reject_conflicts(spec, catalog)
+    reject_conflicts(spec)
     nemeses = {name: faults.nemeses[name] for name in spec.nemesis}
     sequences = {name: sequence_named(name, catalog) for name in spec.sequences}
     usable: Mapping[str, list[str]] = {
@@ -124,17 +125,18 @@ def program_of(
     )
 
 
-def reject_conflicts(spec: TestSpec, catalog: Catalog) -> None:
+def reject_conflicts(spec: TestSpec) -> None:
     """Raise RequestError if the spec has settings for random or scheduled faults."""
     conflicts = {
         "--faults": spec.schedule,
         "--operations": spec.operations,
         "--nemesis-interval": spec.nemesis_interval_s,
         "option targets": RotationOptions.of(spec).targets not in (None, ("follower",)),
-        **{
-            f"option {catalog.option_name(it)}": it in spec.options
-            for it in _RANDOM_FAULT_OPTIONS
-        },
+        "option rotation": RotationOptions.of(spec).rotation,
+        "option quiet": RotationOptions.of(spec).quiet,
+        "option shapes": PartitionOptions.of(spec).shapes,
+        "option at": TriggerOptions.of(spec).at,
+        "option trigger-points": TriggerOptions.of(spec).moments,
     }
     for name in filter(conflicts.get, conflicts):
         raise RequestError(

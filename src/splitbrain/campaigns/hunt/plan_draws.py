@@ -82,7 +82,7 @@ class PlanDraws(Draws):
         largest = 0
         for _, (spec, *_) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
             try:
-                reject_conflicts(self._catalog.spec_for_builtins(spec), self._catalog)
+                reject_conflicts(self._catalog.spec_for_builtins(spec))
             except RequestError:
                 return {}, dict.fromkeys(
                     reasons, "the given settings apply only to random faults"
