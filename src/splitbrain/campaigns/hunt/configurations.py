@@ -122,6 +122,7 @@ class Target:
             sizes={workload: sizes for workload, (sizes, _) in self._surveys.items()},
             sequences=self._catalog.sequences,
             calm_runs=0 if needs_faults else calm_runs,
+            has_disk_calls=make_system(lead, self._catalog).needs_mounts,
             faults=self.faults,
         )
         return ProgramChooser(seed, self.configuration(Choice(0)), Plan(inventory))

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, zip_longest
 
 import msgspec
@@ -31,6 +31,9 @@ _STRONGEST = ("append", "kv", "register", "set", "queue")
 """The workloads whose checkers see the most in a few operations."""
 _LEAD_WORKLOADS = 2
 _PLAYS_PER_RUN = 4
+_FIRST_PLAYS = 2
+"""In the first pass, a sequence that needs its own cluster is played this many times."""
+_LOG_PRESETS = frozenset({"snapshots", "small-batches"})
 _FAULTS_PER_RUN = 4
 _NEW_POINTS_WEIGHT = 3
 """How much more often a sequence is varied while it keeps finding new crash points."""
@@ -42,12 +45,14 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         sizes: for each lead workload, the sequences that apply and their usual numbers of nodes.
         calm_runs: the number of runs at full load. With 0, every run must have faults.
+        has_disk_calls: whether sequences can step through crash points.
         faults: the kinds of faults that the hunt draws.
     """
 
     sizes: Mapping[str, Mapping[str, int]]
     sequences: Mapping[str, FaultSequence]
     calm_runs: int
+    has_disk_calls: bool
     faults: Sequence[str]
 
 
@@ -80,10 +85,17 @@ class Plan:
         if inventory.calm_runs:
             yield Smoke(first)
         yield from (FullLoad(first, is_varied=n > 0) for n in range(inventory.calm_runs))
-        yield from self._sequence_goals(first)
+        costly = list(self._sequence_goals(first)) if others else []
+        cheap = self._sequence_goals(others[0] if others else first)
+        early = [goal for goal in costly if self._depends_on_workload(goal)]
+        yield from _alternate(cheap, early)
         faults = map(Faults, _chunks(inventory.faults, _FAULTS_PER_RUN))
-        rest = chain.from_iterable(map(self._sequence_goals, others))
-        yield from filter(None, chain.from_iterable(zip_longest(rest, faults)))
+        yield from _alternate(faults, (goal for goal in costly if goal not in early))
+
+    def _depends_on_workload(self, goal: Sequences) -> bool:
+        """Whether the sequences test more than the log, which any workload exercises."""
+        sequence = self._inventory.sequences[goal.names[0]]
+        return not sequence.crash_points and _LOG_PRESETS.isdisjoint(sequence.presets)
 
     def _groups(self, workload: str) -> list[list[str]]:
         """Group the sequences that need the same cluster.
@@ -103,8 +115,11 @@ class Plan:
 
     def _sequence_goals(self, workload: str) -> Iterator[Sequences]:
         for group in self._groups(workload):
+            plays = _FIRST_PLAYS
+            if self._inventory.sequences[group[0]].crash_points:
+                plays = _PLAYS_PER_RUN if self._inventory.has_disk_calls else 1
             for names in _chunks(group, _PLAYS_PER_RUN + 1):
-                yield Sequences(workload, names, max(1, _PLAYS_PER_RUN // len(names)))
+                yield Sequences(workload, names, max(1, plays // len(names)))
 
     def next_goal(
         self,
@@ -169,6 +184,10 @@ class Plan:
         if names := tuple(name for name in goal.names if name not in done):
             self._requeued.update(names)
             self._goals.appendleft(replace(goal, names=names))
+
+
+def _alternate(*goals: Iterable[Goal]) -> Iterator[Goal]:
+    return filter(None, chain.from_iterable(zip_longest(*goals)))
 
 
 def _chunks(names: Sequence[str], size: int) -> list[tuple[str, ...]]:

@@ -56,7 +56,7 @@ async def sleeping_leader(play: Play) -> None:
 @sequence(needs="crash", uses="delay", min_nodes=3)
 async def fresh_leader(play: Play) -> None:
     """Crashes a leader as it acknowledges a write, and reads as soon as it has a successor."""
-    slow = await play.slow_links(play.pick(0.08, _HOP, 0.04))
+    slow = await play.slow_links(play.pick(0.05, _HOP, 0.08))
     old = await play.leader("old leader")
     await play.writes(play.pick(3, 1, 8), old)
     await play.crash(old)
