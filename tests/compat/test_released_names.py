@@ -263,6 +263,7 @@ def test_register(splitbrain):
 
 
 @pytest.mark.processes
+@pytest.mark.deep
 def test_ordinary_commands_never_load_old_names(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

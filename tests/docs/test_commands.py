@@ -79,6 +79,7 @@ def test_simulations_print_the_documented_output(command, output, tmp_path, monk
 
 @pytest.mark.processes
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="apt install etcd-server")
+@pytest.mark.deep
 def test_the_pytest_example_of_the_readme_passes(tmp_path):
     (code,) = re.findall(r"```python\n(.*?)```", PAGES["README.md"], flags=re.DOTALL)
     (tmp_path / "test_readme.py").write_text(code)

@@ -25,9 +25,6 @@ Hunt = Callable[..., Any]
 """The type of the ``hunt`` fixture."""
 
 SEEDS = range(1, 21)
-DIRECTED = {name for name, bug in BUGS.items() if bug.schedule}
-LONG = {"gc-before-resolve", "truncate-on-match"}
-"""Slow bugs, already covered by tests/cluster/client/test_gc.py and tests/cluster/raft/test_bugs.py."""
 ALWAYS = {"long-value-cut", "tells-later-ts", "commit-ts-early", "start-ts-cached"}
 """Bugs that are found even with a single client and no faults."""
 WITHOUT_FAULTS = {"ack-before-primary", "plain-follower-read"}
@@ -60,7 +57,7 @@ def test_the_printed_command_matches_the_spec_that_finds_the_bug(
     assert spec == msgspec.structs.replace(expected_spec, **changes)
 
 
-@each(quick={"append-no-fsync", "secondary-first", *DIRECTED} - LONG)
+@each(quick={"append-no-fsync", "secondary-first"})
 def test_the_bug_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
     runs = (hunt(bug.name, seed) for seed in SEEDS)
     finding_run = next((run for run in runs if run.kinds & set(bug.anomalies)), None)

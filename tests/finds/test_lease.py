@@ -91,7 +91,8 @@ def test_drift_is_harmless_without_leases(seed: int, trial: Trial) -> None:
     assert run.verdict == "valid", run.result.summary
 
 
-@pytest.mark.parametrize("workload", ["register", pytest.param("bank", marks=pytest.mark.deep)])
+@pytest.mark.deep
+@pytest.mark.parametrize("workload", ["register", "bank"])
 @with_seeds(1, 3)
 def test_lease_reads_are_linearizable_under_all_faults(
     workload: str, seed: int, trial: Trial

@@ -19,6 +19,7 @@ import pytest
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import TxnOptions
+from splitbrain.env.timeouts import ReusableTimeout
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, parts_of
@@ -110,11 +111,15 @@ def test_deposed_primary_returns_no_result_based_on_its_own_data(
     monkeypatch.setenv("PGPASSWORD", PASSWORD)
 
     async def main() -> None:
-        def connect(timeout_s: float = 0.5) -> Awaitable[Connection]:
-            return Connection.open(server, timeout_s, confirms=True)
+        timeout_s = 20.0
+
+        async def connect() -> Connection:
+            connection = await Connection.open(server, 20, confirms=True)
+            monkeypatch.setattr(connection, "_timeout", ReusableTimeout(timeout_s))
+            return connection
 
         table = Table(DIALECT, "deposed")
-        first = await connect(20)
+        first = await connect()
         for statement in table.make:
             await first.ask(statement)
         await KvSession(first, table).put("held", "by me")
@@ -142,6 +147,7 @@ def test_deposed_primary_returns_no_result_based_on_its_own_data(
         assert await outcome("delete", "absent") == "ok"
         assert await outcome_in_txn(refused) == "Definite lock-held"
         assert await outcome_in_txn(inserted) == "Definite already-exists"
+        timeout_s = 0.5  # only for the statements that must time out
         with without_standbys(server):
             for operation in (
                 ("delete", "absent"), ("get", "held"), ("cas", "held", None, 1),
