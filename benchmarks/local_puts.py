@@ -10,7 +10,8 @@ The script does not trust the stores to report their own syncs. Instead, it prel
 library (``count_syncs.c``) that records the start and end time of every fsync and fdatasync. A sync
 can have made a put durable only if it started after the put was sent and ended before the put was
 acknowledged. Every acknowledged put must have such a sync on a majority of the stores. Otherwise
-the script reports no throughput and exits with code 1, as ``--bug ack-on-append`` demonstrates.
+the script reports no throughput and exits with code 1, as ``--bug ack-on-append --clients 1``
+demonstrates.
 
 This condition is necessary but not sufficient. The crash tests verify that the sync actually
 included the put's data.

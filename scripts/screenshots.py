@@ -5,6 +5,7 @@ The run is simulated with a fixed seed, so it matches the verdict that the READM
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import tempfile
 from pathlib import Path
@@ -21,7 +22,7 @@ def main() -> None:
     chromium = shutil.which("chromium")
     if chromium is None:
         raise SystemExit("Chromium is not installed; run `apt install chromium`")
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         result = splitbrain.run(
             "register",
             on="sim",
@@ -29,7 +30,6 @@ def main() -> None:
             bugs="ack-on-append",
             time_limit=20,
             seed=1,
-            results_dir=directory,
         )
         assert result.invalid, result
         assert result.report is not None
@@ -38,7 +38,7 @@ def main() -> None:
             page = browser.new_page(
                 viewport={"width": 1200, "height": 800}, color_scheme="light"
             )
-            page.goto(result.report.as_uri())
+            page.goto(result.report.resolve().as_uri())
             page.screenshot(path=IMAGES / "report.png")
             page.evaluate(
                 "document.querySelector('#time').scrollIntoView({behavior: 'instant'})"

@@ -96,7 +96,8 @@ def test_early_acknowledgment_yields_no_result(
     bugs: tuple[str, ...], code: int, words: str
 ) -> None:
     done = subprocess.run(
-        [sys.executable, str(BENCHMARK), "--seconds", "3", *bugs],
+        # With many clients, a put waits so long in queues that other puts' syncs can cover it.
+        [sys.executable, str(BENCHMARK), "--seconds", "3", "--clients", "1", *bugs],
         capture_output=True,
         text=True,
         timeout=120,

@@ -99,7 +99,7 @@ def test_lost_machine_is_replaced(kubernetes: Installation) -> None:
     assert asyncio.run(_count_keys(driver, write=True)) == 50
 
     kubernetes.machines.lost_pods.add("demo-n2")
-    assert kubernetes.wait("demo", "Degraded") == "no response from n2"
+    assert kubernetes.wait("demo", "Degraded", reason="NodesSilent") == "no response from n2"
     kubernetes.wait("demo", "Progressing", "False")
     kubernetes.wait("demo", "Degraded", "False")
     assert {"n1", "n2", "n3"} < kubernetes.stores("demo"), (
