@@ -157,7 +157,7 @@ def main(paths_added: int) -> NoReturn:
         posix.dup2(null, fd)
     posix.close(null)
     try:
-        paths, preloads = marshal.loads(requests.recv(1 << 20))  # noqa: S302
+        paths, preloads, scheduler.state.version = marshal.loads(requests.recv(1 << 20))  # noqa: S302
         _install()
         import_module("site").main()
         sys.path[:0] = paths

@@ -23,6 +23,7 @@ from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import SshOptions, choose_hosts, split_hosts
 from splitbrain.systems.endpoints import addresses_in
 
@@ -81,6 +82,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     if not existing_nodes:
         spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
     spec = with_checks(spec, system)
+    if values["operations"] is None:
+        spec = _with_simulator_version(spec, system, catalog)
     spec = _with_faults(spec, values, catalog, system)
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -111,6 +114,14 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         script_ready_ns=ready_ns,
     )
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
+
+
+def _with_simulator_version(spec: TestSpec, system: System, catalog: Catalog) -> TestSpec:
+    latest = PythonOptions.named(sim_version=LATEST_VERSION)
+    is_simulated = spec.substrate == "sim" and getattr(system, "simulated", False)
+    if not is_simulated or not catalog.overridden_options.isdisjoint(latest):
+        return spec
+    return msgspec.structs.replace(spec, options={**latest, **spec.options})
 
 
 def _with_faults(

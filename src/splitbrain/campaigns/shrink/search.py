@@ -55,6 +55,7 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, run
+from splitbrain.substrates.sim.python.options import PythonOptions
 
 _SECOND = 1_000_000_000
 _AFTER_S = 0.5
@@ -67,7 +68,7 @@ _FEW_NODES = (1, 3)
 _BRIEF_FRACTION = 0.15
 """The fraction of the time limit that ``run_briefly`` allows a step."""
 _DEFAULT = TestSpec(workload="")
-_KEPT_OPTIONS = tuple(RunOptions.named(check=None))
+_KEPT_OPTIONS = (*RunOptions.named(check=None), *PythonOptions.named(sim_version=None))
 """Options that are never removed. Without ``check``, the anomaly might go undetected."""
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""

@@ -104,7 +104,8 @@ def _image(system: object, spec: TestSpec) -> Image:
             digest = zlib.crc32(Path(path).read_bytes())
             preloads[_AGENT, "load", name, os.path.abspath(path), digest] = None
     paths = tuple(os.path.abspath(path) for path in sys.path)
-    return Image(PythonOptions.of(spec).sim_hash_seed, paths, tuple(preloads))
+    options = PythonOptions.of(spec)
+    return Image(options.sim_hash_seed, paths, tuple(preloads), options.sim_version)
 
 
 class ClientProcess:

@@ -4,8 +4,17 @@ from __future__ import annotations
 
 from splitbrain.contracts.option import Options, option
 
+LATEST_VERSION = 2
+
 
 class PythonOptions(Options, owner="sim"):
+    sim_version: int = option(
+        1,
+        "Version of the rules by which Python programs are simulated. A stored run or a script of "
+        "operations without this option uses version 1, so that it repeats exactly. Every other "
+        "run records the latest version.",
+        between=(1, LATEST_VERSION),
+    )
     sim_hash_seed: int = option(
         0,
         "PYTHONHASHSEED of simulated Python programs, which determines the order of their sets.",

@@ -40,11 +40,13 @@ class Image(NamedTuple):
     Attributes:
         paths: directories to put at the start of ``sys.path``.
         preloads: tuples of a module to import, optionally with a function to call and its arguments.
+        version: the option ``sim-version``.
     """
 
     hash_seed: int = 0
     paths: tuple[str, ...] = ()
     preloads: tuple[tuple[Any, ...], ...] = ()
+    version: int = 1
 
 
 class Died(Exception):

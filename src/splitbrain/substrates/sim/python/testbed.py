@@ -87,7 +87,7 @@ class PythonTestbed(SimTestbed):
         preloads = tuple((module,) for module in options.sim_preload)
         self._setting = Setting(
             context,
-            Image(options.sim_hash_seed, _inherited_paths(), preloads),
+            Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version),
             coverage,
             options.sim_cover,
             run.power,
