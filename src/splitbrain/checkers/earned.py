@@ -255,6 +255,8 @@ class Earned:
             yield "unfinished", f"the run was aborted by an error: {end['error']}"
         elif end.get("interrupted"):
             yield "unfinished", "the run was interrupted"
+        elif end.get("crashed"):
+            yield "unfinished", "the run ended early, because a node crashed"
         succeeded = {op.f for op in history if op.type == "ok"}
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:

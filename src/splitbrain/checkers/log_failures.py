@@ -14,6 +14,9 @@ from collections.abc import Iterable, Sequence
 from splitbrain.errors import RequestError
 
 _MESSAGE_MAX = 300
+_DISTINCT_MAX = 10
+_COLORS = re.compile(r"\x1b\[[\d;]*m")
+_NUMBERS = re.compile(r"0x[0-9a-f]+|\d+")
 _STAMP = r"[\d/:.+TZ -]*"
 _MONGODB = r'\{"t":\{[^}]*\},\s*"s":"[FE]",[^{]*"msg":'
 _ATTRIBUTES = r'(?:,"attr"(:.*)\})?'
@@ -100,6 +103,29 @@ class LogFailures:
     def may_be_in(self, text: str) -> bool:
         """Whether many lines may contain a failure. This is much faster than ``message``."""
         return bool(self._further) or any(word in text for word in _WORDS)
+
+
+class DistinctFailures:
+    """The first few failures of one incarnation of a node that differ in more than numbers."""
+
+    def __init__(self) -> None:
+        self._seen: set[str] = set()
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._seen) >= _DISTINCT_MAX
+
+    def add(self, message: str) -> bool:
+        """Return whether the failure is to be reported."""
+        template = _NUMBERS.sub("#", message)
+        if self.is_full or template in self._seen:
+            return False
+        self._seen.add(template)
+        return True
+
+
+def without_colors(text: str) -> str:
+    return _COLORS.sub("", text)
 
 
 _WORDS = frozenset(word for word, _ in _FORMATS)

@@ -28,6 +28,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH
@@ -103,6 +105,23 @@ class NodeCrashChecker:
             anomalies=anomalies,
             stats={"crashes": _by_node(crashes), **stats},
         )
+
+
+def has_decisive_crash(events: Sequence[Op]) -> bool:
+    """Whether the nemesis events of a running test contain a crash that no fault can excuse.
+
+    A fault's targets are not known until it has been injected, so every node counts as a target.
+    """
+    history = History([replace(op, index=-1) for op in events])
+    bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
+    return any(
+        op.f == NODE_CRASH
+        and not any(
+            _excuses(replace(band, value={**band.value, "targets": [op.node]}), op)
+            for band in bands
+        )
+        for op in history
+    )
 
 
 def _by_node(ends: Sequence[Op]) -> dict[str, int]:

@@ -73,9 +73,9 @@ class RunOptions(Options, owner="run"):
     )
     strict_nodes: bool = option(
         False,
-        "On real nodes, make the verdict invalid if a node logs a panic, a failed assertion or a "
-        "sanitizer report, and unknown if a restarted node does not accept clients again. Hunts "
-        "set this option.",
+        "Make the verdict invalid if a node logs a panic, a failed assertion or a sanitizer report. "
+        "On real nodes, also make it unknown if a restarted node does not accept clients again. "
+        "Hunts set this option.",
     )
     expected_log: str | None = option(
         None,

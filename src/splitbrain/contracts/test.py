@@ -123,7 +123,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
         checks_restarts: whether restarted nodes must accept clients again before the test ends.
-        log_failures: recognizes the failures in the logs of real nodes.
+        ends_at_crash: whether the run ends as soon as a crash has made it invalid.
+        log_failures: recognizes the failures in the logs of programs.
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
@@ -141,6 +142,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     serving: tuple[str, ...] = ()
     served_rest: bool = False
     checks_restarts: bool = False
+    ends_at_crash: bool = False
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     named: frozenset[Fault] = frozenset()
     binaries: Binaries | None = None

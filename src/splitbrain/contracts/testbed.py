@@ -521,7 +521,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
         binaries: the directories from which the nodes run their server, if the test selects any.
-        log_failures: recognizes the failures in the logs of real nodes.
+        log_failures: recognizes the failures in the logs of programs.
         visits: the coverage points that the run reaches. Only simulations count them.
     """
 

@@ -26,7 +26,7 @@ from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.invariants import BROKEN
-from splitbrain.checkers.node_crash import NODE_PANIC
+from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
@@ -184,7 +184,10 @@ class _Driver:
     ) -> None:
         self.setup = setup
         self._op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
-        self.interrupted = False
+        self._is_stopped = False
+        """Whether the run ends early, because it was interrupted or a crash has decided it."""
+        self._is_interrupted = self._is_decided = False
+        self._nemesis_events: list[Op] = []
         self._recorder = recorder
         self._spec = setup.test.spec
         self._loop = asyncio.get_running_loop()
@@ -265,11 +268,11 @@ class _Driver:
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
         # A fault that was not healed can keep a node out, for example by having removed it.
-        if restarts is not None and not (self.interrupted or self._heal_failed):
+        if restarts is not None and not (self._is_stopped or self._heal_failed):
             stuck = await restarts.stuck_nodes(
-                lambda: self.interrupted or self._now() > recovered_by_ns
+                lambda: self._is_stopped or self._now() > recovered_by_ns
             )
-            if not self.interrupted:
+            if not self._is_stopped:
                 self._stuck_node_logs = {
                     name: await setup.read_log_tail(name) for name in stuck
                 }
@@ -333,8 +336,10 @@ class _Driver:
 
     async def _final(self, main_campaign: Campaign) -> None:
         self._begin_phase("final")
+        if self._is_decided:
+            return
         workload = self.setup.test.workload
-        limit_s = _INTERRUPTED_RECOVERY_S if self.interrupted else self.setup.recovery_s
+        limit_s = _INTERRUPTED_RECOVERY_S if self._is_stopped else self.setup.recovery_s
         concurrency = self._spec.concurrency
         # Use at least ten operations per second per worker, so that a low rate does not delay
         # recovery.
@@ -363,14 +368,14 @@ class _Driver:
                 served_rest=rests,
                 relief_from_ns=self._now() if rests and self._spec.substrate != "sim" else 0,
             )
-            await self._execute(recovery, interruptible=not self.interrupted)
+            await self._execute(recovery, interruptible=not self._is_stopped)
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
             final_generator = ended_recovery.final_generator
             unserved_mask = ended_recovery.unserved_mask
-            if unserved_mask and self.setup.run.power and not self.interrupted:
+            if unserved_mask and self.setup.run.power and not self._is_stopped:
                 self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
-        if self.interrupted or workload.final_generator is None:
+        if self._is_stopped or workload.final_generator is None:
             return
         progress = await self._final_operations(clients(limit_rate(rate, final_generator)))
         if not workload.final_reads:  # otherwise the operations show what is missing
@@ -390,7 +395,7 @@ class _Driver:
             begin_ns = self._now()
             end_ns = begin_ns + round(self.setup.recovery_s * 1e9)
             await self._execute(Until(generator, end_ns))
-            if self.interrupted or not progress.continues(begin_ns, end_ns):
+            if self._is_stopped or not progress.continues(begin_ns, end_ns):
                 return progress
             remaining = self._interpreter.generator
             assert isinstance(remaining, Until)
@@ -407,7 +412,7 @@ class _Driver:
             if not unserved_mask & thread_bit(thread)
         }
         for pause_s, reads in catch_up_rounds(self._ledger, workers, self._now):
-            if self.interrupted:
+            if self._is_stopped:
                 return
             await asyncio.sleep(pause_s)
             await self._final_operations(clients(limit_rate(rate, reads)))
@@ -452,8 +457,10 @@ class _Driver:
         value |= {state: by_node for state, by_node in logs.items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
-        if self.interrupted:
+        if self._is_interrupted:
             value["interrupted"] = True
+        if self._is_decided:
+            value["crashed"] = True
         if failure is not None:
             value["error"] = one_line(failure)
         self._record_event("phase", value)
@@ -516,7 +523,7 @@ class _Driver:
                 self._complete(*completions.popleft())
             if self._failure is not None:
                 raise self._failure
-            if self.interrupted and interruptible:
+            if self._is_stopped and interruptible:
                 await self._drain()
                 return
             now = self._now()
@@ -638,7 +645,11 @@ class _Driver:
 
     async def _await_stop(self, stop: asyncio.Event) -> None:
         await stop.wait()
-        self.interrupted = True
+        self._is_interrupted = True
+        self._stop()
+
+    def _stop(self) -> None:
+        self._is_stopped = True
         if self._director is not None:
             self._director.cancel()
         self._wake()
@@ -683,7 +694,7 @@ class _Driver:
                 *(fault["fault"] for fault in self._active_marks.values()),
             ),
             crashes=len(self._crashes),
-            interrupted=self.interrupted,
+            interrupted=self._is_interrupted,
             step=self._step,
         )
 
@@ -702,9 +713,12 @@ class _Driver:
                 value["disk_error"] = crash.disk_error
             op = Op(process=NEMESIS, type="info", f="node-crash", node=crash.node, value=value)
             self._interpreter.record_event(op, self._now())
+            if self.setup.test.ends_at_crash and has_decisive_crash(self._nemesis_events):
+                self._is_decided = True
+                self._stop()
 
     def _record_panics(self, *, is_last: bool = False) -> None:
-        """Record the failures that real nodes have logged."""
+        """Record the failures that programs have logged."""
         for node in self.setup.testbed.nodes.values():
             for panic in node.panics(is_last=is_last) if hasattr(node, "panics") else ():
                 value = {
@@ -755,6 +769,8 @@ class _Driver:
             self._op_counts[op.type] += 1
             if self._director is not None:
                 self._gate.observe(op)
+        elif self.setup.test.ends_at_crash:
+            self._nemesis_events.append(op)
         if self._ledger is not None:
             try:
                 self._ledger.observe(op)

@@ -54,6 +54,7 @@ from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.endpoints import addresses_of
 from splitbrain.systems.program import reject_missing_methods
@@ -191,6 +192,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",
         checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
+        ends_at_crash=spec.substrate == "sim"
+        and PythonOptions.of(catalog.spec_for_builtins(spec)).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
@@ -255,14 +258,15 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
             f"option isolation={isolation} is invalid, because {spec.system} supports "
             f"{', '.join(system.isolation) or 'no isolation levels'}"
         )
-    if given.level is not None:
-        from splitbrain.checkers.isolation.levels import level_of
+    level = ""
+    if given.level is not None or {"txn", spec.workload} & system.vocabularies:
+        from splitbrain.checkers.isolation.levels import level_of, with_canonical_name
 
-        level = level_of(given.level)
-    elif {"txn", spec.workload} & system.vocabularies:
-        level = system.level(spec)
-    else:
-        level = ""
+        level = (
+            with_canonical_name(system.level(spec))
+            if given.level is None
+            else level_of(given.level)
+        )
     timestamps = system.timestamps or "txn" not in system.vocabularies
     return msgspec.structs.replace(spec, level=level, timestamps=timestamps)
 

@@ -119,7 +119,11 @@ REAL = Distributions(
 
 SIMULATED = Distributions(
     # A shuffled order depends on the harness's timers, so the script of a run may not repeat it.
-    options={**FAULT_OPTIONS, **KnobOptions.named(sim_order="time")},
+    options={
+        **FAULT_OPTIONS,
+        **KnobOptions.named(sim_order="time"),
+        **RunOptions.named(strict_nodes=True),
+    },
     usual_nodes_odds=2,
     concurrency=(3, 6, 6, 9),
     sequence_clients=5,

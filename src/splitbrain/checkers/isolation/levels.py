@@ -176,14 +176,20 @@ def predicate_kind(kind: str) -> str:
     return kind.replace("G2-item", "G2")
 
 
+def with_canonical_name(name: str) -> str:
+    """Return the canonical name of a level. The name of any other guarantee is unchanged."""
+    canonical = name.strip().lower().replace(" ", "-").replace("_", "-")
+    canonical = _ALIASES.get(canonical, canonical)
+    return canonical if canonical in _BELOW else name
+
+
 def level_of(name: str) -> str:
     """Return the canonical name of a level.
 
     Raises:
         UnknownName: the level does not exist.
     """
-    canonical = name.strip().lower().replace(" ", "-").replace("_", "-")
-    canonical = _ALIASES.get(canonical, canonical)
+    canonical = with_canonical_name(name)
     if canonical not in _BELOW:
         raise UnknownName("level", name, (*LEVELS, "strict-serializable"))
     return canonical

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 
-from splitbrain.checkers.log_failures import LogFailures
+from splitbrain.checkers.log_failures import DistinctFailures, LogFailures, without_colors
 from splitbrain.checkers.node_crash import LOG_LINES_MAX
 
 _READ_BYTES = 1 << 20
 _LINE_MAX = 2000
-_FAILURES_MAX = 10
-"""The number of different failures that are collected from one incarnation of a node."""
-_COLORS = re.compile(r"\x1b\[[\d;]*m")
-_NUMBERS = re.compile(r"0x[0-9a-f]+|\d+")
 
 
 class LogWatch:
@@ -30,7 +25,7 @@ class LogWatch:
         self._path, self._offset, self._failures = path, offset, failures
         self._partial_line = b""
         self._held: list[str] = []
-        self._seen: set[str] = set()
+        self._seen = DistinctFailures()
 
     def read(self, *, is_last: bool = False) -> list[tuple[str, tuple[str, ...]]]:
         """Return the message and the first lines of each new failure."""
@@ -40,15 +35,14 @@ class LogWatch:
                 lines += (line[:_LINE_MAX].rstrip("\r") for line in text.split("\n"))
         self._held, found = [], []
         for number, line in enumerate(lines):
-            if len(self._seen) >= _FAILURES_MAX:
+            if self._seen.is_full:
                 break
             if not (message := self._failures.message(line, *lines[number + 1 : number + 2])):
                 continue
             if number >= held_count and not is_last:
                 self._held = lines[number:]
                 break
-            if (template := _NUMBERS.sub("#", message)) not in self._seen:
-                self._seen.add(template)
+            if self._seen.add(message):
                 found.append((message, tuple(lines[number : number + LOG_LINES_MAX])))
         return found
 
@@ -71,4 +65,4 @@ class LogWatch:
 
 
 def _text(data: bytes) -> str:
-    return _COLORS.sub("", data.decode(errors="replace"))
+    return without_colors(data.decode(errors="replace"))

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from splitbrain.checkers.log_failures import DistinctFailures, LogFailures, without_colors
 from splitbrain.contracts.testbed import NodeCrash, Observation, Program
 from splitbrain.env import Env
 from splitbrain.errors import Unsupported
@@ -51,6 +52,7 @@ class Setting(NamedTuple):
     covered: tuple[str, ...]
     may_lose_power: bool
     observers: Observers
+    log_failures: LogFailures
 
 
 class PythonNode(NodeWithClock):
@@ -71,6 +73,7 @@ class PythonNode(NodeWithClock):
         self.setting, self.host, self.directory, self.files = setting, host, directory, files
         self.may_exit: Callable[[], bool] = lambda: False
         self._stopping_epoch = 0
+        self._panics: list[NodeCrash] = []
         self.breakpoint = breakpoint_on(self.name)
 
     async def start(self, program: Program) -> None:
@@ -87,6 +90,7 @@ class PythonNode(NodeWithClock):
 
     def _start_incarnation(self, program: Program) -> BaseException | None:
         self.files.on_process_start()
+        self._logged = DistinctFailures()
         error = super()._start_incarnation(program)
         if error is not None:
             raise error  # only launching can fail here, which is not the program's fault
@@ -105,16 +109,37 @@ class PythonNode(NodeWithClock):
         self._die("killed" if was_stopped else "exited", self.disk.kill)
         if was_stopped or self.may_exit():
             return
-        self.logbook.crashes.append(
-            NodeCrash(
-                node=self.name,
-                time_ns=self.logbook.time_ns(),
-                incarnation=self._incarnation,
-                reason=short_path(reason),
-                log=self.logbook.tail(self.name, 40),
-                disk_error=self.files.counts()["error"],
-            )
+        crash = self._failure(short_path(reason))
+        self.logbook.crashes.append(crash)
+        # The exception that ended the program is also in its log, but is reported only once.
+        if self._panics and crash.reason.startswith(self._panics[-1].reason):
+            self._panics.pop()
+
+    def _failure(self, reason: str) -> NodeCrash:
+        return NodeCrash(
+            node=self.name,
+            time_ns=self.logbook.time_ns(),
+            incarnation=self._incarnation,
+            reason=reason,
+            log=self.logbook.tail(self.name, 40),
+            disk_error=self.files.counts()["error"],
         )
+
+    def on_log_line(self, line: str) -> None:
+        """Log a line of the program's output, and collect the failure that it reports, if any."""
+        self.logbook.log(self.name, line)
+        failures = self.setting.log_failures
+        if self.setting.image.version < 2 or not failures.may_be_in(line):
+            return
+        message = failures.message(without_colors(line))
+        is_expected = self._stopping_epoch == self.epoch or self.may_exit()
+        if message and not is_expected and self._logged.add(message):
+            self._panics.append(self._failure(message))
+
+    def panics(self, *, is_last: bool = False) -> list[NodeCrash]:
+        """Return the failures that the program has logged since the previous call."""
+        panics, self._panics = self._panics, []
+        return panics
 
     async def stop(self) -> None:
         """Send SIGTERM, and kill the program if it does not exit in time."""
@@ -273,7 +298,7 @@ class _Incarnation(Machine):
 
     def _on_log(self, data: bytes, can_hold: bool = False) -> bool:
         line = short_path(data.decode(errors="replace"))
-        self._node.logbook.log(self._node.name, line)
+        self._node.on_log_line(line)
         return self._offer(line, "", can_hold)
 
     def _on_sync(

@@ -92,6 +92,7 @@ class PythonTestbed(SimTestbed):
             options.sim_cover,
             run.power,
             self.observers,
+            run.log_failures,
         )
         self._clients = self._network.add_host(CLIENT, f"{_SUBNET}.254")
         for index, node in enumerate(self.nodes.values()):
