@@ -31,3 +31,6 @@ COMPANION: Final = "SPLITBRAIN_COMPANION"
 The file defines ``accompany(input_fd, output_fd, *arguments)``, which writes the program's input to
 the first descriptor and reads the program's output from the second.
 """
+
+EVERY_VARIABLE = "="
+"""Stands for an iteration over the environment. No variable can have this name."""

@@ -33,6 +33,11 @@ def install() -> None:
     replace(random, seed=vars(random)["_inst"].seed)  # it was bound to the original method
 
 
+def state() -> object:
+    """Return a value that changes whenever a random number is drawn from a shared stream."""
+    return _stream.getstate(), sys.modules["random"].getstate()
+
+
 def seed(value: int) -> None:
     """Give this process its own streams."""
     import random

@@ -124,6 +124,11 @@ class _Process:
 _process: Final = _Process()
 
 
+def _own_pid() -> int:
+    scheduler.state.early_calls += not scheduler.state.now_ns
+    return _process.pid
+
+
 def _fork() -> int:
     """Run a child process to its end at once. Programs write snapshots in this way."""
     scheduler.call("flush")
@@ -177,7 +182,7 @@ def install() -> None:
         wait=lambda: _wait_for_child(-1, 0),
         _exit=exit_process,
         kill=_kill,
-        getpid=lambda: _process.pid,
+        getpid=_own_pid,
         getppid=lambda: 1,
         cpu_count=lambda: 4,
         sched_getaffinity=lambda _: {0, 1, 2, 3},

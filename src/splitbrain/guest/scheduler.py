@@ -77,6 +77,7 @@ class _State:
         is_frozen: whether the debugger has stopped the process. Threads then cannot switch.
         swap_loop: sets asyncio's running loop, and returns the previous one.
         interruption: a function that the main thread must call as soon as possible.
+        early_calls: how often an import in the zygote has needed a clock, a thread or a process ID.
         main_waiter: the main thread's latest waiter.
     """
 
@@ -89,7 +90,7 @@ class _State:
         self.is_frozen = False
         self.preemption_rate = 0.0
         self.timers_max = _STALE_TIMERS_MAX
-        self.last_ident = 0
+        self.last_ident = self.early_calls = 0
         self.answer: Any = None
         self.interruption: Callable[[], None] | None = None
         self.main_waiter: Waiter = [None]
@@ -172,6 +173,7 @@ def _reject(action: str) -> NoReturn:
     if state.is_frozen:
         raise RuntimeError("cannot block or start a thread while the debugger has stopped time")
     if not state.now_ns:
+        state.early_calls += 1
         raise RuntimeError(f"a preloaded module {action} while it was being imported")
     where = "in a finalizer" if state.can_switch else "in a child process"
     escape(f"{action} {where}")
@@ -214,7 +216,9 @@ def read_clock_ns() -> int:
     state.calls += 1
     if state.calls > _CALLS_BEFORE_SLEEP:
         _sleep_if_possible(_BUSY_SLEEP_NS)
-    if state.now_ns and not state.is_frozen:  # the zygote has no time yet
+    if not state.now_ns:  # the zygote has no time yet
+        state.early_calls += 1
+    elif not state.is_frozen:
         state.now_ns += _CLOCK_READ_NS
     return state.now_ns
 

@@ -32,6 +32,7 @@ from splitbrain.guest import (
     escapes,
     files,
     garbage,
+    imports,
     machine_info,
     polling,
     program,
@@ -114,6 +115,8 @@ def _on_start(settings: dict[str, Any]) -> None:
     if "is_disk_full" in settings:  # the clients' process has no data directory
         files.start(settings["is_disk_full"])
     os.fchdir(channel.ROOT_FD)
+    if settings["covered"] is not None and scheduler.state.version >= 2:
+        imports.start()
     os.environ.update(settings["environment"], TMPDIR=os.path.join(channel.ROOT, "tmp"))
     sys.path[:0] = filter(None, settings["environment"].get("PYTHONPATH", "").split(":"))
     if settings["covered"] is not None:
@@ -145,6 +148,18 @@ def _fail(fd: int) -> NoReturn:
     posix._exit(70)
 
 
+def _preload(preloads: tuple[tuple[Any, ...], ...], requests: _socket.socket) -> None:
+    """Import the modules of ``Image.preloads``. A zygote for nodes reports on each import."""
+    is_reported = scheduler.state.version >= 2 and all(len(it) == 1 for it in preloads)
+    if is_reported:
+        posix.chdir("/proc")  # no import can create files here
+    for module, *call in preloads:
+        if is_reported:
+            requests.send(marshal.dumps(imports.preload(module), channel.MARSHAL_VERSION))
+        elif (loaded := import_module(module)) and call:
+            getattr(loaded, call[0])(*call[1:])
+
+
 def main(paths_added: int) -> NoReturn:
     """Load the modules that the first message names, and then fork on request."""
     _disable_address_randomization()
@@ -163,10 +178,7 @@ def main(paths_added: int) -> NoReturn:
         sys.path[:0] = paths
         escapes.record_tracebacks(errors_fd)
         escapes.forbid_system_calls()
-        for module, *call in preloads:
-            loaded = import_module(module)
-            if call:
-                getattr(loaded, call[0])(*call[1:])
+        _preload(preloads, requests)
     except BaseException:  # noqa: BLE001 - reported to the simulator
         _fail(errors_fd)
     channel.effects.clear()

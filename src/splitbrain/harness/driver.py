@@ -457,10 +457,8 @@ class _Driver:
         value |= {state: by_node for state, by_node in logs.items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
-        if self._is_interrupted:
-            value["interrupted"] = True
-        if self._is_decided:
-            value["crashed"] = True
+        stops = {"interrupted": self._is_interrupted, "crashed": self._is_decided}
+        value |= {name: True for name, applies in stops.items() if applies}
         if failure is not None:
             value["error"] = one_line(failure)
         self._record_event("phase", value)

@@ -267,7 +267,7 @@ class Hunt:
             else:
                 number = next(self._run_numbers)
                 choice = self._chooser.choose(number, self._state.total)
-                spec = self._configuration(choice)
+                spec = self._policy.prepared(self._configuration(choice))
                 task = self._state.make_run(spec)
                 self._plan_steps[task.number] = choice.step
                 self._state.queue.extend(self._policy.extra_tasks(spec))

@@ -37,6 +37,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         unimplemented: a function of the workload that the client does not implement, or "".
         obstacle: if no operation succeeded, the likely reason. Otherwise "".
         plays: the plays of the run's fault sequences.
+        preloads: the libraries of a simulated program that later runs can preload.
     """
 
     faults: tuple[str, ...] = ()
@@ -45,6 +46,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     unimplemented: str = ""
     obstacle: str = ""
     plays: tuple[PlayRecord, ...] = ()
+    preloads: tuple[str, ...] = ()
 
 
 class Observer:

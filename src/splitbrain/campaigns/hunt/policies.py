@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Hashable, Iterable
 
+from msgspec.structs import replace
+
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.counting import unknown_reason
@@ -28,10 +30,11 @@ from splitbrain.campaigns.hunt.tasks import (
     Task,
     command_of,
 )
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.overload import Overloaded
 
 _SHRINK_S = 300.0
@@ -70,6 +73,10 @@ class Policy(ABC):
     def is_awaited(self, task: Task) -> bool:
         """Whether a task that is not a follow-up may finish after the time limit."""
         return False
+
+    def prepared(self, spec: TestSpec) -> TestSpec:
+        """Return the spec of a new run, with any options that make it faster."""
+        return spec
 
     def extra_tasks(self, spec: TestSpec) -> Iterable[Task]:
         """Return the tasks that accompany a new run."""
@@ -126,12 +133,33 @@ class SimulatedProgramPolicy(SimulationPolicy):
 
     The hunt stops if the program does something that the simulator does not support, but continues
     after a run that only used too much CPU time.
+
+    Later runs preload the libraries that the first one imported, until a run ends with an error.
+    That run is repeated without preloading, which may have caused the error.
     """
 
     def __init__(self, state: HuntState, catalogs: Catalogs) -> None:
         super().__init__(state)
         self._catalogs = catalogs
         self._has_started = self._has_checked_faults = self._needs_determinism_check = False
+        self._preloading: dict[str, Scalar] = {}
+        self._may_preload = True
+
+    def prepared(self, spec: TestSpec) -> TestSpec:
+        options = self._preloading if self._may_preload else {}
+        return replace(spec, options={**spec.options, **options})
+
+    def _retries_without_preloads(self, task: Task, run: BrokenRun) -> bool:
+        options = task.spec.options
+        is_preloaded = self._preloading and self._preloading.items() <= options.items()
+        if not is_preloaded or run.error == Overloaded.__name__ or task.store:
+            return False
+        if not isinstance(task, Run | RunTwice):
+            return False
+        self._may_preload = False
+        options = {name: it for name, it in options.items() if name not in self._preloading}
+        self._state.queue.append(replace(task, spec=replace(task.spec, options=options)))
+        return True
 
     def may_start_run(self) -> bool:
         return super().may_start_run() and not self._has_only_errors
@@ -144,7 +172,12 @@ class SimulatedProgramPolicy(SimulationPolicy):
         return (RunTwice(self._state.next_number(), spec),)
 
     def intercept(self, task: Task, reply: Reply) -> bool:
-        value = reply.value
+        value, seen = reply.value, reply.observation
+        if seen is not None and seen.preloads and not self._preloading:
+            self._preloading = PythonOptions.named(sim_preload=",".join(seen.preloads))
+        if isinstance(value, BrokenRun) and self._retries_without_preloads(task, value):
+            self._state.add(HuntTotals(processor_s=reply.processor_s))
+            return True
         if self._needs_determinism_check and isinstance(value, RunResult):
             self._needs_determinism_check = False
             self._state.queue.append(RunTwice(self._state.next_number(), task.spec))

@@ -48,7 +48,9 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, check_unfinished, run
 from splitbrain.runner.stop_on_anomaly import has_registers
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.overload import Overloaded, stopping_overloads
+from splitbrain.substrates.sim.python.preloads import observing_imports
 from splitbrain.systems.program import ProgramSystem
 
 _RUN_CPU_S = 300.0
@@ -192,10 +194,15 @@ def _processor_s() -> float:
 def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation | None]:
     """Run a spec in memory. Only the run of a program is summarized."""
     test = resolve(spec, catalog)
-    result = run(test, catalog, store=None, check_after=(Overloaded,))
+    with observing_imports() as imports:
+        result = run(test, catalog, store=None, check_after=(Overloaded,))
     assert result.in_memory is not None
-    is_program = isinstance(test.system, ProgramSystem)
-    return result.portable(), history_observation(result.in_memory) if is_program else None
+    if not isinstance(test.system, ProgramSystem):
+        return result.portable(), None
+    observation = history_observation(result.in_memory)
+    if spec.options.keys().isdisjoint(PythonOptions.named(sim_preload=None)):
+        observation = msgspec.structs.replace(observation, preloads=imports.preloads())
+    return result.portable(), observation
 
 
 def _run_on_nodes(

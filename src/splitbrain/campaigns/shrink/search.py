@@ -68,7 +68,10 @@ _FEW_NODES = (1, 3)
 _BRIEF_FRACTION = 0.15
 """The fraction of the time limit that ``run_briefly`` allows a step."""
 _DEFAULT = TestSpec(workload="")
-_KEPT_OPTIONS = (*RunOptions.named(check=None), *PythonOptions.named(sim_version=None))
+_KEPT_OPTIONS = (
+    *RunOptions.named(check=None),
+    *PythonOptions.named(sim_version=None, sim_preload=None),
+)
 """Options that are never removed. Without ``check``, the anomaly might go undetected."""
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""

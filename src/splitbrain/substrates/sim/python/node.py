@@ -26,6 +26,7 @@ from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
 from splitbrain.substrates.sim.python.observers import Observers
+from splitbrain.substrates.sim.python.preloads import Imports
 from splitbrain.substrates.sim.python.process import Image
 from splitbrain.substrates.sim.python.tcp import Host
 from splitbrain.substrates.sim.testbed import NodeWithClock
@@ -53,6 +54,7 @@ class Setting(NamedTuple):
     may_lose_power: bool
     observers: Observers
     log_failures: LogFailures
+    imports: Imports
 
 
 class PythonNode(NodeWithClock):
@@ -236,6 +238,8 @@ class _Incarnation(Machine):
             "disk-call": self._on_disk_call,
             "sync": self._on_sync,
             "log": self._on_log,
+            "import": setting.imports.on_import,
+            "putenv": self._on_variable,
             "exit": self._on_exit,
             "debugger": self._on_debugger,
         }
@@ -312,6 +316,10 @@ class _Incarnation(Machine):
         code, duration_ns = files.sync_now(handle, is_data_only, span)
         self.hold(duration_ns)
         return code
+
+    def _on_variable(self, name: str, reader: str) -> None:
+        if error := self._node.setting.imports.on_variable(self._node.name, name, reader):
+            self._context.abort(error)
 
     def _on_exit(self, status: int, reason: str) -> None:
         self._node.on_exit(reason or f"exit code {status}")

@@ -16,6 +16,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Sequence
+from functools import lru_cache
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -49,18 +50,37 @@ class Image(NamedTuple):
     version: int = 1
 
 
+class Preloaded(NamedTuple):
+    """The result of one import in a zygote. See ``guest.imports``.
+
+    Attributes:
+        fingerprints: those of all modules that the import loaded, by name.
+        variables: the environment variables that it read.
+        is_shareable: whether it had no output, and used no clock, randomness, thread, socket or
+            process ID.
+    """
+
+    fingerprints: dict[str, int]
+    variables: list[str]
+    is_shareable: bool
+
+
 class Died(Exception):
     """The process ended or was stopped in the middle of a step.
 
     Attributes:
         output: what the process wrote as it died, which is usually a traceback.
         is_stuck: whether the watchdog stopped it.
+        preloaded: for a zygote, the imports that it had completed.
     """
 
-    def __init__(self, output: str, *, is_stuck: bool = False) -> None:
+    def __init__(
+        self, output: str, *, is_stuck: bool = False, preloaded: Sequence[Preloaded] = ()
+    ) -> None:
         super().__init__(output)
         self.output = output
         self.is_stuck = is_stuck
+        self.preloaded = preloaded
 
     @property
     def is_escape(self) -> bool:
@@ -84,6 +104,7 @@ def why_unsupported() -> str | None:
 
 class _Zygote:
     def __init__(self, image: Image) -> None:
+        self.preloaded: list[Preloaded] = []
         self._requests, requests = socket.socketpair(type=socket.SOCK_SEQPACKET)
         self._descriptors, descriptors = socket.socketpair(type=socket.SOCK_SEQPACKET)
         paths = [_import_root("splitbrain"), _import_root("greenlet")]
@@ -112,11 +133,13 @@ class _Zygote:
             self._requests.settimeout(_STARTUP_TIMEOUT_S)
             with contextlib.suppress(OSError):
                 self._requests.send(marshal.dumps(image[1:], MARSHAL_VERSION))
-                if self._requests.recv(1):
-                    return
+                while message := self._requests.recv(1 << 20):
+                    if message == b".":
+                        return
+                    self.preloaded.append(Preloaded(*marshal.loads(message)))  # noqa: S302
             self.close()
             errors.seek(0)
-            raise Died(errors.read().decode(errors="replace"))
+            raise Died(errors.read().decode(errors="replace"), preloaded=self.preloaded)
 
     @property
     def is_alive(self) -> bool:
@@ -153,13 +176,18 @@ class _Zygotes:
         self.children: dict[Process, Image] = {}
         self.cpu_ns = 0
 
+    def get(self, image: Image) -> _Zygote:
+        """Return the image's zygote, which is started if necessary. The caller holds the lock."""
+        zygote = self.by_image.pop(image, None)
+        if zygote is not None and not zygote.is_alive:
+            zygote.close()
+            zygote = None
+        self.by_image[image] = zygote = zygote or _Zygote(image)
+        return zygote
+
     def fork(self, image: Image, child: Process, fds: Sequence[int]) -> None:
         with self.lock:
-            zygote = self.by_image.pop(image, None)
-            if zygote is not None and not zygote.is_alive:
-                zygote.close()
-                zygote = None
-            self.by_image[image] = zygote = zygote or _Zygote(image)
+            zygote = self.get(image)
             self.children[child] = image
             idle = [it for it in self.by_image if it not in self.children.values()]
             for unused in idle[:-_ZYGOTES_MAX]:
@@ -182,6 +210,16 @@ def _forget_parents_zygotes() -> None:
 
 
 os.register_at_fork(after_in_child=_forget_parents_zygotes)
+
+
+@lru_cache(maxsize=16)
+def try_preloads(image: Image) -> Sequence[Preloaded]:
+    """Start an image's zygote, and return the results of its imports up to the first failure."""
+    with _zygotes.lock:
+        try:
+            return _zygotes.get(image).preloaded
+        except Died as death:
+            return death.preloaded
 
 
 def guest_cpu_s() -> float:

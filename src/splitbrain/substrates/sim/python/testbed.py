@@ -26,6 +26,7 @@ from splitbrain.substrates.sim.python.machine import Context, Machine, short_pat
 from splitbrain.substrates.sim.python.node import PythonNode, Setting
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.options import PythonOptions
+from splitbrain.substrates.sim.python.preloads import imports_of_run
 from splitbrain.substrates.sim.python.process import Image, require_support
 from splitbrain.substrates.sim.python.tcp import Network
 from splitbrain.substrates.sim.testbed import SimTestbed
@@ -85,14 +86,16 @@ class PythonTestbed(SimTestbed):
             loop, run.visits, coverage.fd, options.sim_watchdog_s, Affinity(), self._abort
         )
         preloads = tuple((module,) for module in options.sim_preload)
+        image = Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version)
         self._setting = Setting(
             context,
-            Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version),
+            image,
             coverage,
             options.sim_cover,
             run.power,
             self.observers,
             run.log_failures,
+            imports_of_run(image),
         )
         self._clients = self._network.add_host(CLIENT, f"{_SUBNET}.254")
         for index, node in enumerate(self.nodes.values()):
