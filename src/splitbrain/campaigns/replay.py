@@ -36,8 +36,8 @@ from splitbrain.substrates.sim.python.debugging import Breakpoint
 from splitbrain.systems.program import ProgramSystem
 
 NONDETERMINISM_CAUSES = (
-    "Likely causes are a clock or random numbers that C code reads (such as SQLite's 'now' and "
-    "random()), an order that depends on memory addresses (such as that of a set of objects), "
+    "Likely causes are a clock or random numbers that C code reads (such as those of "
+    "OpenSSL), an order that depends on memory addresses (such as that of a set of objects), "
     "and files that are kept outside the node's data directory."
 )
 

@@ -11,6 +11,7 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``semaphores``: the replacement for the locks of ``multiprocessing``.
 - ``descriptors``: the table of simulated file descriptors, and pipes.
 - ``signals``: delivers the signal for a clean shutdown.
+- ``sqlite``: runs SQLite on the replacements, by means of the C callbacks in ``native``.
 - ``escapes``: stops code that would bypass the simulation.
 - ``machine_info``: finds shared libraries and the processor type without a subprocess.
 - ``coverage``: loads the user's modules with coverage counters.

@@ -1,7 +1,7 @@
 """Stops code that would bypass the simulation.
 
 A seccomp filter makes the kernel send SIGSYS when C code opens a socket, waits for real time,
-starts a thread or runs another program. ``faulthandler`` then records the Python traceback. This
+starts a thread or runs another program. The handler records the Python traceback and the cause. This
 guards against accidents. It is not a security boundary.
 """
 
@@ -18,31 +18,39 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
-from splitbrain.guest import channel, scheduler
+from splitbrain.guest import channel, native, scheduler
+from splitbrain.guest.native import libc
 from splitbrain.guest.patching import replace, replace_functions
 
 WATCHDOG_SIGNAL: Final = _signal.SIGXCPU
 
 # The numbers are those of x86-64.
 _FORBIDDEN: Final = {
-    "poll": 7, "select": 23, "pause": 34, "nanosleep": 35, "alarm": 37, "setitimer": 38,
-    "socket": 41, "socketpair": 53, "vfork": 58, "execve": 59, "kill": 62,
-    "rt_sigtimedwait": 128, "rt_sigsuspend": 130, "epoll_create": 213, "timer_create": 222,
-    "clock_nanosleep": 230, "pselect6": 270, "ppoll": 271, "timerfd_create": 283,
-    "eventfd2": 290, "epoll_create1": 291, "execveat": 322, "io_uring_setup": 425,
+    "opens a socket": {"socket": 41, "socketpair": 53},
+    "sleeps": {"nanosleep": 35, "clock_nanosleep": 230},
+    "waits for file descriptors": {"poll": 7, "select": 23, "pselect6": 270, "ppoll": 271},
+    "creates an event loop": {
+        "epoll_create": 213, "eventfd2": 290, "epoll_create1": 291, "io_uring_setup": 425,
+    },
+    "sets a timer": {"alarm": 37, "setitimer": 38, "timer_create": 222, "timerfd_create": 283},
+    "waits for a signal": {"pause": 34, "rt_sigtimedwait": 128, "rt_sigsuspend": 130},
+    "sends a signal": {"kill": 62},
+    "starts a subprocess": {"vfork": 58, "execve": 59, "execveat": 322},
 }  # fmt: skip
 _SYNCS: Final = {"msync": 26, "fsync": 74, "fdatasync": 75, "sync": 162, "syncfs": 306}
 _MMAP, _SOCKET, _CLONE, _FUTEX, _CLONE3 = 9, 41, 56, 202, 435
 _FUTEX_WAITS: Final = (0x0, 0x80, 0x9, 0x89, 0x109, 0x189)
 """FUTEX_WAIT and FUTEX_WAIT_BITSET, with their possible flags."""
-_AF_UNIX, _CLONE_VM, _MAP_STACK = 1, 0x100, 0x20000
+_AF_UNIX, _CLONE_VM, _CLONE_THREAD, _MAP_STACK = 1, 0x100, 0x10000, 0x20000
 
 _LOAD, _JUMP_IF_EQUAL, _JUMP_IF_SET, _RETURN = 0x20, 0x15, 0x45, 0x06
 _NUMBER_OFFSET, _ARGUMENTS_OFFSET = 0, 16
 _TRAP, _ERRNO, _ALLOW = 0x30000, 0x50000, 0x7FFF0000
 _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS, _SECCOMP_MODE_FILTER = 22, 38, 2
-
-libc: Final = ctypes.PyDLL(None, use_errno=True)
+_SA_SIGINFO, _SA_NODEFER, _SA_RESETHAND = 4, 0x40000000, 0x80000000
+_SYSCALL_IN_SIGINFO: Final = "24xi"
+_ARGUMENTS_IN_UCONTEXT: Final = "104xQ24xQ"
+"""The registers rdi and rdx, which hold the first and the third argument."""
 
 
 def _instruction(code: int, operand: int, skip_if_false: int = 0) -> bytes:
@@ -78,8 +86,37 @@ def _add_filter(*rules: bytes) -> None:
         raise OSError(ctypes.get_errno(), "cannot install a seccomp filter")
 
 
+def _cause(call: int, first_argument: int, third_argument: int) -> str:
+    """Describe a system call that the filter has stopped."""
+    if call in (_MMAP, _CLONE):
+        # pthread_create maps its stack with PROT_NONE, whereas posix_spawn makes it writable.
+        is_thread = not third_argument if call == _MMAP else first_argument & _CLONE_THREAD
+        return "starts a thread" if is_thread else "starts a subprocess"
+    causes = {**_FORBIDDEN, "syncs a file": _SYNCS, "waits for a lock": {"futex": _FUTEX}}
+    return next(
+        f"{cause} ({name})"
+        for cause, calls in causes.items()
+        for name, number in calls.items()
+        if number == call
+    )
+
+
+def _on_forbidden_call(number: int, info: int, context: int) -> None:
+    try:
+        faulthandler.dump_traceback(_process.traceback_fd, all_threads=False)
+        (call,) = native.read(_SYSCALL_IN_SIGINFO, info)
+        cause = _cause(call, *native.read(_ARGUMENTS_IN_UCONTEXT, context))
+        posix.write(_process.traceback_fd, f"Cause: {cause}\n".encode())
+    finally:
+        libc["raise"](number)
+
+
 def forbid_system_calls() -> None:
     """Filter the system calls of this process and its children."""
+    pointer = ctypes.c_void_p
+    handler = native.callback(_on_forbidden_call, None, ctypes.c_int, pointer, pointer)
+    flags = _SA_SIGINFO | _SA_NODEFER | _SA_RESETHAND
+    libc.sigaction(_signal.SIGSYS, struct.pack("P128xIP", handler, flags, 0), None)
     _add_filter(
         # Looking up a user tries the socket of nscd first, and continues without it.
         _rule_by_argument(
@@ -91,7 +128,7 @@ def forbid_system_calls() -> None:
         # There is only one real thread, so nothing could end a wait for a lock in C.
         _rule_by_argument(_FUTEX, 1, _JUMP_IF_EQUAL, _FUTEX_WAITS, _TRAP, _ALLOW),
         _rule(_CLONE3, _ERRNO | errno.ENOSYS),  # the C library then uses clone
-        *(_rule(call, _TRAP) for call in _FORBIDDEN.values()),
+        *(_rule(call, _TRAP) for calls in _FORBIDDEN.values() for call in calls.values()),
         *(_rule(call, _ERRNO) for call in _SYNCS.values()),  # they succeed at once
     )
 
@@ -104,8 +141,8 @@ def forbid_syncs() -> None:
 def record_tracebacks(fd: int) -> None:
     """Write the Python traceback to ``fd`` before a signal terminates the process."""
     faulthandler.enable(fd, all_threads=False)
-    for number in (_signal.SIGSYS, WATCHDOG_SIGNAL):
-        faulthandler.register(number, fd, all_threads=False, chain=True)
+    faulthandler.register(WATCHDOG_SIGNAL, fd, all_threads=False, chain=True)
+    _process.traceback_fd = fd
 
 
 def _escaping(action: str) -> Callable[..., NoReturn]:
@@ -116,6 +153,7 @@ class _Process:
     """The simulated process ID, and the exit status of each child that has not been waited for."""
 
     pid = 1
+    traceback_fd = channel.TRACEBACK_FD
 
     def __init__(self) -> None:
         self.children: dict[int, int] = {}
@@ -141,7 +179,7 @@ def _fork() -> int:
         return 0
     status = _process.children[simulated_pid] = posix.waitpid(pid, 0)[1]
     if os.WIFSIGNALED(status) and os.WTERMSIG(status) == _signal.SIGSYS:
-        scheduler.escape("started a subprocess")
+        posix._exit(1)  # the simulator then reports the child's traceback
     return simulated_pid
 
 

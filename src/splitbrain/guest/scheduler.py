@@ -42,6 +42,7 @@ class Thread(greenlet):  # type: ignore[misc]
         on_exit: functions to call when the thread ends.
         loop, generator_hooks: asyncio's state for this thread, while another thread runs.
         blocked_in: the greenlet to resume, which may be one that the program has created.
+        c_depth: positive in a system call of C code, where no signal handler or finalizer may run.
     """
 
     def __init__(self, function: Callable[[], None], ident: int) -> None:
@@ -51,6 +52,7 @@ class Thread(greenlet):  # type: ignore[misc]
         self.loop: Any = None
         self.generator_hooks: tuple[Any, Any] = None, None
         self.blocked_in: greenlet | None = None
+        self.c_depth = 0
         self._function = function
 
     def run(self) -> None:
@@ -75,6 +77,7 @@ class _State:
         observer_generation: 0 unless disk calls and log lines are observed. See ``offer``.
         can_switch: False in the child of ``os.fork``, which has only one thread.
         is_frozen: whether the debugger has stopped the process. Threads then cannot switch.
+        unpreemptible: while this is positive, a thread switches only if it has to block.
         swap_loop: sets asyncio's running loop, and returns the previous one.
         interruption: a function that the main thread must call as soon as possible.
         early_calls: how often an import in the zygote has needed a clock, a thread or a process ID.
@@ -88,6 +91,7 @@ class _State:
         self.observer_generation = 0
         self.can_switch = True
         self.is_frozen = False
+        self.unpreemptible = 0
         self.preemption_rate = 0.0
         self.timers_max = _STALE_TIMERS_MAX
         self.last_ident = self.early_calls = 0
@@ -143,7 +147,7 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     if thread is None or not state.can_switch:
         _reject("blocked")
     waiter = [thread]
-    if thread.ident == MAIN_IDENT:
+    if thread.ident == MAIN_IDENT and not thread.c_depth:
         state.main_waiter = waiter
         if state.interruption is not None:
             wake_all({0: waiter})
@@ -157,6 +161,8 @@ def wait(queues: Iterable[WaitQueue] = (), deadline_ns: int | None = None) -> No
     thread.blocked_in = None
     for queue in queues:
         queue.pop(key, None)
+    if thread.c_depth:
+        return
     if state.interruption is not None and thread.ident == MAIN_IDENT:
         interruption, state.interruption = state.interruption, None
         interruption()
@@ -224,7 +230,7 @@ def read_clock_ns() -> int:
 
 
 def _sleep_if_possible(duration_ns: int) -> None:
-    if state.can_switch and state.thread is not None:
+    if state.can_switch and state.thread is not None and not state.unpreemptible:
         wait((), state.now_ns + duration_ns)
 
 
@@ -256,6 +262,8 @@ def offer(key: object, *effect: Any) -> None:
 
 def escape(action: str) -> NoReturn:
     """Stop the run, because the program did something that cannot be simulated."""
+    if not state.now_ns:
+        _reject(action)
     frame: Any = sys._getframe(1)
     stack = []
     while frame is not None:

@@ -40,9 +40,10 @@ from splitbrain.guest import (
     semaphores,
     signals,
     sockets,
+    sqlite,
     threads,
 )
-from splitbrain.guest.escapes import libc
+from splitbrain.guest.native import libc
 
 PASSED_FDS: Final = (
     channel.CHANNEL_FD,
@@ -89,6 +90,7 @@ def _install() -> None:
     for name in _COMMON_MODULES:
         import_module(name)
     machine_info.install()
+    sqlite.install()
     if "ssl" in sys.modules:
         escapes.reject_blocking_tls(sys.modules["ssl"].SSLContext)
 
@@ -118,6 +120,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     if settings["covered"] is not None and scheduler.state.version >= 2:
         imports.start()
     os.environ.update(settings["environment"], TMPDIR=os.path.join(channel.ROOT, "tmp"))
+    sqlite.start()
     sys.path[:0] = filter(None, settings["environment"].get("PYTHONPATH", "").split(":"))
     if settings["covered"] is not None:
         coverage.start(settings["covered"])

@@ -25,7 +25,15 @@ LIBRARIES = {
     "uvicorn_starlette_httpx": ("uvicorn", "starlette"),
     "websockets": ("websockets",),
 }
-PROGRAMS = ("tcp_calls", "udp_calls", "local_calls", "thread_calls", "time_calls", "file_calls")
+PROGRAMS = (
+    "tcp_calls",
+    "udp_calls",
+    "local_calls",
+    "thread_calls",
+    "time_calls",
+    "file_calls",
+    "sqlite_calls",
+)
 
 
 def on_linux(program: str, *arguments: str) -> list[str]:

@@ -110,10 +110,21 @@ def test_sets_of_objects_have_the_same_order_in_every_process():
     [
         ("subprocess.run(['true'])", "started a subprocess"),
         ("os.system('true')", "started a subprocess"),
-        ("ctypes.CDLL(None).socket(2, 1, 0)", "called C code"),
-        ("ctypes.CDLL(None).usleep(1000)", "called C code"),
-        ("faulthandler.dump_traceback_later(100, file=2)", "called C code"),  # starts a thread
-        ("ctypes.CDLL(None).sem_wait(ctypes.create_string_buffer(32))", "called C code"),
+        ("ctypes.CDLL(None).socket(2, 1, 0)", "called C code that opens a socket (socket) at"),
+        ("ctypes.CDLL(None).usleep(1000)", "called C code that sleeps ("),
+        (
+            "os.fork() or ctypes.CDLL(None).alarm(1)",
+            "called C code that sets a timer (alarm) at",
+        ),
+        ("ctypes.CDLL(None).system(b'true')", "called C code that starts a subprocess at"),
+        (
+            "faulthandler.dump_traceback_later(100, file=2)",
+            "called C code that starts a thread at",
+        ),
+        (
+            "ctypes.CDLL(None).sem_wait(ctypes.create_string_buffer(32))",
+            "called C code that waits for a lock (futex) at",
+        ),
         ("ctypes.pythonapi.PyThreadState_SetAsyncExc(1, None)", "raised an exception in"),
         ("_, end = os.pipe(); os.fork() or os.write(end, b'.')", "wrote to a pipe in a child"),
         ("socket.socket(socket.AF_UNIX)", "opened a socket that is neither TCP nor UDP"),
@@ -131,13 +142,13 @@ def test_escape_stops_the_run_and_names_the_line(statement, action):
 
 def test_sync_in_c_code_stops_only_runs_that_may_lose_power():
     source = """
-    import sqlite3
-    database = sqlite3.connect("data/db")
-    database.execute("create table t (x)")
+    import ctypes
+    libc = ctypes.CDLL(None)
+    libc.fsync(libc.creat(b"data/db", 0o644))
     print("created")
     """
     assert run_program(source) == ["created"]
-    with pytest.raises(Unsupported, match=r"fsync at config/main\.py:3"):
+    with pytest.raises(Unsupported, match=r"syncs a file \(fsync\) at config/main\.py:3"):
         run_program(source, power=True)
 
 

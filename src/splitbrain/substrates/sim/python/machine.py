@@ -19,9 +19,6 @@ from splitbrain.substrates.sim.python.tcp import Host
 
 _OWN_CODE: Final = f"{Path(__file__).parents[3]}/"
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
-_C_CALL: Final = (
-    "called C code that uses a real socket, timer, lock, thread, subprocess or fsync"
-)
 _STEPS_PER_LOAD_CHECK: Final = 100
 
 
@@ -55,6 +52,12 @@ def _location(stack: list[Frame]) -> str:
         for path, line, function in dict.fromkeys([*(frames or stack)[:1], *own[:1]])
     ]
     return ", called from ".join(lines) or "an unknown line"
+
+
+def _c_call(death: Died) -> str:
+    """Describe the call that the seccomp filter has stopped. See ``guest.escapes``."""
+    cause = death.output.partition("\nCause: ")[2].partition("\n")[0]
+    return f"called C code that {cause or 'makes an unsupported system call'}"
 
 
 class Machine:
@@ -99,7 +102,7 @@ class Machine:
             )
         except Died as death:
             if death.is_escape:
-                raise self._escape_error(_C_CALL, death.stack) from None
+                raise self._escape_error(_c_call(death), death.stack) from None
             raise Unsupported(
                 f"cannot start {self._title} in the simulator:\n{death.output.strip()}"
             ) from None
@@ -223,7 +226,7 @@ class Machine:
                 )
             )
         elif death.is_escape:
-            self._on_escape(_C_CALL, death.stack)
+            self._on_escape(_c_call(death), death.stack)
         elif death.output.startswith("Traceback"):
             self._stop_run(HarnessError(f"the simulation of {self._title} failed:\n{death}"))
         elif death.output:

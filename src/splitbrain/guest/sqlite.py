@@ -1,0 +1,256 @@
+"""Runs the SQLite library of the ``sqlite3`` module on the simulated operating system.
+
+The library's imports from libc are redirected to the simulated ``os`` and ``time``. Its own Unix VFS
+therefore decides what to write and sync, as on a real machine. ``xSetSystemCall`` would not suffice,
+because it does not cover ``fsync``. File locks stay real, since SQLite polls them and sleeps.
+
+A thread can block inside SQLite, so SQLite's mutexes are simulated as well. They also keep other
+threads away from pointers into that thread's C stack, which is swapped out while it is blocked.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import itertools
+import os
+import sys
+from collections.abc import Callable
+from ctypes import POINTER, c_char_p, c_int, c_long, c_uint, c_void_p, string_at
+from importlib.util import find_spec
+from typing import Any, Final
+
+from splitbrain.guest import native, scheduler
+from splitbrain.guest.clocks import sleep
+from splitbrain.guest.scheduler import WaitQueue, current_ident, state
+
+_OK, _BUSY = 0, 5
+_CONFIG_MUTEX: Final = 10
+_FIRST_STATIC_MUTEX: Final = 2
+_ALLOCATOR_MUTEXES: Final = (3, 6, 7)
+"""STATIC_MEM, STATIC_LRU and STATIC_PMEM. They are used very often, and no holder ever blocks."""
+_HANDOVER_RATE: Final = 0.1
+"""How often a thread yields before it overtakes the waiters of a mutex, so that they do not starve."""
+_REQUIRED_IMPORTS: Final = (
+    {"open"}, {"close"}, {"read"}, {"write", "pwrite"}, {"ftruncate"}, {"unlink"},
+    {"fsync", "fdatasync"}, {"sleep", "usleep", "nanosleep"}, {"gettimeofday"},
+    {"PyThread_get_thread_ident"},
+)  # fmt: skip
+"""One function of each set must have been redirected."""
+
+
+def _system_call(function: Callable[..., int | None], *, blocks: bool) -> Callable[..., int]:
+    """Make a function follow the conventions of libc. C code cannot handle an exception."""
+
+    def call(*arguments: Any) -> int:
+        thread = state.thread
+        if thread is not None:
+            thread.c_depth += 1
+        state.unpreemptible += not blocks
+        try:
+            return function(*arguments) or 0
+        except OSError as error:
+            ctypes.set_errno(error.errno or errno.EIO)
+            return -1
+        except BaseException as error:  # noqa: BLE001
+            sys.setrecursionlimit(sys.getrecursionlimit() + 50)
+            scheduler.escape(f"raised {error!r} inside SQLite")
+        finally:
+            state.unpreemptible -= not blocks
+            if thread is not None:
+                thread.c_depth -= 1
+
+    return call
+
+
+# --- functions of libc ---
+
+
+def _read(fd: int, buffer: int, size: int) -> int:
+    """Read from a file. SQLite seeds its random numbers from ``/dev/urandom``."""
+    data = os.read(fd, size)
+    ctypes.memmove(buffer, data, len(data))
+    return len(data)
+
+
+def _write(fd: int, buffer: int, size: int) -> int:
+    return os.write(fd, string_at(buffer, size))
+
+
+def _write_at(fd: int, buffer: int, size: int, offset: int) -> int:
+    return os.pwrite(fd, string_at(buffer, size), offset)
+
+
+def _allocate(fd: int, offset: int, size: int) -> int | None:
+    try:
+        os.posix_fallocate(fd, offset, size)
+    except OSError as error:
+        return error.errno
+    return 0
+
+
+def _get_time(result: Any) -> None:
+    now_ns = scheduler.read_clock_ns() + state.wall_offset_ns
+    result[0], result[1] = divmod(now_ns // 1000, 1_000_000)
+
+
+def _on_path(function: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda path, *rest: function(os.fsdecode(path), *rest)
+
+
+def _libc_callbacks() -> dict[str, int]:
+    def wrap(function: Callable[..., Any], *types: Any, blocks: bool = False) -> int:
+        call = _system_call(function, blocks=blocks)
+        return native.callback(call, c_long, *types, use_errno=True)
+
+    pair = POINTER(c_long)
+    return {
+        "open": wrap(_on_path(os.open), c_char_p, c_int, c_int),
+        "close": wrap(os.close, c_int),
+        "read": wrap(_read, c_int, c_void_p, c_long),
+        "write": wrap(_write, c_int, c_void_p, c_long),
+        "pwrite": wrap(_write_at, c_int, c_void_p, c_long, c_long),
+        "ftruncate": wrap(os.ftruncate, c_int, c_long),
+        "posix_fallocate": wrap(_allocate, c_int, c_long, c_long),
+        "unlink": wrap(_on_path(os.unlink), c_char_p),
+        "mkdir": wrap(_on_path(os.mkdir), c_char_p, c_int),
+        "rmdir": wrap(_on_path(os.rmdir), c_char_p),
+        "fsync": wrap(os.fsync, c_int, blocks=True),
+        "fdatasync": wrap(os.fdatasync, c_int, blocks=True),
+        "sleep": wrap(sleep, c_uint, blocks=True),
+        "usleep": wrap(lambda it: sleep(it / 1e6), c_uint, blocks=True),
+        "nanosleep": wrap(lambda it: sleep(it[0] + it[1] / 1e9), pair, blocks=True),
+        "gettimeofday": wrap(_get_time, pair, blocks=True),  # polling the clock takes time
+    }
+
+
+# --- mutexes ---
+
+
+class _Mutex:
+    """A recursive mutex. It is a preemption point only while another thread waits for it."""
+
+    __slots__ = ("count", "owner", "waiters")
+
+    def __init__(self) -> None:
+        self.count = self.owner = 0
+        self.waiters: WaitQueue = {}
+
+
+_mutexes: Final[dict[int, _Mutex]] = {}
+"""The mutexes by handle. The handle of a static mutex is its kind."""
+_handles: Final = itertools.count(1000)
+
+
+def _new_mutex(kind: int) -> int:
+    if kind in _ALLOCATOR_MUTEXES:
+        return 0  # SQLite skips a null mutex
+    handle = kind if kind >= _FIRST_STATIC_MUTEX else next(_handles)
+    if handle not in _mutexes:
+        _mutexes[handle] = _Mutex()
+    return handle
+
+
+def _free_mutex(handle: int) -> None:
+    if _mutexes.pop(handle).waiters:  # they would use freed memory
+        scheduler.escape("closed an SQLite connection that another thread was using")
+
+
+def _wait_for(mutex: _Mutex) -> None:
+    if not mutex.count and scheduler.random.random() < _HANDOVER_RATE:
+        scheduler.wait((mutex.waiters,), state.now_ns)
+    while mutex.count:
+        scheduler.wait((mutex.waiters,))
+
+
+def _enter(handle: int) -> None:
+    mutex, ident = _mutexes[handle], current_ident()
+    if mutex.owner != ident:
+        if mutex.count or (mutex.waiters and state.can_switch):
+            _system_call(_wait_for, blocks=True)(mutex)
+        mutex.owner = ident
+    mutex.count += 1
+
+
+def _try_to_enter(handle: int) -> int:
+    mutex, ident = _mutexes[handle], current_ident()
+    if mutex.count and mutex.owner != ident:
+        return _BUSY
+    mutex.owner = ident
+    mutex.count += 1
+    return _OK
+
+
+def _leave(handle: int) -> None:
+    mutex = _mutexes[handle]
+    mutex.count -= 1
+    if not mutex.count:
+        mutex.owner = 0
+        if mutex.waiters:
+            scheduler.wake_all(mutex.waiters)
+
+
+def _mutex_methods() -> Any:
+    """Return a ``sqlite3_mutex_methods``. Only debug builds call its last two functions."""
+    succeed, confirm = native.callback(lambda: _OK, c_int), native.callback(lambda: 1, c_int)
+    return (c_void_p * 9)(
+        succeed,
+        succeed,
+        native.callback(_new_mutex, c_long, c_int),
+        native.callback(_free_mutex, None, c_long),
+        native.callback(_enter, None, c_long),
+        native.callback(_try_to_enter, c_int, c_long),
+        native.callback(_leave, None, c_long),
+        confirm,
+        confirm,
+    )
+
+
+# --- installation ---
+
+
+class _Library:
+    """The SQLite library, once it is simulated."""
+
+    simulated: ctypes.CDLL | None = None
+
+
+def _simulate(module: ctypes.CDLL) -> ctypes.CDLL | None:
+    """Redirect the extension module and its SQLite library. Return the library if that succeeds."""
+    if not hasattr(module, "sqlite3_os_init"):
+        return None
+    library = native.library_of(module.sqlite3_os_init)
+    found = native.redirect(library, _libc_callbacks())
+    ident = native.callback(current_ident, c_long)  # for check_same_thread
+    found |= native.redirect(module, {"PyThread_get_thread_ident": ident})
+    is_simulated = (
+        all(found & names for names in _REQUIRED_IMPORTS)
+        and library.sqlite3_config(_CONFIG_MUTEX, _mutex_methods()) == _OK
+        and library.sqlite3_initialize() == _OK
+    )
+    return library if is_simulated else None
+
+
+def _reject_connections(event: str, _: object) -> None:
+    if event == "sqlite3.connect":
+        scheduler.escape("used an SQLite library that is statically linked into this Python")
+
+
+def install() -> None:
+    """Simulate SQLite. The other replacements must be installed, and ``sqlite3`` not imported."""
+    spec = find_spec("_sqlite3") if state.version > 1 else None
+    if spec is None:
+        return
+    if spec.has_location:
+        with contextlib.suppress(OSError):  # a program that does not use SQLite can still run
+            _Library.simulated = _simulate(ctypes.CDLL(spec.origin))
+    if _Library.simulated is None:
+        sys.addaudithook(_reject_connections)
+
+
+def start() -> None:
+    """Make SQLite use this process's ``TMPDIR`` and random numbers instead of the zygote's."""
+    if _Library.simulated is not None:
+        _Library.simulated.sqlite3_os_init()
+        _Library.simulated.sqlite3_randomness(0, None)
