@@ -15,6 +15,7 @@ import ctypes
 import errno
 import itertools
 import os
+import stat
 import sys
 from collections.abc import Callable
 from ctypes import POINTER, c_char_p, c_int, c_long, c_uint, c_void_p, string_at
@@ -95,6 +96,19 @@ def _get_time(result: Any) -> None:
     result[0], result[1] = divmod(now_ns // 1000, 1_000_000)
 
 
+def _link_status(path: bytes, result: int) -> None:
+    """Hide the same links as ``os.lstat``. The real name of the node's directory is random."""
+    real = native.libc.lstat if stat.S_ISLNK(os.lstat(path).st_mode) else native.libc.stat
+    real(path, c_void_p(result))
+
+
+def _working_directory(buffer: int, size: int) -> int:
+    with contextlib.suppress(OSError):
+        if len(path := os.getcwdb() + b"\0") <= size:
+            return ctypes.memmove(buffer, path, len(path))
+    return 0
+
+
 def _on_path(function: Callable[..., Any]) -> Callable[..., Any]:
     return lambda path, *rest: function(os.fsdecode(path), *rest)
 
@@ -116,6 +130,8 @@ def _libc_callbacks() -> dict[str, int]:
         "unlink": wrap(_on_path(os.unlink), c_char_p),
         "mkdir": wrap(_on_path(os.mkdir), c_char_p, c_int),
         "rmdir": wrap(_on_path(os.rmdir), c_char_p),
+        "lstat": wrap(_link_status, c_char_p, c_void_p),
+        "getcwd": wrap(_working_directory, c_void_p, c_long),
         "fsync": wrap(os.fsync, c_int, blocks=True),
         "fdatasync": wrap(os.fdatasync, c_int, blocks=True),
         "sleep": wrap(sleep, c_uint, blocks=True),
