@@ -84,9 +84,12 @@ def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     arguments = {"workload": mark.args[0], **mark.kwargs}
     seed = arguments.pop("seed")
     repeated_run = run_trial(arguments, store=tmp_path, seed=seed)
-    assert repeated_run.history == read_run(small.finished.directory).history
+    history = list(read_run(small.finished.directory).history)
+    final = next(op.index for op in history if op.value == {"phase": "final"})
+    assert list(repeated_run.history)[:final] == history[:final]
     assert kind in repeated_run.kinds
-    assert not run_trial({**arguments, "bugs": ()}, store=tmp_path, seed=seed).invalid
+    fixed = run_trial({**arguments, "bugs": ()}, store=tmp_path, seed=seed)
+    assert fixed.valid, str(fixed)
 
 
 class Nodes:

@@ -69,6 +69,8 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         functions: the client operations that must each succeed at least once.
         answers: the error codes of ``fail`` completions that count as regular responses.
+        is_scripted: whether the operations are fixed. A regular response then counts as a success,
+            because a script may contain only a cas that must fail.
         faults: the requested fault packages.
         required: the faults that must each be proven effective, or None for all.
         awaited: the faults that ask the system to act, such as a leader transfer.  The action may
@@ -113,6 +115,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     bound: bool = False
     waves: bool = False
+    is_scripted: bool = False
 
 
 Problems = Iterator[tuple[str, str]]
@@ -257,7 +260,13 @@ class Earned:
             yield "unfinished", "the run was interrupted"
         elif end.get("crashed"):
             yield "unfinished", "the run ended early, because a node crashed"
-        succeeded = {op.f for op in history if op.type == "ok"}
+        answers = self._expectation.answers if self._expectation.is_scripted else ()
+        succeeded = {
+            op.f
+            for op in history
+            if op.type == "ok"
+            or (op.type == "fail" and (op.error or "").partition(":")[0] in answers)
+        }
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:
             f = failed_functions[0]

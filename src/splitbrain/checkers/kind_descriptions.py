@@ -76,9 +76,9 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "A write was reported as failed, but its value was read.",
         ),
         "write-applied-twice": _Entry(
-            "write applied twice",
+            "overwritten value reappeared",
             "A value that was written once was read both before and after another write. The "
-            "write may have been retried, or a read returned an uncommitted or outdated value.",
+            "write may have been applied twice, or a read returned an uncommitted or outdated value.",
         ),
         "not-linearizable": _Entry(
             "linearizability violation",

@@ -38,6 +38,7 @@ from splitbrain.results.text import plural
 if TYPE_CHECKING:
     from splitbrain.campaigns.hunt.findings import HuntTotals
     from splitbrain.campaigns.hunt.request import Figures, HuntResult, Request
+    from splitbrain.contracts.spec import TestSpec
     from splitbrain.results.hunts import Finding, HuntOutput
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
@@ -102,7 +103,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     metavar="MINUTES",
     default=10,
     show_default=True,
-    help="Duration of the hunt. Stopping and checking the last runs takes at most 80 s more.",
+    help="Duration of the hunt in wall-clock time, regardless of the number of jobs. "
+    "Stopping and checking the last runs takes at most 80 s more.",
 )
 @setting_option(SETTINGS["seed"])
 @click.option("--first", is_flag=True, help="Stop the hunt as soon as it finds a failure.")
@@ -153,7 +155,7 @@ def command(
     from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import run_hunt
     from splitbrain.campaigns.hunt.request import Request
-    from splitbrain.campaigns.hunt.tasks import why_slow
+    from splitbrain.campaigns.hunt.tasks import command_of, why_slow
     from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.specify import options_of
 
@@ -182,7 +184,7 @@ def command(
         )
     system = target.configuration(Choice(0)).system
     print_default_system_note(catalog, system, err=True)
-    screen = Screen(as_json=as_json)
+    screen = Screen(as_json=as_json, command_of=lambda spec: command_of(spec, catalogs))
     for reason in why_slow() if target.simulated else ():
         click.echo(f"note: {reason}", err=True)
     if target.real is not None and "on" not in settings:
@@ -206,8 +208,11 @@ def command(
 class Screen(LiveScreen):
     """Prints the progress and the findings of a hunt."""
 
-    def __init__(self, *, as_json: bool) -> None:
+    def __init__(
+        self, *, as_json: bool, command_of: Callable[[TestSpec], str] = lambda _: ""
+    ) -> None:
         super().__init__(as_json=as_json)
+        self._command_of = command_of
         self._groups: set[Hashable] = set()
         self._announced: dict[str, Finding] = {}
 
@@ -250,13 +255,14 @@ class Screen(LiveScreen):
     ) -> None:
         """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
         from splitbrain.campaigns.hunt.findings import by_cause
-        from splitbrain.results.hunt_text import tried_lines
+        from splitbrain.results.hunt_text import tried_lines, undecided_lines
 
         knowledge = outcome.own
         finding_count = len(by_cause(outcome.findings))
         self._print(f"{_effort_text(knowledge)}: {plural(finding_count, 'finding')}")
         for reason, tally in knowledge.undecided.items():
-            self._print(f"undecided  {plural(tally.runs, 'run')}: {reason}")
+            example = "".join(map(self._command_of, tally.configurations[-1:]))
+            self._print("\n".join(undecided_lines(reason, tally.runs, example)))
         if runs := _coverage(outcome.total, coverage_points, program):
             reached = sum(map(bool, runs.values()))
             self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")

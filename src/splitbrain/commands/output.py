@@ -123,10 +123,13 @@ def verdict_counts(verdicts: Iterable[str]) -> str:
 
 def shrunk_text(shrunk: Shrunk) -> str:
     """Format the numbers of faults, nodes and operations in a shrunk test."""
+    scripted = min(len(shrunk.spec.operations), shrunk.operations) or shrunk.operations
+    final = shrunk.operations - scripted
     parts = (
         plural(shrunk.faults, "fault"),
         plural(shrunk.nodes, "node"),
-        plural(shrunk.operations, "operation"),
+        plural(scripted, "operation")
+        + (f" (and {final:,} in the final phase)" if final else ""),
     )
     return ", ".join(parts)
 

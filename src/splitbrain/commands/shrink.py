@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     metavar="MINUTES",
     default=5,
     show_default=True,
-    help="Time limit for the search. For a simulated run, this is CPU time.",
+    help="Time limit for the search: CPU time for a simulated run, which takes longer on a busy "
+    "machine, and wall-clock time on real nodes.",
 )
 @click.option(
     "--attempts",

@@ -1,4 +1,4 @@
-"""The lines of a hunt's summary that list what it tried and what it left out."""
+"""The lines of a hunt's summary that list what it tried, left out and could not decide."""
 
 from __future__ import annotations
 
@@ -6,12 +6,55 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
+from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
 from splitbrain.results.hunts import HuntOutput, by_reason
 from splitbrain.results.text import plural
 
 _WIDTH = 100
 _LABEL_WIDTH = 11
 _CRASH_POINTS_MAX = 12
+
+OVERLOADED = "failed on an overloaded machine"
+BROKE_ONCE = "an error that did not recur"
+TOO_SLOW = "the program used too much CPU time"
+WORKER_LOST = "its worker was lost"
+_REASONS = {
+    **UNKNOWN_REASONS,
+    "no-effect": UnknownReason(
+        "the faults had no confirmed effect, or struck before the first write",
+        "if this is frequent, set a longer `--time-limit` or `--nemesis-interval`, or select faults "
+        "that affect this system with `--nemesis`",
+    ),
+    OVERLOADED: UnknownReason("", "lower `--jobs`, or stop other work on this machine"),
+    BROKE_ONCE: UnknownReason(
+        "",
+        "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
+    ),
+    TOO_SLOW: UnknownReason("", "lower `--rate`, or raise `--option sim-watchdog-s`"),
+    WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
+}
+_OTHER_REASON = UnknownReason("", "repeat such a run with `splitbrain run` to see the details")
+
+
+def undecided_text(reason: str) -> tuple[str, str]:
+    """Return a reason for undecided runs with its meaning, and the advice.
+
+    >>> undecided_text(TOO_SLOW)
+    ('the program used too much CPU time', 'lower --rate, or raise --option sim-watchdog-s')
+    """
+    known = _REASONS.get(reason, _OTHER_REASON)
+    return f"{reason} ({known.meaning})" if known.meaning else reason, known.advice.replace(
+        "`", ""
+    )
+
+
+def undecided_lines(reason: str, runs: int, command: str) -> Iterator[str]:
+    """Yield the lines for one reason. ``command`` repeats one of its runs, or is empty."""
+    text, advice = undecided_text(reason)
+    yield from _rows("undecided", [f"{plural(runs, 'run')}: {text}"])
+    yield from _rows("  advice", [advice])
+    if command:
+        yield f"{'  example':{_LABEL_WIDTH}}{command}"
 
 
 def tried_lines(hunt: HuntOutput) -> Iterator[str]:

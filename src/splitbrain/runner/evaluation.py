@@ -118,6 +118,7 @@ def expectation(parts: Parts) -> Expectation:
         nodes=spec.nodes,
         bound=bool(system.bound),
         waves=rotation.in_waves,
+        is_scripted=bool(spec.operations),
     )
 
 

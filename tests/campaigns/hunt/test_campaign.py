@@ -108,6 +108,7 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
 def test_page_with_only_unknown_verdicts_is_not_shown_as_valid(tmp_path):
     page = page_of(tmp_path, HuntTotals(runs=2, undecided={"vacuous": Tally(runs=2)}))
     assert '<body class="unknown">' in page
+    assert "Advice: fix the errors that clients report" in page
     assert '<body class="valid">' in page_of(tmp_path, HuntTotals(runs=1))
 
 

@@ -70,6 +70,7 @@ def test_a_crash_ends_the_run():
     assert result.kinds_in_order == ("node-crash",)
     assert result.seconds < 2
     assert not result.interrupted
+    assert "pickle" not in str(result.exceptions)
     assert run(Failing("by_exit"), {"sim-version": 1}, time_limit=3).seconds > 3
 
 

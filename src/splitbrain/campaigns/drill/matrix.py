@@ -43,6 +43,7 @@ from splitbrain.errors import (
 from splitbrain.results.drill.record import Expect
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.report import with_option_names
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, rerun_command
 
@@ -104,7 +105,9 @@ class Catalogs:
 
     def rerun_command(self, spec: TestSpec, directory: Path) -> str:
         """Return the command line that repeats the run in ``directory``."""
-        return rerun_command(spec, catalogs.make_system(spec, self.of(spec.load)), directory)
+        catalog = self.of(spec.load)
+        system = catalogs.make_system(spec, catalog)
+        return rerun_command(with_option_names(spec, catalog), system, directory)
 
 
 def shipped(kind: str = "drills") -> Mapping[str, str]:

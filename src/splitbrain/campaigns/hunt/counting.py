@@ -9,6 +9,7 @@ from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, played_in, tri
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.hunt_text import WORKER_LOST
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 
@@ -32,7 +33,7 @@ def totals_of(
         seconds = run.seconds if isinstance(run, RunResult) else 0.0
         counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})
     elif run is None:
-        counted += HuntTotals(undecided={"its worker was lost": run_tally})
+        counted += HuntTotals(undecided={WORKER_LOST: run_tally})
     elif isinstance(run, RunResult):
         # Configurations derived from an expensive one are also expensive, and reach fewer
         # coverage points per CPU second.

@@ -31,6 +31,7 @@ from splitbrain.campaigns.hunt.tasks import (
     command_of,
 )
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.results.hunt_text import BROKE_ONCE, OVERLOADED, TOO_SLOW
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -44,9 +45,6 @@ _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun alone."""
 _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
-_OVERLOADED = "failed on an overloaded machine"
-_BROKE_ONCE = "an error that did not recur"
-_TOO_SLOW = "the program used too much CPU time"
 
 
 class Policy(ABC):
@@ -209,11 +207,11 @@ class SimulatedProgramPolicy(SimulationPolicy):
             # An earlier finding must not disappear. A run with a report has no limit.
             self._state.retry(finding, task.spec, report=True)
             return
-        if _TOO_SLOW not in self._state.own.undecided:
+        if TOO_SLOW not in self._state.own.undecided:
             self._state.complain(f"a run was abandoned: {self._with_command(run, task.spec)}")
         tally = Tally(runs=1, configurations=(task.spec,))
         self._state.add(
-            HuntTotals(runs=1, undecided={_TOO_SLOW: tally}, tried=tried_in(task.spec))
+            HuntTotals(runs=1, undecided={TOO_SLOW: tally}, tried=tried_in(task.spec))
         )
 
     def _with_command(self, run: BrokenRun, spec: TestSpec) -> str:
@@ -286,12 +284,10 @@ class RealPolicy(Policy):
 
     def _doubt(self, task: Run, reply: Reply, failure: Finding) -> str:
         if reply.observation is not None and reply.observation.overloaded:
-            return _OVERLOADED
+            return OVERLOADED
         is_new = failure.key not in self._state.total.findings
         return (
-            _BROKE_ONCE
-            if failure.cause.checker == HARNESS and is_new and not task.alone
-            else ""
+            BROKE_ONCE if failure.cause.checker == HARNESS and is_new and not task.alone else ""
         )
 
     def _confirm(self, failure: Finding) -> None:

@@ -43,7 +43,7 @@ from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.pool import WorkerExit, WorkerPool
-from splitbrain.runner.report import with_option_names, write_run_report
+from splitbrain.runner.report import write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, check_unfinished, run
@@ -310,7 +310,7 @@ def _shrink(task: Shrink, catalog: Catalog) -> Shrunk:
 def command_of(spec: TestSpec, catalogs: Catalogs) -> str:
     """Return the command that reruns a spec, or "" if it cannot be built."""
     with contextlib.suppress(Exception):  # the error that broke the run may recur
-        return catalogs.rerun_command(with_option_names(spec, catalogs.of(spec.load)), Path())
+        return catalogs.rerun_command(spec, Path())
     return ""
 
 

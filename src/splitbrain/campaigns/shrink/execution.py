@@ -10,6 +10,8 @@ import msgspec
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import Search
+from splitbrain.campaigns.shrink.spec import with_options
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.hunts import Shrunk
@@ -73,6 +75,14 @@ def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) ->
     )
 
 
+def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:
+    """Restore the final phase of a simulation, without which a fixed system cannot be valid."""
+    if spec.substrate != "sim" or RunOptions.of(spec).recovery_seconds:
+        return spec
+    restored = with_options(spec, spec.options.keys() - RunOptions.named(recovery_seconds=0))
+    return restored if run(restored, catalog, store=None).invalid else spec
+
+
 def with_test(
     shrunk: Shrunk,
     kind: str,
@@ -88,7 +98,7 @@ def with_test(
     path = finished.directory / file_name(kind)
     system = make_system(shrunk.spec, catalog)
     text = python_test(
-        shrunk.spec,
+        _with_final_phase(shrunk.spec, catalog),
         system,
         kind,
         str(finished),

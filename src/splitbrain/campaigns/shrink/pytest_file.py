@@ -169,8 +169,16 @@ def settings_of(
             for name, value in spec.options.items()
             if name not in default_options or default_options[name] != value
         },
-        "load": tuple(str(Path(path).resolve()) for path in spec.load),
+        "load": tuple(map(_portable_path, spec.load)),
     }
+
+
+def _portable_path(path: str) -> str:
+    """Make a path relative to the working directory, unless it is outside that directory."""
+    resolved, directory = Path(path).resolve(), Path.cwd()
+    return str(
+        resolved.relative_to(directory) if resolved.is_relative_to(directory) else resolved
+    )
 
 
 def _fault_rows(schedule: Sequence[ScheduledFault]) -> Iterable[Any]:

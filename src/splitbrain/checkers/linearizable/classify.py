@@ -367,8 +367,8 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     if newer_read is not None:
         return _stale_read(observer, model, (origin, first_read, last_write), newer_read)
     text = (
-        f"the only write of {show(value)}, by process {origin.invoke.process}, appears to have "
-        "taken effect twice. "
+        f"the only write of {show(value)}, by process {origin.invoke.process}, was visible both "
+        "before and after another write. "
         f"Process {first_read.invoke.process} read that value at {when(first_read.last)}, and "
         f"{call_text(last_write, model)} at {when(last_write.last)}. After that, at "
         f"{when(observer.last)}, {call_text(observer, model)}"
@@ -380,7 +380,7 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
         ),
         call_step(first_read, model),
         _acknowledged_step(last_write, model),
-        call_step(observer, model, f", as if the write of {show(value)} took effect twice"),
+        call_step(observer, model, f", although {show(value)} had been overwritten"),
         because(
             "the write was repeated, a read returned an uncommitted or outdated value, or the "
             "later write was lost"

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from splitbrain.contracts.settings import duration_text
+from splitbrain.results.hunt_text import undecided_text
 from splitbrain.results.hunts import Finding, PlaceCoverage, SequenceTally, by_reason
 from splitbrain.results.report.template import page_assets, resource, templates_of
 
@@ -102,6 +103,7 @@ def hunt_page(campaign: Campaign) -> str:
         "campaign": campaign,
         "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
         "left_out": {kind: by_reason(it) for kind, it in campaign.left_out.items() if it},
+        "undecided": [(runs, *undecided_text(it)) for it, runs in campaign.undecided.items()],
         "never_reached": [place for place in places if place.is_missed],
         "prevented": [place for place in places if not place.runs and place.prevented],
         "reached": sorted(

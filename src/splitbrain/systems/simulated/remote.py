@@ -118,6 +118,8 @@ class _Pickler(pickle.Pickler):
 
 def _is_ours(kind: type) -> bool:
     """Whether an exception class comes from splitbrain or a plugin, or extends one that does."""
+    if kind.__module__ == __name__:  # a stand-in, on its way back to the other process
+        return False
     return any(it.__module__.startswith("splitbrain") for it in kind.__mro__)
 
 
