@@ -32,6 +32,12 @@ class RunOptions(Options, owner="run"):
         "Seconds to wait, after the last fault is healed, for every client to complete "
         "an operation successfully.",
     )
+    burst_size: int = option(
+        1,
+        "Mean number of operations that start together, on the same key if the workload has "
+        "keys. The mean rate is still --rate. Scripts and fault sequences have their own timing.",
+        between=(1, 1000),
+    )
     served_clients: Literal["work", "rest"] = option(
         "work",
         "After the last fault is healed, the test waits until every client has completed an "

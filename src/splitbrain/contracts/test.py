@@ -125,6 +125,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         checks_restarts: whether restarted nodes must accept clients again before the test ends.
         ends_at_crash: whether the run ends as soon as a crash has made it invalid.
         log_failures: recognizes the failures in the logs of programs.
+        burst_size: the option ``burst-size``.
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
@@ -141,6 +142,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     outside: frozenset[Fault] = frozenset()
     serving: tuple[str, ...] = ()
     served_rest: bool = False
+    burst_size: int = 1
     checks_restarts: bool = False
     ends_at_crash: bool = False
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)

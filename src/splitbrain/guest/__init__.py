@@ -6,6 +6,7 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 
 - ``channel``: the messages that a process exchanges with the simulator.
 - ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
+- ``preemption`` and ``stalls``: stop threads where CPython could, so that races occur.
 - ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
 - ``garbage``: runs the garbage collector only where finalizers can safely block.
 - ``semaphores``: the replacement for the locks of ``multiprocessing``.

@@ -10,6 +10,7 @@ import marshal
 import mmap
 import os
 import sys
+from importlib import import_module
 from importlib.machinery import SourceFileLoader
 from types import CodeType
 from typing import Any, Final
@@ -17,8 +18,8 @@ from typing import Any, Final
 from splitbrain.guest import channel, scheduler
 from splitbrain.guest.patching import replace
 
-COUNTERS: Final = "__splitbrain_reached__"
-"""The prefix of the built-in names through which instrumented modules reach their counters."""
+MARKER: Final = "__splitbrain_switch__"
+"""The built-in name of a C function that returns its argument. See ``preemption``."""
 
 _MemoryMap: Final = mmap.mmap
 
@@ -39,6 +40,16 @@ def is_user_file(path: str, module: str = "") -> bool:
     return not is_installed or module.partition(".")[0] in _scope.packages
 
 
+def file_label(path: str, module: str) -> str:
+    """Return a file's path from its top-level package.
+
+    >>> file_label("/src/store/raft/__init__.py", "store.raft"), file_label("/src/server.py", "")
+    ('store/raft/__init__.py', 'server.py')
+    """
+    depth = module.count(".") + 1 + (bool(module) and path.endswith("/__init__.py"))
+    return "/".join(path.split("/")[-depth:])
+
+
 def compile_file(path: str, module: str, source: bytes) -> CodeType:
     """Compile a source file with coverage counters."""
     compiled = scheduler.call("compile", path, module, source)
@@ -56,6 +67,7 @@ def start(packages: tuple[str, ...]) -> None:
     own = os.path.dirname(os.path.dirname(__file__))
     _scope.installed = (f"{os.path.dirname(os.__file__)}/", f"{own}/", "/usr/lib/python3/")
     _scope.packages = packages
+    vars(sys.modules["builtins"])[MARKER] = import_module("_typing")._idfunc
     get_code = SourceFileLoader.get_code
 
     def get_instrumented_code(loader: SourceFileLoader, name: str) -> Any:

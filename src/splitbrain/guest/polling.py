@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from select import EPOLLET, EPOLLONESHOT, POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI
 from typing import Any, Final
 
-from splitbrain.guest import scheduler
+from splitbrain.guest import scheduler, stalls
 from splitbrain.guest.descriptors import (
     Description,
     close_descriptor,
@@ -41,6 +41,7 @@ def _wait_until_ready(
     try:
         while not found and not scheduler.has_passed(deadline_ns):
             scheduler.wait(queues, deadline_ns)
+            stalls.delay_wakeup()
             found = ready()
     finally:
         for description in descriptions:

@@ -99,6 +99,7 @@ class _State:
         self.interruption: Callable[[], None] | None = None
         self.main_waiter: Waiter = [None]
         self.swap_loop: Callable[[Any], Any] = lambda _: None
+        self.on_spawn: Callable[[], None] = lambda: None
 
 
 state: Final = _State()
@@ -138,6 +139,7 @@ def spawn(function: Callable[[], None]) -> Thread:
     state.last_ident += 1
     thread = threads[state.last_ident] = Thread(function, state.last_ident)
     _runnable.append(thread)
+    state.on_spawn()
     return thread
 
 

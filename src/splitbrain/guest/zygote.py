@@ -35,6 +35,7 @@ from splitbrain.guest import (
     imports,
     machine_info,
     polling,
+    preemption,
     program,
     scheduler,
     semaphores,
@@ -124,6 +125,7 @@ def _on_start(settings: dict[str, Any]) -> None:
     sys.path[:0] = filter(None, settings["environment"].get("PYTHONPATH", "").split(":"))
     if settings["covered"] is not None:
         coverage.start(settings["covered"])
+        preemption.start(seed, settings["stalls"])
     module, function, *arguments = settings["entry"]
     scheduler.spawn(lambda: getattr(import_module(module), function)(*arguments))
 

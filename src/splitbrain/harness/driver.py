@@ -297,7 +297,8 @@ class _Driver:
             work, min_end_ns = Gated(lift(workload.generator), self._gate), 0
             self._director = self._loop.create_task(self._direct(director), name="director")
         else:
-            work, min_end_ns = limit_rate(spec.rate_hz, lift(workload.generator)), 0
+            size = self.setup.test.burst_size
+            work, min_end_ns = limit_rate(spec.rate_hz, lift(workload.generator), size), 0
         campaign = Campaign(
             work=work,
             faults=any_of(*faults, scheduled_faults(spec.schedule, shift_ns)),

@@ -13,7 +13,7 @@ from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpe
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, Wrapper, lift
-from splitbrain.harness.generator.pace import Stagger
+from splitbrain.harness.generator.pace import Bursts, Stagger
 from splitbrain.harness.generator.threads import on_threads
 from splitbrain.harness.load_gate import Gated
 from splitbrain.history.op import NEMESIS, Op
@@ -22,14 +22,16 @@ _RELIEF_PERIOD_NS: Final = 4_000_000_000
 _RELIEF_IN_FLIGHT_MAX: Final = 2
 
 
-def limit_rate(rate_hz: float, generator: Generator) -> Generator:
+def limit_rate(rate_hz: float, generator: Generator, burst_size: int = 1) -> Generator:
     """Limit a generator to ``rate_hz`` operations per second across all workers (0: no limit)."""
+    if burst_size > 1:
+        return Bursts(generator, 1e9 / rate_hz if rate_hz else 0.0, burst_size)
     return Stagger(generator, 1e9 / rate_hz) if rate_hz > 0 else generator
 
 
 def without_rate(generator: Generator) -> Generator:
     """Return the generator that was passed to ``limit_rate`` or ``Gated``."""
-    return generator.generator if isinstance(generator, Stagger | Gated) else generator
+    return generator.generator if isinstance(generator, Stagger | Bursts | Gated) else generator
 
 
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):

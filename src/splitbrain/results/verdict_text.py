@@ -49,6 +49,7 @@ from splitbrain.results.anomalies import count_found, failing_operation, finding
 from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import faults_in, plays_of, suspect_of
+from splitbrain.results.races import race_lines, unused_site_lines
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
     and_list,
@@ -159,6 +160,9 @@ def verdict_text(
         lines += _level_lines(result, anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         lines += _context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
+        if spec is not None and spec.substrate == "sim":
+            times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
+            lines += race_lines(spec, events, max(times_ns, default=0))
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
         if spec is None:  # a run has a report that lists every key
@@ -170,6 +174,7 @@ def verdict_text(
         lines += _played_lines(result)
         lines += _labeled("assumed", result.assumed)
         lines += [("skipped", text) for text in unchecked(result)]
+        lines += unused_site_lines(spec, events) if spec else ()
     elif result.verdict == UNKNOWN:
         lines += _played_lines(result)
         lines += [("advice", advice_for(result, spec))]

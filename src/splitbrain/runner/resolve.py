@@ -191,6 +191,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         serving=client_nodes,
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",
+        burst_size=run_options.burst_size,
         checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
         ends_at_crash=spec.substrate == "sim"
         and PythonOptions.of(catalog.spec_for_builtins(spec)).sim_version >= 2,

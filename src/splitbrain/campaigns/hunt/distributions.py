@@ -49,6 +49,7 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
         rates: the operations per second of a run with faults (0: no limit), or per election timeout
             if ``scales_rates``.
         calm_rates_hz, calm_lengths_s: for a run without faults, in which only requests can race.
+        calm_share: this fraction of the random runs has no faults, besides those that draw none.
         intervals_max: a run lasts at most this many nemesis intervals.
         startups_min: a run lasts at least this many times as long as its startup.
         length_digits: the decimal places of a run's duration.
@@ -73,6 +74,8 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
     restart_shares: Sequence[float] = (0.0,)
     rates: Sequence[float]
     scales_rates: bool = False
+    burst_sizes: Sequence[int] = ()
+    calm_share: float = 0.0
     calm_rates_hz: Sequence[float]
     calm_lengths_s: Sequence[float] = (inf,)
     operations_max: float = inf
@@ -142,7 +145,9 @@ SIMULATED = Distributions(
     failover_intervals_t=(1.0, 2.0, 3.0, 4.0),
     rates=(10.0, 20.0, 20.0, 40.0),
     scales_rates=True,
-    calm_rates_hz=(200.0, 1000.0),
+    burst_sizes=(1, 3, 6, 6),
+    calm_share=0.3,
+    calm_rates_hz=(30.0, 100.0, 300.0),
     operations_max=300,  # with half as many, a hunt has a third more runs, but finds fewer races
     lengths_t=(20.0,),
     intervals_max=(6, 10, 15),

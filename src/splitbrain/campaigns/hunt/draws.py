@@ -181,6 +181,8 @@ class Draws:
         else:
             waits = bool(TriggerOptions.of(self._scope.given).points)
             faults = draw_faults(spec, system, self._catalog, choices, at_least_one=waits)
+            if not waits and choices.stream("races").random() < self._values.calm_share:
+                faults = ()
         return replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._scope.named_faults))))
 
     def _crash_loop(
@@ -208,6 +210,8 @@ class Draws:
     def _with_schedule(self, spec: TestSpec, system: System, choices: Choices) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
         options = _knobs(spec, system, choices) if spec.substrate == "sim" else {}
+        if sizes := [it for it in self._values.burst_sizes if spec.nemesis or it > 1]:
+            options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)

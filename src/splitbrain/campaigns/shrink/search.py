@@ -50,6 +50,7 @@ from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
+from splitbrain.results.races import stalls_before
 from splitbrain.results.runs import point_latest
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
@@ -70,7 +71,7 @@ _BRIEF_FRACTION = 0.15
 _DEFAULT = TestSpec(workload="")
 _KEPT_OPTIONS = (
     *RunOptions.named(check=None, answered_share=None),
-    *PythonOptions.named(sim_version=None, sim_preload=None),
+    *PythonOptions.named(sim_version=None, sim_preload=None, sim_stalls=None),
 )
 """Options that are never removed.
 
@@ -79,6 +80,9 @@ no verdict once the bug is fixed.
 """
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""
+_STALL_SEEDS = 3
+_RECENT_SITES = 8
+"""The sites of this many stalls just before the anomaly are tried first."""
 _SEEDS_MAX = 60
 """The maximum number of seeds to try after such a change."""
 
@@ -133,6 +137,7 @@ class Search:
             self.run_briefly(self.drop_plays, fraction=0.5)
         if not self.use_script():
             self.shrink_random_test()
+        self.run_briefly(self.drop_stalls, fraction=0.5)
         if self.spec.operations:
             self.guess_operations()
             self.try_spec(with_faults(self.spec, ()), retry_s=_RETRY_S)
@@ -142,6 +147,7 @@ class Search:
             self.name_nodes()
             self.shorten_waits()
             self.simplify_cluster()
+            self.run_briefly(self.drop_stalls)
             self.guess_operations()
             self.drop_operations()
             self.drop_faults()
@@ -231,6 +237,27 @@ class Search:
         bisect.bisect_left(
             limits_s, True, key=lambda s: self.try_spec(replace(self.spec, time_limit_s=s))
         )
+
+    def drop_stalls(self) -> None:
+        """Find the lines at which a Python program's threads must be stalled.
+
+        A selected line is stalled more often, so the later steps can remove more operations.
+        """
+
+        def keeps(sites: Sequence[str]) -> bool:
+            option = PythonOptions.named(sim_stalls=",".join(sites) or "none")
+            spec = replace(self.spec, options={**self.spec.options, **option})
+            seeds = range(spec.seed, spec.seed + _STALL_SEEDS)
+            return any(self.try_spec(replace(spec, seed=seed)) for seed in seeds)
+
+        if PythonOptions.of(self.spec).sim_version == 1 or keeps(()):
+            return
+        stalls = stalls_before(self.run.events, self.anomaly_end_ns())
+        sites = tuple(dict.fromkeys(stall["site"] for stall in stalls))
+        if not {"all", "event-loop"}.isdisjoint(PythonOptions.of(self.spec).sim_stalls):
+            sites += ("event-loop",)
+        recent = sites[:_RECENT_SITES]
+        minimize(recent if keeps(recent) else sites, keeps, min_count=1)
 
     def use_script(self, *, retry_s: float = 0.0) -> bool:
         """Replace the random faults and operations with the recorded ones."""

@@ -18,6 +18,8 @@ from splitbrain.harness.generator.lift import One, Wrapper, concat, lift
 from splitbrain.history.op import Op
 
 _SECOND = 1_000_000_000
+_KEY_ATTEMPTS = 12
+"""A burst discards at most this many offers to find one for its key."""
 
 
 def at_time(op: Op, time_ns: int) -> Op:
@@ -44,6 +46,32 @@ class Stagger(Wrapper, frozen=True):
             op = at_time(op, due_ns)
         gap_ns = int(ctx.random.random() * 2.0 * self.mean_ns)
         return Emit(op, Stagger(offer.next, self.mean_ns, due_ns + gap_ns))
+
+
+class Bursts(Wrapper, frozen=True):
+    """Starts about ``size`` operations at a time, on one key, with a mean gap of ``mean_ns`` each."""
+
+    mean_ns: float
+    size: int
+    next_ns: int = 0
+    key: Any = None
+
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
+        for _ in range(_KEY_ATTEMPTS):
+            offer = self.generator.op(test, ctx)
+            if offer is None or offer is PENDING:
+                return offer
+            if self.key is None or offer.op.key in (self.key, None):
+                break
+        assert isinstance(offer, Emit)
+        op = at_time(offer.op, max(offer.op.time_ns, self.next_ns))
+        key, next_ns = op.key, op.time_ns
+        if ctx.random.random() * self.size < 1:
+            key, next_ns = (
+                None,
+                next_ns + int(ctx.random.random() * 2 * self.size * self.mean_ns),
+            )
+        return Emit(op, Bursts(offer.next, self.mean_ns, self.size, next_ns, key))
 
 
 def stagger(seconds: float, generator: Any) -> Generator:

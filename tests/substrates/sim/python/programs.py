@@ -14,7 +14,12 @@ from tests.substrates.sim.sim_toys import DEFAULTS
 
 def simulate(test, *, nodes=("n1",), seed=1, options=None, **settings):
     """Return the result of ``await test(testbed)``. ``settings`` are fields of ``RunInfo``."""
-    spec = TestSpec(workload="kv", nodes=nodes, seed=seed, options=DEFAULTS | (options or {}))
+    spec = TestSpec(
+        workload="kv",
+        nodes=nodes,
+        seed=seed,
+        options=DEFAULTS | {"sim-version": 2} | (options or {}),
+    )
     run = msgspec.structs.replace(run_info(spec), python_programs=True, **settings)
     substrate = SimSubstrate()
 

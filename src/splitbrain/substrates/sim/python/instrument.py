@@ -14,11 +14,12 @@ import os
 import warnings
 import zlib
 from importlib.util import decode_source
-from pathlib import PurePath
 from typing import Final, NamedTuple
 
 from splitbrain.env.coverage import Visits
 from splitbrain.guest.channel import COVERAGE_BYTES, MARSHAL_VERSION
+from splitbrain.guest.coverage import file_label
+from splitbrain.substrates.sim.python.switch_points import mark_switch_points
 
 _BRANCHING: Final = (
     ast.If, ast.For, ast.AsyncFor, ast.While, ast.Try, ast.TryStar, ast.With, ast.AsyncWith,
@@ -83,6 +84,7 @@ def _compile(path: str, source: bytes) -> _Compiled | None:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse(source, path)
             _add_counters(tree, counters, numbers, False)
+            mark_switch_points(tree)
             code = compile(tree, path, "exec", dont_inherit=True, optimize=0)
     except (SyntaxError, ValueError, RecursionError):
         return None
@@ -91,16 +93,6 @@ def _compile(path: str, source: bytes) -> _Compiled | None:
     return _Compiled(
         marshal.dumps(code, MARSHAL_VERSION), counters, blocks, _named_points(tree)
     )
-
-
-def _label(path: str, module: str) -> str:
-    """Return a file's path from its top-level package.
-
-    >>> _label("/src/store/raft/__init__.py", "store.raft"), _label("/src/server.py", "")
-    ('store/raft/__init__.py', 'server.py')
-    """
-    depth = module.count(".") + 1 + (bool(module) and path.endswith("/__init__.py"))
-    return "/".join(PurePath(path).parts[-depth:])
 
 
 class Coverage:
@@ -125,7 +117,7 @@ class Coverage:
         if compiled.counters not in self._modules:
             if self._used + len(compiled.blocks) > COVERAGE_BYTES:
                 return None
-            self._modules[compiled.counters] = _label(path, module), self._used, compiled
+            self._modules[compiled.counters] = file_label(path, module), self._used, compiled
             self._used += len(compiled.blocks)
         start = self._modules[compiled.counters][1]
         return compiled.code, compiled.counters, start, start + len(compiled.blocks)

@@ -44,6 +44,7 @@ class Setting(NamedTuple):
 
     Attributes:
         covered: the installed packages whose coverage is measured.
+        stalls: the option ``sim-stalls``.
         may_lose_power: whether the run may cut the power.
     """
 
@@ -51,6 +52,7 @@ class Setting(NamedTuple):
     image: Image
     coverage: Coverage
     covered: tuple[str, ...]
+    stalls: tuple[str, ...]
     may_lose_power: bool
     observers: Observers
     log_failures: LogFailures
@@ -229,6 +231,7 @@ class _Incarnation(Machine):
             "seed": env.random.draw("process"),
             "environment": dict(environment),
             "covered": setting.covered,
+            "stalls": setting.stalls,
             "forbids_syncs": setting.may_lose_power,
             "is_disk_full": node.files.error == errno.ENOSPC,
         }
@@ -237,6 +240,7 @@ class _Incarnation(Machine):
             "disk": node.files.apply,
             "disk-call": self._on_disk_call,
             "sync": self._on_sync,
+            "stall": partial(node.logbook.event, node.name, "stall"),
             "log": self._on_log,
             "import": setting.imports.on_import,
             "putenv": self._on_variable,

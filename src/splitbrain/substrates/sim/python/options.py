@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+
 from splitbrain.contracts.option import Options, option
+from splitbrain.errors import RequestError
 
 LATEST_VERSION = 2
 
@@ -14,6 +17,12 @@ class PythonOptions(Options, owner="sim"):
         "operations without this option uses version 1, so that it repeats exactly. Every other "
         "run records the latest version.",
         between=(1, LATEST_VERSION),
+    )
+    sim_stalls: tuple[str, ...] = option(
+        ("all",),
+        "Where the threads of a simulated Python program may be stalled, so that races occur: "
+        "'all', 'none', or comma-separated sites. A site is 'event-loop', or a line such as "
+        "store.py:Store.put+3, which is 3 lines below the start of that function.",
     )
     sim_hash_seed: int = option(
         0,
@@ -38,3 +47,19 @@ class PythonOptions(Options, owner="sim"):
         "abandons a run if the CPU time of a node exceeds its uptime by this much.",
         between=(0.1, 86400.0),
     )
+
+
+def stall_selection(options: PythonOptions) -> tuple[str, ...]:
+    """Return the validated option ``sim-stalls``."""
+    names = options.sim_stalls
+    if names in (("all",), ("none",)):
+        return names
+    for name in names:
+        if not re.fullmatch(r"event-loop|.+:.+\+-?\d+", name):
+            raise RequestError(
+                f"invalid site {name!r} in option sim-stalls: expected 'event-loop' or "
+                "FILE:FUNCTION+LINES, such as store.py:Store.put+3"
+            )
+    if options.sim_version == 1:
+        raise RequestError(f"option sim-stalls requires sim-version={LATEST_VERSION}")
+    return names

@@ -25,7 +25,7 @@ from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
 from splitbrain.substrates.sim.python.node import PythonNode, Setting
 from splitbrain.substrates.sim.python.observers import Observers
-from splitbrain.substrates.sim.python.options import PythonOptions
+from splitbrain.substrates.sim.python.options import PythonOptions, stall_selection
 from splitbrain.substrates.sim.python.preloads import imports_of_run
 from splitbrain.substrates.sim.python.process import Image, require_support
 from splitbrain.substrates.sim.python.tcp import Network
@@ -92,6 +92,7 @@ class PythonTestbed(SimTestbed):
             image,
             coverage,
             options.sim_cover,
+            stall_selection(options),
             run.power,
             self.observers,
             run.log_failures,

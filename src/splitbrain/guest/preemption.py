@@ -1,0 +1,213 @@
+"""Finds the points at which CPython can switch threads, and passes them to ``stalls``.
+
+CPython 3.11 to 3.13 can switch on entry to a Python function, after a call of a C function, at the
+backward jump of a loop, and inside a system call. It cannot switch when a Python function returns,
+so ``self.count += 1`` is atomic.
+
+A profile function observes the calls in all code, including libraries. It does not see loops or
+calls of C types, so the user's modules are compiled with a call of ``MARKER`` at those points.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import os
+import sys
+import time
+from opcode import opmap
+from types import CodeType, FrameType
+from typing import Any, Final
+
+from splitbrain.guest import coverage, scheduler, sockets, stalls, threads
+from splitbrain.guest.patching import Builtin
+from splitbrain.guest.scheduler import state
+from splitbrain.guest.stalls import Site
+
+_GUEST: Final = f"{os.path.dirname(__file__)}/"
+_STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/", "<frozen "
+_CALLS: Final = frozenset(code for name, code in opmap.items() if "CALL" in name)
+_RESUME: Final = opmap["RESUME"]
+_AFTER_AWAIT: Final = 2
+"""The bit of RESUME's argument for ``await`` and ``yield from``, after which there is no switch."""
+_NEAR_FRAMES: Final = 8
+_WRAPPER_FRAMES: Final = 4
+_REAL_CALLS: Final = frozenset({"flush", "fstat", "lseek", "lstat", "pread", "read", "seek"})
+"""The calls of ``os`` and of files that the simulation passes straight to the kernel."""
+
+
+class _Function:
+    """What is known about a code object.
+
+    Attributes:
+        label: its file, from the top-level package.
+        is_atomic: whether no thread may be stalled while this function is on its stack.
+        sites: its sites, by the offset of the instruction.
+    """
+
+    __slots__ = ("code", "gap", "is_atomic", "is_guest", "is_user", "label", "sites")
+
+    def __init__(self, frame: FrameType) -> None:
+        code, module = frame.f_code, str(frame.f_globals.get("__name__", ""))
+        path = code.co_filename
+        self.code = code
+        self.sites: dict[int, Site] = {}
+        self.label = coverage.file_label(path, "" if module == "__main__" else module)
+        self.is_guest = path.startswith(_GUEST)
+        self.is_user = not self.is_guest and coverage.is_user_file(path, module)
+        is_standard = path.startswith(_STANDARD_LIBRARY) and "/site-packages/" not in path
+        self.gap = stalls.GAPS[
+            "user" if self.is_user else "standard" if is_standard else "library"
+        ]
+        owner = frame.f_globals.get(code.co_qualname.partition(".")[0])
+        # C code holds a lock of the one real thread during imports, and around a raw file's methods.
+        self.is_atomic = path.startswith("<frozen importlib") or (
+            type(owner) is type(io.RawIOBase) and io.RawIOBase in getattr(owner, "__mro__", ())
+        )
+
+    def add_site(self, frame: FrameType, is_system_call: bool) -> Site:
+        line = frame.f_lineno or self.code.co_firstlineno
+        gap = stalls.GAPS["user"] if is_system_call else self.gap
+        site = stalls.site_at(self.label, self.code, line, gap)
+        self.sites[frame.f_lasti] = site
+        return site
+
+
+_functions: Final[dict[int, _Function]] = {}
+_replacements: Final[dict[int, bool]] = {}
+"""The code that replaces C functions, by its ID, and whether each function is a system call."""
+
+
+def _function_of(frame: FrameType) -> _Function:
+    function = _functions.get(id(frame.f_code))
+    if function is None:
+        function = _functions[id(frame.f_code)] = _Function(frame)
+    return function
+
+
+def _on_event(frame: Any, event: str, callee: Any) -> None:
+    """Count a visit of a site. This runs several times for each call, so it returns early."""
+    if event == "c_call":
+        if callee.__name__ not in _REAL_CALLS or not _enters_kernel(callee):
+            return
+    elif event == "return" and id(frame.f_code) not in _replacements:
+        return
+    function = _functions.get(id(frame.f_code)) or _function_of(frame)
+    top = frame
+    if function.is_guest:
+        if event != "return" and not (event == "call" and _replacements.get(id(frame.f_code))):
+            return
+        frame = frame.f_back
+        if frame is None or (function := _function_of(frame)).is_guest:
+            return
+        frame = _outside_standard_library(frame)
+        function = _function_of(frame)
+    elif event == "call":
+        if (back := frame.f_back) is not None and (caller := _function_of(back)).is_user:
+            frame, function = back, caller
+    elif event == "c_exception":
+        return
+    site = function.sites.get(frame.f_lasti) or function.add_site(
+        frame, _replacements.get(id(top.f_code), False)
+    )
+    if stalls.stalled and site.is_described:
+        stalls.note_visit(site)
+    site.countdown -= 1
+    if site.countdown <= 0:
+        _on_due(site, top, event)
+
+
+def _outside_standard_library(frame: FrameType) -> FrameType:
+    """Return the caller of a wrapper such as ``Path.write_text``, so that each use is a site."""
+    caller = frame
+    for _ in range(_WRAPPER_FRAMES):
+        function = _function_of(caller)
+        if function.is_guest or caller.f_back is None:
+            break
+        if function.gap != stalls.GAPS["standard"]:
+            return caller
+        caller = caller.f_back
+    return frame
+
+
+def _enters_kernel(callee: Any) -> bool:
+    if callee.__name__ == "flush":
+        return isinstance(callee.__self__, io.BufferedWriter | io.BufferedRandom)
+    return callee.__module__ == "posix" or isinstance(callee.__self__, io.FileIO)
+
+
+def _on_due(site: Site, frame: Any, event: str) -> None:
+    stalls.advance(site)
+    if state.thread is None or not state.can_switch or state.unpreemptible:
+        return
+    if _function_of(frame).is_guest:
+        frame = frame.f_back
+        if _instruction(frame)[0] not in _CALLS:  # such as the start of a with block
+            return
+    elif event == "call":
+        operation, argument = _instruction(frame)
+        if operation != _RESUME or argument & _AFTER_AWAIT:
+            return
+    stack = _stack(frame)
+    if _copies_locals(frame.f_code) or any(it.is_guest or it.is_atomic for it in stack):
+        return
+    is_near = any(it.is_user for it in stack[:_NEAR_FRAMES])
+    if duration_ns := stalls.draw_duration_ns(site, is_near):
+        sys.call_tracing(_stall, (site, duration_ns))
+
+
+def _stall(site: Site, duration_ns: int) -> None:
+    if sys.version_info < (3, 12):
+        sys.setprofile(_on_event)  # the other threads inherit that it is suspended
+    stalls.stall(site, duration_ns)
+
+
+def _instruction(frame: FrameType) -> bytes:
+    code, offset = frame.f_code.co_code, frame.f_lasti
+    while offset > 0 and not code[offset]:  # an inline cache
+        offset -= 2
+    return code[offset : offset + 2]
+
+
+def _copies_locals(code: CodeType) -> bool:
+    """Whether CPython would restore old values of shared variables after the profile function."""
+    return bool(code.co_freevars or code.co_cellvars) and any(
+        name in code.co_names for name in ("locals", "vars", "eval", "exec", "dir")
+    )
+
+
+def _stack(frame: FrameType | None) -> list[_Function]:
+    """Return a thread's functions, innermost first, without those that started the thread."""
+    stack = []
+    while frame is not None:
+        stack.append(_function_of(frame))
+        frame = frame.f_back
+    while stack and stack[-1].is_guest:
+        stack.pop()
+    return stack
+
+
+def _find_replacements() -> None:
+    for module in (time, os, io, fcntl):
+        for name, value in vars(module).items():
+            if isinstance(value, Builtin) and hasattr(value.__func__, "__code__"):
+                is_system_call = module is not time and not name.startswith("get")
+                _replacements[id(value.__func__.__code__)] = is_system_call
+    for owner in (sockets.Socket, threads.Lock, threads.RLock, threads.SimpleQueue):
+        for name, value in vars(owner).items():
+            if hasattr(value, "__code__") and (name[0] != "_" or name == "__exit__"):
+                is_system_call = name.startswith(("send", "recv", "connect", "shutdown"))
+                _replacements[id(value.__code__)] = is_system_call
+
+
+def start(seed: int, selection: tuple[str, ...]) -> None:
+    """Begin to stall threads, once there are two. ``selection`` is the option ``sim-stalls``."""
+
+    def observe() -> None:
+        if len(scheduler.threads) > 1 and not _replacements:
+            _find_replacements()
+            sys.setprofile(_on_event)
+
+    if state.version > 1 and stalls.NONE not in selection:
+        stalls.start(seed, selection)
+        state.on_spawn = observe

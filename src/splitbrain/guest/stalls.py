@@ -1,0 +1,206 @@
+"""Decides where and for how long a thread is stalled, so that other threads overtake it.
+
+Computation takes no virtual time, so a thread that only yielded would still finish its request
+before the next one arrives. A *stall* therefore lets time pass, as on a busy machine.
+
+A *site* is a line at which CPython can switch threads. Each site is sampled on its own, often at
+first and more rarely with each visit. This is the adaptive sampling of LiteRace (Marino et al.,
+2009): a race in code that seldom runs gets nearly as much attention as one in a hot loop. A site's
+draws depend only on the seed and its own visits, so removing other sites does not shift them.
+"""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from math import log1p, sqrt
+from types import CodeType
+from typing import Final
+
+from splitbrain.guest import channel, scheduler
+from splitbrain.guest.scheduler import state
+
+ALL: Final = "all"
+NONE: Final = "none"
+EVENT_LOOP: Final = "event-loop"
+"""The site at which a thread wakes from ``select``, ``poll`` or ``epoll``."""
+GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 30.0}
+"""The mean number of visits until a site's first stall, for each kind of code."""
+
+_SPARSITIES: Final = (1.0, 1.0, 2.0, 5.0)
+"""Each process multiplies the gaps by one of these."""
+_DURATIONS_NS: Final = (300_000, 25_000_000)
+"""With CPython's switch interval of 5 ms, five busy threads cause the longest of these stalls."""
+_FAR_SHARE: Final = 0.03
+"""The fraction of the stalls that happen in code that the user's code has not called."""
+_STALLED_SHARE: Final = 0.4
+_CREDIT_MAX_NS: Final = 60_000_000
+"""Any thread is stalled for at most this long plus ``_STALLED_SHARE`` of any period."""
+_COLD_VISITS: Final = 10
+_SLICE_VISITS: Final = 100_000
+_SLICE_NS: Final = 5_000_000
+"""A thread that never blocks is stalled for this long after ``_SLICE_VISITS``."""
+_LATE_SHARE: Final = 0.15
+_LATE_MAX_NS: Final = 5_000_000
+_RIVALS_MAX: Final = 2
+
+
+class Site:
+    """A line at which a thread can be stalled.
+
+    Attributes:
+        name: ``FILE:FUNCTION+LINES``, which stays the same if other functions are edited.
+        countdown: the number of visits until the next stall is due.
+        visits: the number of visits, including those of the countdown.
+        is_described: whether the explanation of another thread's stall can mention it.
+    """
+
+    __slots__ = (
+        "code",
+        "countdown",
+        "gap",
+        "is_described",
+        "location",
+        "name",
+        "seed",
+        "visits",
+    )
+
+    def __init__(self, name: str, location: str, code: CodeType, gap: float) -> None:
+        self.name, self.location, self.code = name, location, code
+        self.seed = zlib.crc32(name.encode(errors="replace"))
+        self.is_described = gap < GAPS["standard"] or name in _plan.selection
+        self.gap = GAPS["user"] if name in _plan.selection else gap * _plan.sparsity
+        self.visits = self.countdown = 0
+
+    def draw(self, purpose: int) -> float:
+        mixed = hash((self.visits, self.seed, purpose, _plan.seed))
+        return ((mixed ^ mixed >> 29) * 0x9E3779B97F4A7C15 >> 32 & 0xFFFFFFFF) / 2**32
+
+
+class _Plan:
+    """The settings and the budget of this process.
+
+    Attributes:
+        credit_ns, credited_ns: the stall time that is left, and when it was last increased.
+        until_ns: the end of the latest stall. Stalls that overlap it are free.
+        work: the number of visits since time last passed.
+    """
+
+    seed = credited_ns = until_ns = work = 0
+    credit_ns = float(_CREDIT_MAX_NS)
+    sparsity = 1.0
+    selection: frozenset[str] = frozenset()
+
+
+_plan: Final = _Plan()
+_sites: Final[dict[str, Site]] = {}
+stalled: Final[dict[int, dict[Site, int]]] = {}
+"""For each stalled thread, the sites that other threads have visited meanwhile."""
+
+
+def start(seed: int, selection: tuple[str, ...]) -> None:
+    _plan.seed, _plan.selection = seed, frozenset(selection)
+    _plan.sparsity = _SPARSITIES[int(scheduler.random.random() * len(_SPARSITIES))]
+
+
+def _is_selected(name: str) -> bool:
+    return ALL in _plan.selection or name in _plan.selection
+
+
+def site_at(file: str, code: CodeType, line: int, gap: float) -> Site:
+    name = f"{file}:{code.co_qualname}+{line - code.co_firstlineno}".replace(",", "_")
+    if name not in _sites:
+        _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, gap)
+        advance(_sites[name])
+    site = _sites[name]
+    if gap * _plan.sparsity < site.gap:  # another call on this line is a system call
+        site.gap, site.countdown, site.is_described = gap * _plan.sparsity, 1, True
+    return site
+
+
+def advance(site: Site) -> None:
+    """Draw the number of visits until the site is due again."""
+    site.countdown = 1 + int(-log1p(-site.draw(0)) * site.gap * sqrt(1 + site.visits))
+    site.visits += site.countdown
+    _plan.work += site.countdown
+
+
+def draw_duration_ns(site: Site, is_near: bool) -> int:
+    """Return how long to stall at a site that is due, or 0.
+
+    ``is_near`` is whether the user's code has called it, rather than only a framework.
+    """
+    now_ns = state.now_ns
+    if elapsed_ns := now_ns - _plan.credited_ns:
+        _plan.credit_ns = min(_CREDIT_MAX_NS, _plan.credit_ns + _STALLED_SHARE * elapsed_ns)
+        _plan.credited_ns, _plan.work = now_ns, 0
+    elif _plan.work > _SLICE_VISITS:
+        return _SLICE_NS
+    if not _is_selected(site.name) or len(scheduler.threads) < 2:
+        return 0
+    share = 1.0
+    if site.name not in _plan.selection:
+        is_cold = site.is_described and site.visits - site.countdown <= _COLD_VISITS
+        share = 1.0 if is_cold else (_plan.credit_ns / _CREDIT_MAX_NS) ** 2
+        share *= 1.0 if is_near else _FAR_SHARE
+    shortest_ns, longest_ns = _DURATIONS_NS
+    duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** site.draw(1))
+    cost_ns = max(0, now_ns + duration_ns - max(now_ns, _plan.until_ns))
+    if site.draw(2) >= share or cost_ns > _plan.credit_ns:
+        return 0
+    _plan.credit_ns -= cost_ns
+    _plan.until_ns = max(_plan.until_ns, now_ns + duration_ns)
+    return duration_ns
+
+
+def note_visit(site: Site) -> None:
+    ident = scheduler.current_ident()
+    for visited in stalled.values():
+        visited.setdefault(site, ident)
+
+
+def stall(site: Site, duration_ns: int) -> None:
+    """Stop the current thread, and report the most closely related code that ran meanwhile."""
+    ident = scheduler.current_ident()
+    visited = stalled[ident] = {}
+    try:
+        scheduler.wait((), state.now_ns + duration_ns)
+    finally:
+        del stalled[ident]
+    rivals = [(_thread_name(visited[it]), it.location) for it in _closest(site, visited)]
+    fields = {"site": site.name, "at": site.location, "thread": _thread_name(ident)}
+    channel.effects.append(("stall", {**fields, "duration_ns": duration_ns, "rivals": rivals}))
+
+
+def _closest(site: Site, visited: dict[Site, int]) -> list[Site]:
+    """Return a site in each of the functions that share the most names with the stalled one."""
+    names, code = set(site.code.co_names), site.code
+    by_function = {id(it.code): it for it in visited}
+    if site in visited:
+        by_function[id(code)] = site
+    ranks = [
+        (
+            it.code.co_filename != code.co_filename,
+            it.gap,
+            -len(names.intersection(it.code.co_names)),
+            it.name,
+        )
+        for it in by_function.values()
+    ]
+    return [_sites[rank[-1]] for rank in sorted(ranks)[:_RIVALS_MAX]]
+
+
+def _thread_name(ident: int) -> str:
+    thread = vars(sys.modules["threading"])["_active"].get(ident)
+    name = str(getattr(thread, "_name", "Thread-"))
+    return f"thread {ident if name.startswith('Thread-') else f'{ident} ({name})'}"
+
+
+def delay_wakeup() -> None:
+    """Sometimes wake an event loop late, so that several sockets and timers are ready at once.
+
+    The tasks that await them then alternate. The order of callbacks and of timers is unchanged.
+    """
+    if _is_selected(EVENT_LOOP) and scheduler.random.random() < _LATE_SHARE:
+        scheduler.wait((), state.now_ns + int(_LATE_MAX_NS * scheduler.random.random() ** 2))

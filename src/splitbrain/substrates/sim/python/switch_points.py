@@ -1,0 +1,82 @@
+"""Marks the points in the user's code at which CPython can switch threads without a profile event.
+
+These are the backward jumps of loops, and calls of C types such as ``dict(entries)``. Each gets a
+call of a C function, which ``splitbrain.guest.preemption`` observes.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from typing import Final
+
+from splitbrain.guest.coverage import MARKER
+
+_C_TYPES: Final = frozenset(
+    {"bytearray", "bytes", "dict", "float", "frozenset", "int", "list", "set", "str", "tuple"}
+)
+_LOOPS: Final = ast.For, ast.AsyncFor, ast.While
+
+
+def _marked(value: ast.expr) -> ast.expr:
+    return ast.copy_location(ast.Call(ast.Name(MARKER, ast.Load()), [value], []), value)
+
+
+def _marker(near: ast.stmt) -> ast.stmt:
+    return ast.copy_location(
+        ast.Expr(_marked(ast.copy_location(ast.Constant(None), near))), near
+    )
+
+
+def _bound_names(tree: ast.AST) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            yield node.id
+        elif isinstance(node, ast.arg):
+            yield node.arg
+        elif isinstance(node, ast.alias):
+            yield node.asname or node.name
+        elif not isinstance(node, ast.ClassDef):  # a method named set hides nothing
+            for child in ast.iter_child_nodes(node):
+                if isinstance(child, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+                    yield child.name
+
+
+def _continues(node: ast.AST) -> bool:
+    return any(isinstance(it, ast.Continue) for it in ast.walk(node))
+
+
+class _Marker(ast.NodeTransformer):
+    def __init__(self, types: frozenset[str]) -> None:
+        self._types = types
+
+    def visit(self, node: ast.AST) -> ast.AST | list[ast.stmt]:
+        kept = {it: getattr(node, it) for it in ("annotation", "returns") if hasattr(node, it)}
+        vars(node).update(dict.fromkeys(kept))  # annotations may be stored as text
+        self.generic_visit(node)
+        vars(node).update(kept)
+        if isinstance(node, ast.Call) and getattr(node.func, "id", "") in self._types:
+            return _marked(node)
+        if isinstance(node, ast.Continue):
+            return [_marker(node), node]
+        if isinstance(node, ast.While) and not isinstance(node.test, ast.Constant):
+            return node if node.orelse or _continues(node) else _rotated(node)
+        if isinstance(node, _LOOPS):
+            node.body.append(_marker(node))
+        elif isinstance(node, ast.ListComp | ast.SetComp):
+            node.elt = _marked(node.elt)
+        elif isinstance(node, ast.DictComp):
+            node.value = _marked(node.value)
+        return node
+
+
+def _rotated(loop: ast.While) -> ast.stmt:
+    """Repeat the condition at the end, as CPython does. It switches after that second test."""
+    again = ast.copy_location(ast.If(loop.test, [_marker(loop)], [ast.Break()]), loop)
+    endless = ast.While(ast.Constant(True), [*loop.body, again], [])
+    return ast.copy_location(ast.If(loop.test, [endless], []), loop)
+
+
+def mark_switch_points(tree: ast.Module) -> None:
+    _Marker(_C_TYPES.difference(_bound_names(tree))).visit(tree)
+    ast.fix_missing_locations(tree)
