@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from splitbrain.env.control import ControlServer, check_path, control_call
+from splitbrain.errors import NodeHalted
 
 
 class Toy:
@@ -27,6 +28,8 @@ class Toy:
         if verb == "wait":
             await self.release.wait()
             return {"waited": True}
+        if verb == "compact":
+            raise NodeHalted("after-compact")
         if verb == "bug":
             raise RuntimeError("a bug in the node")
         raise ValueError(f"unknown verb {verb!r}; known: add, wait")
@@ -55,7 +58,9 @@ def test_a_call_returns_fails_crashes_or_times_out(path: str) -> None:
         assert toy.crashes == []
         with pytest.raises(ValueError, match="crashed"):
             await control_call(path, "bug", {})
-        assert [str(error) for error in toy.crashes] == ["a bug in the node"]
+        with pytest.raises(ValueError, match="crashed"):
+            await control_call(path, "compact", {})
+        assert [str(error) for error in toy.crashes] == ["a bug in the node", "after-compact"]
         with pytest.raises(TimeoutError):
             await control_call(path, "wait", {}, timeout_s=0.1)
         await server.close()

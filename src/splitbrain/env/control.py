@@ -35,6 +35,7 @@ import msgspec
 
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealEnv
+from splitbrain.errors import NodeHalted
 
 MAX_PATH_BYTES = 100
 """Linux limits Unix socket paths to about 107 bytes, and other systems allow fewer."""
@@ -132,7 +133,7 @@ class ControlServer:
             return _Response(id=request.id, ok=dict(reply))
         except ValueError as error:
             return _Response(id=request.id, error=str(error))
-        except Exception as error:  # noqa: BLE001 - passed to the node's own crash handler
+        except (Exception, NodeHalted) as error:  # noqa: BLE001 - passed to the node's crash handler
             self._crash(error)
             return _Response(id=request.id, error=f"the node crashed: {error!r}")
 
