@@ -18,7 +18,7 @@ async def deposed_leader(play: Play) -> None:
         await _use_both_leaders(play, old, role)
 
 
-@sequence(needs=("partition", "delay"), uses="one-way", min_nodes=3)
+@sequence(needs=("partition", "delay"), uses="one-way", min_nodes=3, presets="leases")
 async def expired_lease(play: Play) -> None:
     """Delays a leader's acknowledgments, so that it still trusts its lease when it is replaced."""
     for role in play.leader_roles:
@@ -53,19 +53,22 @@ async def sleeping_leader(play: Play) -> None:
         await play.burst(20)
 
 
-@sequence(needs="crash", uses="delay", min_nodes=3)
+@sequence(needs="crash", uses=("delay", "disk-slow"), min_nodes=3)
 async def fresh_leader(play: Play) -> None:
     """Crashes a leader as it acknowledges a write, and reads as soon as it has a successor."""
     slow = await play.slow_links(play.pick(0.05, _HOP, 0.08))
     old = await play.leader("old leader")
     await play.writes(play.pick(3, 1, 8), old)
     await play.crash(old)
+    disks = None
+    if play.has("disk-slow"):  # the successor then needs longer to commit than to answer a read
+        disks = play.launch("disk-slow", play.others(old), extra_ms=0.15 * play.election_ms)
     await play.sleep(0.8)
     with play.load(of="reads"):
         await play.leader("new leader", besides=old)
     await play.burst(20, play.others(old), of="reads")
     await play.sleep(0.5)
-    await play.heal(slow)
+    await play.heal(slow, disks)
     await play.reads(count=5)
 
 

@@ -134,6 +134,7 @@ class Minitikv(System):
         "snapshots": {"snapshot-every": 10, "snapshot-tail": 0},
         "small-batches": {"entries-per-append": 1, "inflight": 1},
         "retries": {"clients": "cut"},
+        "leases": {"lease-reads": True},
     }
     places = COVERAGE_POINTS
     fault_model: Mapping[Fault, Limit] = {
