@@ -8,7 +8,8 @@ Its verdict is then unknown, with one of these reasons:
 - ``no-effect``: a requested fault was never proven effective, or more than a fifth of its unmasked
   injections have no proof of effect.  This also applies if a scheduled fault was never injected or
   was observed to have no effect, if operations succeeded that only a paused node can have served,
-  and if every kill, or every power loss, came before the first acknowledged write.
+  and if every kill, or every power loss, came before the first acknowledged write.  A power loss
+  also has no effect on a node that recovers its data from outside the data directory.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
   A run with fault sequences must complete each of them instead, or one with ``--sequence all``.
 - ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
@@ -46,6 +47,7 @@ from splitbrain.checkers.bands import (
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
 from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
+from splitbrain.checkers.outside_files import outside_files, recovered_text
 from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unserved import Unserved, most_frequent_error, unserved_workers
@@ -150,6 +152,7 @@ class Earned:
         never_served = _never_served_text(unserved)
         records = plays(history, bands) if expect.sequences else ()
         incomplete = incomplete_sequences(expect.sequences, records)
+        recovered = outside_files(history, "recovered")
         lists = {
             "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
             "sequences_omitted": sorted({name for play in records for name in play.omitted}),
@@ -158,6 +161,8 @@ class Earned:
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,
+            "written_outside": outside_files(history, "written"),
+            "recovered_outside": recovered,
         }
         stats.update({name: value for name, value in lists.items() if value})
         stats.update(_leader_stats(bands, expect.nodes))
@@ -169,6 +174,7 @@ class Earned:
         problems = [
             *power_problems,
             *self._completeness_problems(history),
+            *([("no-effect", recovered_text(recovered))] if recovered else ()),
             *_pause_problems(pauses),
             *_trigger_problems(history, bands, expect.triggers),
             *self._effect_problems(bands, hidden_kinds),

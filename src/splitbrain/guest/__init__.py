@@ -8,6 +8,9 @@ then forks one process for each start of a node. ``threading``, ``socket``, ``se
 - ``scheduler``: runs threads, which are greenlets, in an order that the seed chooses.
 - ``preemption`` and ``stalls``: stop threads where CPython could, so that races occur.
 - ``clocks``, ``entropy``, ``threads``, ``sockets``, ``polling`` and ``files``: the replacements.
+- ``directories``, ``file_objects`` and ``memory_maps``: further replacements, which use ``files``.
+- ``paths``: hides the real name of the node's directory.
+- ``outside``: reports the use of files outside the data directory.
 - ``garbage``: runs the garbage collector only where finalizers can safely block.
 - ``semaphores``: the replacement for the locks of ``multiprocessing``.
 - ``descriptors``: the table of simulated file descriptors, and pipes.

@@ -11,6 +11,7 @@ Each message is a 4-byte length followed by ``marshal`` data.
 from __future__ import annotations
 
 import marshal
+import os
 import posix
 from collections.abc import Callable
 from typing import Any, Final, NoReturn
@@ -39,6 +40,15 @@ _read_into: Final = posix.readv
 _write: Final = posix.write
 _buffer: Final = memoryview(bytearray(1 << 16))
 _length: Final = _buffer[:4]
+
+
+def has_real_time(status: os.stat_result) -> bool:
+    """Return whether a file was last modified without an effect, for example by C code.
+
+    A reported change sets the modification time to the simulated time. Any other change sets it to
+    the real time, which the status change time always has.
+    """
+    return 0 <= status.st_ctime - status.st_mtime < 3600
 
 
 def reply(deadline_ns: int | None, *, is_held: bool = False) -> None:

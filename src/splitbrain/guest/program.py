@@ -9,7 +9,7 @@ import sys
 from types import ModuleType, TracebackType
 from typing import Any, Final
 
-from splitbrain.guest import companion, coverage, descriptors, escapes, files, scheduler
+from splitbrain.guest import companion, coverage, descriptors, escapes, file_objects, scheduler
 from splitbrain.guest.descriptors import Description, PipeReader
 from splitbrain.guest.patching import replace
 
@@ -46,7 +46,9 @@ def open_standard_streams() -> None:
         descriptors.open_descriptor(description, fd)
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
         errors = "backslashreplace" if name == "stderr" else "strict"
-        stream = files.open_file(fd, "w" if fd else "r", 1, "utf-8", errors, closefd=False)
+        stream = file_objects.open_file(
+            fd, "w" if fd else "r", 1, "utf-8", errors, closefd=False
+        )
         replace(sys, **{name: stream, f"__{name}__": stream})
 
 
@@ -125,7 +127,7 @@ def run(kind: str, target: str, arguments: list[str]) -> None:
         status, reason = 1, _report(error)
     vars(threading)["_shutdown"]()
     atexit._run_exitfuncs()
-    files.flush_all()
+    file_objects.flush_all()
     if has_companion:
         companion.drain()
     for fd in (1, 2):

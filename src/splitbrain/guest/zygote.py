@@ -27,13 +27,16 @@ from splitbrain.guest import (
     coverage,
     debugger,
     descriptors,
+    directories,
     endpoints,
     entropy,
     escapes,
+    file_objects,
     files,
     garbage,
     imports,
     machine_info,
+    memory_maps,
     polling,
     preemption,
     program,
@@ -80,6 +83,8 @@ def _install() -> None:
     loaded = {"threading", "socket", "selectors", "random", "signal"} & sys.modules.keys()
     assert not loaded, f"{loaded} must not be imported before the simulation is installed"
     for module in (clocks, escapes, descriptors, files, polling, sockets, threads, entropy):
+        module.install()
+    for module in (directories, file_objects, memory_maps):
         module.install()
     garbage.install()
     semaphores.install()

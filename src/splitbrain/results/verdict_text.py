@@ -33,6 +33,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers import outside_files
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.first_write import NO_WRITE
 from splitbrain.checkers.invariants import BROKEN
@@ -179,6 +180,7 @@ def verdict_text(
         lines += _played_lines(result)
         lines += [("advice", advice_for(result, spec))]
     lines += _skipped_lines(spec, history)
+    lines += _outside_lines(result)
     return VerdictText(
         verdict=result.verdict,
         headline=title,
@@ -788,6 +790,13 @@ def _unknown_opening(result: Result) -> tuple[str, list[Line]]:
     return title, lines if reason in REASONS else [("reason", reason), *lines]
 
 
+def _outside_lines(result: Result) -> list[Line]:
+    earned = result.checkers.get("earned")
+    names = earned.stats.get("written_outside") if earned else None
+    is_named = result.verdict == UNKNOWN and outside_files.MISSED_DATA in result.summary
+    return [("note", outside_files.written_text(names))] if names and not is_named else []
+
+
 def _exhausted_resource(result: Result) -> str:
     return "memory" if re.search(r"\b(of|more) memory\b", result.summary) else "time"
 
@@ -818,6 +827,11 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
             "check these clients' addresses and their nodes' logs; if a node serves requests only "
             "as the leader, make the client find the leader"
         )
+    if (
+        outside_files.MISSED_DATA in decider.summary
+        or outside_files.EMPTY_DISK in decider.summary
+    ):
+        return outside_files.ADVICE
     if spec is not None and spec.sequences and (advice := _sequence_advice(decider, spec)):
         return advice
     if decider.summary.startswith(NO_WRITE):

@@ -8,6 +8,7 @@ from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, played_in, tried_in
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
+from splitbrain.checkers import outside_files
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import WORKER_LOST
 from splitbrain.results.hunts import Finding
@@ -61,12 +62,24 @@ def totals_of(
 def warnings_of(reply: Reply) -> Iterator[str]:
     """Explain why a run tested nothing, if the user may be able to correct that."""
     run, seen = reply.value, reply.observation
+    if isinstance(run, RunResult):
+        yield from _outside_warnings(run)
     if seen and seen.obstacle and not seen.unimplemented:
         yield f"no operation succeeded in a run: {seen.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:
         clients = _never_served(run) if seen and not seen.unimplemented else ""
         for text in filter(None, (clients, run.cause)):
             yield f"a run had no verdict: {text}"
+
+
+def _outside_warnings(run: RunResult) -> Iterator[str]:
+    """Name only the first file outside the data directory, so that most runs give the same text."""
+    earned = run.result.checkers.get("earned")
+    stats = earned.stats if earned else {}
+    if names := stats.get("recovered_outside"):
+        yield f"{outside_files.recovered_text(names[:1])}. Store the data in node.data_dir."
+    elif names := stats.get("written_outside"):
+        yield outside_files.written_text(names[:1])
 
 
 def unknown_reason(run: RunResult, seen: Observation | None) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.checkers.bands import IDLENESS
+from splitbrain.checkers.outside_files import EMPTY_DISK
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.testbed import LostData, Node, Observation
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
@@ -173,9 +174,7 @@ def _lost_text(lost: LostData) -> str:
     'lost unsynced changes to 5 files (wal/1, a, b ...), 4,096 bytes'
     """
     if not lost.files:
-        return "lost nothing: " + (
-            "all data was synced" if lost.rest else "the disk had no data"
-        )
+        return "lost nothing: " + ("all data was synced" if lost.rest else EMPTY_DISK)
     files = "1 file" if len(lost.files) == 1 else f"{len(lost.files)} files"
     names = ", ".join(lost.files[:_NAMES_MAX])
     more = " ..." if len(lost.files) > _NAMES_MAX else ""

@@ -270,7 +270,7 @@ class LossyDisk:
     def sync(self, inode: Inode, *, data_only: bool = False, span: range | None = None) -> None:
         """Perform an ``fsync``, or an ``fdatasync`` if ``data_only`` is true.
 
-        ``span`` limits the sync to the range of the last write, as ``O_SYNC`` and ``O_DSYNC`` do.
+        ``span`` limits the sync to a range of bytes, as ``O_SYNC``, ``O_DSYNC`` and ``msync`` do.
         """
         self._journal.sync(inode, data_only=data_only, span=span)
 

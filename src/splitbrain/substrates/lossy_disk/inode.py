@@ -230,15 +230,20 @@ class Content:
         self.save_batches(fd, sys.maxsize)
 
     def write_back_range(self, fd: int, span: range) -> None:
-        """Write only the pages in a range that was just modified. All cuts must be saved first."""
-        numbers = range(span.start // PAGE, _page_count(span.stop))
-        pages = {number: self._dirty_pages[number] for number in numbers}
-        self._save_pages(fd, pages, min(self.size, numbers.stop * PAGE))
+        """Write only the pages that overlap a range. All cuts must be saved first."""
         batches = [it.pages for it in self._pending if isinstance(it, _Batch)]
-        for layer in (self._dirty_pages, self._failed_pages, *batches):
-            for number in numbers:
-                layer.pop(number, None)
-        self._written_bytes = self._written_bytes - len(span) if self._dirty_pages else 0
+        pages: dict[int, bytes] = {}
+        for layer in (*batches, self._dirty_pages):
+            for number in _overlapping(layer, span):
+                pages[number] = layer.pop(number)
+                if layer is self._dirty_pages:
+                    self._failed_pages.pop(number, None)
+        if not pages:
+            return
+        self._save_pages(fd, pages, min(self.size, (max(pages) + 1) * PAGE))
+        self._written_bytes = (
+            max(0, self._written_bytes - len(span)) if self._dirty_pages else 0
+        )
         self._pending_size = max(self._pending_size, self.synced_size)
         self.allocate(self.synced_size)
 
@@ -257,16 +262,16 @@ class Content:
             os.ftruncate(fd, size)
             self.synced_size = size
 
-    def mark_clean(self) -> bool:
+    def mark_clean(self, span: range | None = None) -> bool:
         """Simulate a failed write of the dirty pages. Return False if there are none.
 
         As on Linux, the pages are then marked clean. Reads still return them, but no later sync
-        writes them.
+        writes them. ``span`` limits the write to a range of bytes.
         """
-        was_dirty = bool(self._dirty_pages)
-        self._failed_pages |= self._dirty_pages
-        self._dirty_pages.clear()
-        return was_dirty
+        numbers = _overlapping(self._dirty_pages, span or range(self.size))
+        for number in numbers:
+            self._failed_pages[number] = self._dirty_pages.pop(number)
+        return bool(numbers)
 
     def mark_dirty(self) -> None:
         """Mark the pages whose write failed as dirty again, so that the next sync writes them."""
@@ -315,6 +320,12 @@ class Content:
 
 def _page_count(size: int) -> int:
     return -(-size // PAGE)
+
+
+def _overlapping(pages: dict[int, bytes], span: range) -> list[int]:
+    numbers = range(span.start // PAGE, _page_count(span.stop))
+    candidates = numbers if len(numbers) < len(pages) else pages
+    return [number for number in candidates if number in numbers and number in pages]
 
 
 def _write_all(fd: int, data: bytes, offset: int) -> None:

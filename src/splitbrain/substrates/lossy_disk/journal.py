@@ -217,7 +217,7 @@ class Journal:
         inode.content.discard_dirty()
 
     def sync(self, inode: Inode, *, data_only: bool = False, span: range | None = None) -> None:
-        """Sync a directory, a file, or only the ``span`` of bytes that were just written to it."""
+        """Sync a directory, a file, or only a ``span`` of the file's bytes."""
         if inode.is_directory:
             self._commit(self._last_number)
             return

@@ -18,11 +18,14 @@ from splitbrain.contracts.testbed import LostData
 from splitbrain.env.random import Random
 from splitbrain.substrates.lossy_disk.disk import SyncCounts
 from splitbrain.substrates.sim.loop import SimLoop
+from splitbrain.substrates.sim.python.outside import OutsideFiles
 from splitbrain.substrates.sim.python.shadow import Shadow, empty_directory
 
 _SCAN_NS: Final = 5_000_000_000
 """How often to look for unreported changes, so that background writeback also covers them."""
 _FILE_CALLS: Final = frozenset({"create", "truncate", "rename", "unlink"})
+_MOVES: Final = {"move_in": "rename", "move_out": "unlink"}
+"""The calls that moves into and out of the data directory count as."""
 
 
 class _Sync(msgspec.Struct, eq=False):
@@ -44,8 +47,10 @@ class ProgramDisk:
 
     Args:
         is_lossy: whether to track unsynced changes.
+        version: the option ``sim-version``.
 
     Attributes:
+        outside: the files that the program writes elsewhere.
         error: the error code of the active fault, or None.
         lost: what the last power loss discarded, until the next process starts.
         file_calls: which of ``create``, ``truncate``, ``rename`` and ``unlink`` the program has
@@ -53,13 +58,22 @@ class ProgramDisk:
     """
 
     def __init__(
-        self, directory: Path, loop: SimLoop, random: Random, *, sync_ns: int, is_lossy: bool
+        self,
+        directory: Path,
+        loop: SimLoop,
+        random: Random,
+        *,
+        sync_ns: int,
+        is_lossy: bool,
+        version: int,
     ) -> None:
         self.path = directory / "data"
         self.path.mkdir()
         self.error: int | None = None
         self.lost: LostData | None = None
         self.file_calls: set[str] = set()
+        self.outside = OutsideFiles(directory)
+        self._version = version
         self._loop = loop
         self._random = random
         self._durations = random.stream("sync")
@@ -72,7 +86,13 @@ class ProgramDisk:
         self._is_in_use = self._is_scanning = False
         self._shadow: Shadow | None = None
         if is_lossy:
-            self._shadow = Shadow(self.path, directory / "durable", lambda: loop.now_ns)
+            self._shadow = Shadow(
+                self.path,
+                directory / "durable",
+                lambda: loop.now_ns,
+                version,
+                self.outside.synced_sizes,
+            )
 
     # --- faults ---
 
@@ -102,6 +122,7 @@ class ProgramDisk:
         """Discard unsynced changes. The process must have ended."""
         assert self._shadow, "a test that cuts the power must track unsynced changes"
         self._power_losses += 1
+        self.outside.lose_power()
         self.lost = self._shadow.lose_power(self._random.draw("power", self._power_losses))
 
     # --- changes by splitbrain, which are durable at once ---
@@ -110,6 +131,7 @@ class ProgramDisk:
         """Make everything that has been written so far durable."""
         if self._shadow is not None:
             self._shadow.sync_all()
+            self.outside.sync_all()
 
     def on_put(self, path: Path) -> None:
         if self._shadow is not None and path.is_relative_to(self.path):
@@ -153,12 +175,24 @@ class ProgramDisk:
             self._counts.growths += 1
             self._count_error(errno.ENOSPC)
             return
-        kind = arguments[2] if change == "open" else change
+        if change == "catch_up":
+            self._catch_up(*arguments)
+            return
+        kind = arguments[2] if change == "open" else _MOVES.get(change, change)
         if kind in _FILE_CALLS and self._starts > 1:
             self.file_calls.add(kind)
         self._track_names(change, arguments)
         if self._shadow is not None:
             self._shadow.apply(change, *arguments)
+
+    def _catch_up(self, handle: int) -> None:
+        """Find the unreported changes to an open file, or to all files for handle 0."""
+        if self._shadow is None:
+            return
+        if handle not in self._shadow.inodes:
+            self._shadow.compare()
+        elif self._paths[handle]:
+            self._shadow.catch_up(self._shadow.inodes[handle], self._paths[handle])
 
     def _track_names(self, change: str, arguments: tuple[Any, ...]) -> None:
         if change == "open":
@@ -167,22 +201,28 @@ class ProgramDisk:
             self._paths[arguments[0]] = self._paths[arguments[1]]
         elif change == "close":
             del self._paths[arguments[0]]
-        elif change in ("rename", "unlink"):
+        elif change in ("rename", "unlink", *_MOVES):
             old, removed = arguments[0], arguments[-1]
             for handle, path in self._paths.items():
                 if change == "rename" and f"{path}/".startswith(f"{old}/"):
                     self._paths[handle] = removed + path[len(old) :]
-                elif path == removed:
+                elif f"{path}/".startswith(f"{removed}/"):
                     self._paths[handle] = ""
 
     # --- syncs ---
 
-    def start_sync(self, handle: int, is_data_only: bool, done: Callable[[int], None]) -> None:
+    def start_sync(
+        self,
+        handle: int,
+        is_data_only: bool,
+        span: tuple[int, int] | None,
+        done: Callable[[int], None],
+    ) -> None:
         """Sync a file, or all files for handle 0. Pass the error code, or 0, to ``done``.
 
         Data that other threads write in the meantime does not become durable.
         """
-        sync = _Sync(self._due_ns(), self._begin(handle, is_data_only, None), done)
+        sync = _Sync(self._due_ns(), self._begin(handle, is_data_only, span), done)
         self._syncs.append(sync)
         self._schedule(sync)
 
@@ -214,15 +254,20 @@ class ProgramDisk:
         inode = shadow.inodes.get(handle)
         if inode is None:
             return self._sync_everything
+        part = None
+        if self._version > 1:
+            if self._paths.get(handle):
+                shadow.prepare_sync(inode, self._paths[handle])
+            part = span and range(*span)
         was_dirty = inode.content.is_dirty
-        has_failed = self.error == errno.EIO and inode.content.mark_clean()
+        has_failed = self.error == errno.EIO and inode.content.mark_clean(part)
         save = None
         if not has_failed and span is None:
             save = shadow.disk.begin_sync(inode, data_only=is_data_only)
 
         def finish(end_ns: int) -> int:
             path = self._paths.get(handle)
-            has_changed = bool(path and shadow.catch_up(inode, path))
+            has_changed = bool(self._version == 1 and path and shadow.catch_up(inode, path))
             if was_dirty or has_changed:
                 self._counts.syncs += 1
                 self._counts.sync_ns += end_ns - began_ns

@@ -238,6 +238,7 @@ class _Incarnation(Machine):
         self.handlers |= {
             "compile": setting.coverage.compile,
             "disk": node.files.apply,
+            "outside": node.files.outside.apply,
             "disk-call": self._on_disk_call,
             "sync": self._on_sync,
             "stall": partial(node.logbook.event, node.name, "stall"),
@@ -315,7 +316,7 @@ class _Incarnation(Machine):
         """Start a sync. For number 0, the whole process waits instead of one thread."""
         files = self._node.files
         if number:
-            files.start_sync(handle, is_data_only, partial(self.post, "synced", number))
+            files.start_sync(handle, is_data_only, span, partial(self.post, "synced", number))
             return None
         code, duration_ns = files.sync_now(handle, is_data_only, span)
         self.hold(duration_ns)

@@ -7,33 +7,57 @@ effects of a step are being handled, so comparisons are made between steps whene
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import stat
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from splitbrain.contracts.testbed import LostData
+from splitbrain.guest.channel import has_real_time
 from splitbrain.substrates.lossy_disk.disk import LossyDisk
 from splitbrain.substrates.lossy_disk.inode import PAGE, Inode
+
+_INCOMING: Final = "/.splitbrain-incoming"
+"""The name that a file has on the lossy disk just before it is moved into the directory."""
 
 
 class Shadow:
     """Tracks which contents of the directory ``top`` are durable. Paths start with a slash.
+
+    Args:
+        version: the option ``sim-version``.
+        synced_sizes: the durable length of each file outside ``top``, by real inode number.
 
     Attributes:
         inodes: the program's open files and memory maps, by handle.
         growths: the number of times that a file was created or extended.
     """
 
-    def __init__(self, top: Path, backing: Path, now_ns: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        top: Path,
+        backing: Path,
+        now_ns: Callable[[], int],
+        version: int,
+        synced_sizes: dict[int, int],
+    ) -> None:
         backing.mkdir()
         self.disk = LossyDisk(str(backing), now_ns)
         self.inodes: dict[int, Inode] = {}
         self.growths = 0
         self._top = top
+        self._version = version
+        self._synced_sizes = synced_sizes
         self._mapped: set[Inode] = set()
+        self._synchronous: set[Inode] = set()
+        """The files that the process has opened with ``O_SYNC`` or ``O_DSYNC``."""
+        self._sync_counts: Counter[Inode] = Counter()
+        self._real_numbers: dict[Inode, int] = {}
+        """The real inode number of each file that has been synced."""
 
     # --- reported changes ---
 
@@ -57,6 +81,9 @@ class Shadow:
         inode = self.inodes[handle] = self.inodes[file]
         self.disk.open(inode)
         self._mapped.add(inode)
+
+    def _write_through(self, handle: int) -> None:
+        self._synchronous.add(self.inodes[handle])
 
     def _close(self, handle: int) -> None:
         self.disk.close(self.inodes.pop(handle))
@@ -82,33 +109,101 @@ class Shadow:
     def _unlink(self, path: str) -> None:
         self.disk.unlink(path)
 
+    def _move_in(self, path: str) -> None:
+        """Build a copy of a file or tree that has entered the directory, and rename it into place."""
+        self._copy_in(f"{self._top}{path}", _INCOMING)
+        self.disk.rename(_INCOMING, path)
+
+    def _copy_in(self, real: str, path: str) -> None:
+        status, disk = os.lstat(real), self.disk
+        self._create(path, status.st_mode, os.readlink(real) if os.path.islink(real) else "")
+        if stat.S_ISDIR(status.st_mode):
+            for name in sorted(os.listdir(real)):
+                self._copy_in(f"{real}/{name}", f"{path}/{name}")
+        elif stat.S_ISREG(status.st_mode):
+            inode, data = disk.inode(path), Path(real).read_bytes()
+            synced = self._synced_sizes.get(status.st_ino, 0)
+            disk.open(inode)
+            if synced:
+                disk.write(inode, data[:synced], 0)
+                disk.sync(inode)
+            if data[synced:]:
+                disk.write(inode, data[synced:], synced)
+            disk.close(inode)
+
+    def _move_out(self, real: str, path: str) -> None:
+        inode = self.disk.inode(path)
+        for name in sorted(inode.entries):
+            self._move_out(f"{real}/{name}", f"{path}/{name}")
+        self._synced_sizes[os.lstat(real).st_ino] = inode.content.synced_size
+        self.disk.unlink(path)
+
     # --- changes that were not reported ---
 
-    def catch_up(self, inode: Inode, path: str) -> bool:
-        """Repeat the unreported changes to one file or directory. Return whether there were any.
+    def prepare_sync(self, inode: Inode, path: str) -> None:
+        """Repeat the unreported changes that a sync must cover. The process must be held.
 
-        An overwrite by C code that does not change the file's size is not detected here.
+        A memory map that C code has created changes a file without any evidence. Reading the file
+        at every sync would be slow, so it is read at doubling intervals, and whenever the sync
+        would otherwise have nothing to write.
         """
+        if self.catch_up(inode, path) or not stat.S_ISREG(inode.mode) or inode in self._mapped:
+            return
+        self._sync_counts[inode] += 1
+        is_due = self._sync_counts[inode].bit_count() == 1 or not inode.content.is_dirty
+        if is_due and self._compare_file(inode, path):
+            self._mapped.add(inode)
+
+    def catch_up(self, inode: Inode, path: str) -> bool:
+        """Repeat the unreported changes to one file or directory. Return whether there were any."""
         real = f"{self._top}{path}"
         try:
             if inode.is_directory:
                 is_outdated = inode.entries.keys() != set(os.listdir(real))
             else:
-                is_outdated = os.stat(real).st_size != inode.content.size
-            if not is_outdated and inode in self._mapped:
-                return self._compare_file(inode, path)
+                status = os.stat(real)
+                if self._version > 1:
+                    is_outdated = (
+                        self._real_numbers.setdefault(inode, status.st_ino) != status.st_ino
+                    )
+                else:
+                    is_outdated = status.st_size != inode.content.size
+                if not is_outdated and self._may_differ(inode, status):
+                    return self._compare_file(inode, path)
         except OSError:
             is_outdated = True
         if is_outdated:
             self.compare()
         return is_outdated
 
-    def compare(self, *, is_thorough: bool = False, path: str = "") -> None:
+    def _may_differ(self, inode: Inode, status: os.stat_result) -> bool:
+        is_overwritten = (
+            self._version > 1 and stat.S_ISREG(inode.mode) and has_real_time(status)
+        )
+        return is_overwritten or inode in self._mapped or status.st_size != inode.content.size
+
+    def compare(self, *, is_thorough: bool = False) -> None:
         """Repeat on the lossy disk whatever differs in the real directory.
 
         Args:
-            is_thorough: whether to also read the files that are not mapped and have the right size.
+            is_thorough: whether to also read the files that show no sign of a change.
         """
+        if self._real_numbers:
+            self._repeat_renames()
+        self._compare_directory("", is_thorough)
+
+    def _repeat_renames(self) -> None:
+        """Find the files that C code has renamed. Copying them would make their contents unsynced."""
+        statuses = dict(real_files(self._top))
+        paths = {status.st_ino: path for path, status in statuses.items()}
+        for inode, old in self.disk.paths().items():
+            new = paths.get(self._real_numbers.get(inode, 0))
+            if new and (old not in statuses or statuses[old].st_ino != statuses[new].st_ino):
+                with contextlib.suppress(OSError):  # its directory is also unreported
+                    if self.disk.inode(old) is inode:
+                        self.disk.rename(old, new)
+
+    def _compare_directory(self, path: str, is_thorough: bool) -> None:
         directory = self.disk.inode(path)
         with os.scandir(f"{self._top}{path}") as entries:
             statuses = {it.name: it.stat(follow_symlinks=False) for it in entries}
@@ -123,10 +218,8 @@ class Shadow:
                 self._create(child, mode, target)
             inode = directory.entries[name]
             if stat.S_ISDIR(mode):
-                self.compare(is_thorough=is_thorough, path=child)
-            elif stat.S_ISREG(mode) and (
-                is_thorough or inode in self._mapped or status.st_size != inode.content.size
-            ):
+                self._compare_directory(child, is_thorough)
+            elif stat.S_ISREG(mode) and (is_thorough or self._may_differ(inode, status)):
                 self._compare_file(inode, child)
 
     def _compare_file(self, inode: Inode, path: str) -> bool:
@@ -140,6 +233,8 @@ class Shadow:
         for offset in range(0, len(real) if known != real else 0, PAGE):
             if (page := real[offset : offset + PAGE]) != known[offset : offset + PAGE]:
                 disk.write(inode, page, offset)
+                if inode in self._synchronous and inode not in self._mapped:
+                    disk.sync(inode, data_only=True, span=range(offset, offset + len(page)))
         if was_closed:
             disk.close(inode)
         return is_longer or known != real
@@ -164,12 +259,13 @@ class Shadow:
 
     def close_all(self) -> None:
         """Close the process's files. Their unsynced changes remain."""
-        if self._mapped:
+        if self._mapped or self._version > 1:
             self.compare()
         for inode in self.inodes.values():
             self.disk.close(inode)
         self.inodes.clear()
-        self._mapped.clear()
+        for files in (self._mapped, self._synchronous, self._sync_counts, self._real_numbers):
+            files.clear()
 
     def lose_power(self, seed: int) -> LostData:
         """Replace the real files with their durable versions. The process must have ended."""
@@ -179,13 +275,16 @@ class Shadow:
             path: os.lstat(f"{self._top}{path}").st_mode for path in self.disk.paths().values()
         }
         lost = self.disk.lose_power(seed)
+        if _INCOMING[1:] in self.disk.root.entries:
+            self._remove(_INCOMING)
+            self.disk.sync(self.disk.root)
         empty_directory(self._top)
         self._restore(self.disk.root, "", {})
         for inode, path in self.disk.paths().items():
             mode = modes.get(path, 0)
             if stat.S_IFMT(mode) == stat.S_IFMT(inode.mode) != stat.S_IFLNK:
                 os.chmod(f"{self._top}{path}", stat.S_IMODE(mode))
-        files = tuple(path[1:] or "." for path in lost.files)
+        files = tuple(path[1:] or "." for path in lost.files if not path.startswith(_INCOMING))
         return LostData(files=files, size=lost.bytes, rest=bool(self.disk.root.entries))
 
     def _restore(self, directory: Inode, path: str, copies: dict[Inode, str]) -> None:
@@ -200,6 +299,23 @@ class Shadow:
                 copies[inode] = shutil.copy(source, target, follow_symlinks=False)
             else:
                 os.mknod(target, inode.mode)
+
+
+def real_files(
+    top: Path, without: tuple[str, ...] = (), path: str = ""
+) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the path within ``top`` and the status of each regular file, in the order of names.
+
+    Args:
+        without: the names in ``top`` to skip.
+    """
+    with os.scandir(f"{top}{path}") as scan:
+        entries = sorted((it for it in scan if it.name not in without), key=lambda it: it.name)
+    for entry in entries:
+        if entry.is_dir(follow_symlinks=False):
+            yield from real_files(top, (), f"{path}/{entry.name}")
+        elif entry.is_file(follow_symlinks=False):
+            yield f"{path}/{entry.name}", entry.stat()
 
 
 def empty_directory(path: Path) -> None:

@@ -126,6 +126,7 @@ class PythonTestbed(SimTestbed):
             self._random.child("disk", name),
             sync_ns=round((self.knobs.fsync_ms + slow.get(name, 0.0)) * 1e6),
             is_lossy=run.power or run.disk_faults,
+            version=self._setting.image.version,
         )
         node.attach(self._setting, host, directory, files)
 
@@ -186,6 +187,12 @@ class PythonTestbed(SimTestbed):
         """Make everything written so far durable, as if the nodes had been set up long ago."""
         for node in self.nodes.values():
             node.files.settle()
+            node.files.outside.end_setup()
+
+    def outside_files(self) -> dict[str, dict[str, list[str]]]:
+        """Return the files that each node wrote outside its data directory."""
+        nodes = self.nodes.values() if self._setting.image.version > 1 else ()
+        return {it.name: files for it in nodes if (files := it.files.outside.summary())}
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
         self.nodes[node].files.slow(max(0, round(extra_ms * 1e6)))

@@ -1,0 +1,44 @@
+"""Describes the files that nodes wrote outside their data directories, where no disk fault applies.
+
+The end marker of a simulated history lists them by node, under ``outside``. A file is ``recovered`` if
+the node changed it during the test, and opened it for reading after a power loss.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from splitbrain.checkers.bands import value_of
+from splitbrain.history.history import History
+
+EMPTY_DISK: Final = "the disk had no data"
+"""Appears in the proof of a power loss that found an empty data directory."""
+MISSED_DATA: Final = "the power loss did not affect data outside the data directory"
+ADVICE: Final = (
+    "make the program store its data in node.data_dir, because a power loss affects only that "
+    "directory; check for relative paths and default locations"
+)
+
+_NAMES_MAX: Final = 3
+
+
+def outside_files(history: History, kind: str) -> list[str]:
+    """Return the files that any node has ``written`` or ``recovered``."""
+    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    nodes = (end.get("outside") or {}).values()
+    return sorted({name for files in nodes for name in files.get(kind, ())})
+
+
+def recovered_text(names: list[str]) -> str:
+    return f"{MISSED_DATA}: the program wrote {_listed(names)}, and read that data after a power loss"
+
+
+def written_text(names: list[str]) -> str:
+    return (
+        f"the program wrote {_listed(names)} outside node.data_dir; power loss and disk faults "
+        "affect only that directory"
+    )
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:_NAMES_MAX]) + " and other files" * (len(names) > _NAMES_MAX)

@@ -1,0 +1,61 @@
+"""Replaces ``mmap``, so that a flush syncs the simulated disk."""
+
+from __future__ import annotations
+
+import errno
+import mmap
+from operator import index
+from typing import Any, Self
+
+from splitbrain.guest import files, scheduler
+from splitbrain.guest.channel import effects
+from splitbrain.guest.patching import os_error, replace
+from splitbrain.guest.scheduler import state
+
+
+class _Map(mmap.mmap):
+    """A memory map. The simulator finds its changes by comparing the file with its own copy."""
+
+    _handle: int
+    _offset: int
+    _is_shared: bool
+    _can_flush: bool
+
+    def __new__(cls, fileno: int, length: int, *arguments: int, **named: Any) -> Self:
+        memory = super().__new__(cls, fileno, length, *arguments, **named)
+        given = dict(
+            zip(("flags", "prot", "access", "offset"), arguments, strict=False), **named
+        )
+        memory._offset = index(given.get("offset", 0))
+        memory._is_shared = bool(given.get("flags", mmap.MAP_SHARED) & mmap.MAP_SHARED)
+        memory._can_flush = given.get("access") not in (
+            mmap.ACCESS_READ,
+            mmap.ACCESS_COPY,
+        ) and bool(given.get("prot", mmap.PROT_WRITE) & mmap.PROT_WRITE)
+        with files.handle_of(fileno) as handle:
+            memory._handle = handle and scheduler.next_number()
+            if handle:
+                effects.append(("disk", "map", memory._handle, handle))
+        return memory
+
+    def flush(self, offset: int = 0, size: int | None = None, /) -> None:
+        """Sync the pages that overlap a range, as ``msync`` does."""
+        length = len(self)  # raises ValueError if the map is closed
+        if state.version == 1:
+            if self._handle:
+                files.sync_handle(self._handle, True)
+            return
+        offset, size = index(offset), length if size is None else index(size)
+        if offset < 0 or size < 0 or offset + size > length:
+            raise ValueError("flush values out of range")
+        if not self._can_flush:
+            return
+        if offset % mmap.PAGESIZE:
+            raise os_error(errno.EINVAL)
+        if self._handle and self._is_shared and size:
+            start = self._offset + offset
+            files.sync_handle(self._handle, True, (start, start + size))
+
+
+def install() -> None:
+    replace(mmap, mmap=_Map)
