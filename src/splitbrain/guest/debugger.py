@@ -21,6 +21,9 @@ from splitbrain.guest.scheduler import state
 
 _OWN_FILES: Final = f"{os.path.dirname(__file__)}/"
 
+_originals: Final[dict[str, str]] = {}
+"""The user's own path for each source file that was copied to the node."""
+
 
 class _Terminal(io.TextIOBase):
     """The terminal of ``splitbrain replay``. Output is sent with the next request."""
@@ -105,6 +108,11 @@ def _new_debugger(terminal: _Terminal) -> Any:
 
         thread: Any = None
 
+        def canonic(self, filename: str) -> str:
+            """Return the name under which a file is displayed, and its breakpoints are stored."""
+            path = super().canonic(filename)
+            return _originals.get(path, path)
+
         def stop_here(self, frame: FrameType) -> bool:
             return (
                 getcurrent() is self.thread and not _is_own(frame) and super().stop_here(frame)
@@ -151,6 +159,7 @@ def _wait_for_users_code(frame: FrameType, event: str, _: Any) -> Any:
     return debugger.trace_dispatch(frame, event, None)
 
 
-def stop_at_next_line() -> None:
+def stop_at_next_line(originals: dict[str, str]) -> None:
     """Enter the debugger when any thread reaches a line of the user's code."""
+    _originals.update(originals)
     _trace_everywhere(_wait_for_users_code)

@@ -107,4 +107,4 @@ def test_the_history_of_a_run_that_uses_too_much_cpu_time_is_checked(tmp_path):
 def test_a_hunt_stops_when_the_program_leaves_the_simulation(tmp_path):
     code, output = hunt(tmp_path, "import subprocess; subprocess.run(['true'])")
     assert code == 4, output
-    assert "started a subprocess at config/server.py:1" in output
+    assert "started a subprocess at server.py:1" in output

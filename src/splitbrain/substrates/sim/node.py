@@ -85,13 +85,17 @@ class Logbook:
             logs.mkdir(parents=True, exist_ok=True)
             self._files[name] = (logs / f"{name}.log").open("w", encoding="utf-8")
 
-    def log(self, node: str, line: str) -> None:
-        """Write one line, prefixed with the virtual time in seconds."""
-        text = f"{self.time_ns() / 1e9:12.6f} {line}"
-        self._tails[node].append(text)
+    def log(self, node: str, line: str, stored: str = "") -> None:
+        """Write one line, prefixed with the virtual time in seconds.
+
+        Args:
+            stored: replaces the line in the log file, but not in ``tail``, which histories quote.
+        """
+        time = f"{self.time_ns() / 1e9:12.6f}"
+        self._tails[node].append(f"{time} {line}")
         file = self._files.get(node)
         if file is not None:
-            file.write(text + "\n")
+            file.write(f"{time} {stored or line}\n")
 
     def tail(self, node: str, lines: int) -> tuple[str, ...]:
         return tuple(self._tails[node])[-lines:] if lines > 0 else ()

@@ -21,6 +21,7 @@ from splitbrain.errors import Unsupported
 from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.process import Image, require_support
+from splitbrain.substrates.sim.python.sources import plugin_directories
 from splitbrain.systems.simulated.remote import Peer, Remote, invoke, release, shared
 
 if TYPE_CHECKING:
@@ -115,6 +116,8 @@ class ClientProcess:
         view = TestbedView(
             {name: NodeView(name, it.address, it.ports) for name, it in testbed.nodes.items()}
         )
+        for node in testbed.nodes.values():
+            node.sources.directories = plugin_directories(system)
         is_ready = asyncio.Event()
         self._peer = peer = Peer(lambda data: machine.post("remote", data))
         handlers: dict[str, Callable[..., Any]] = {

@@ -243,6 +243,60 @@ def test_synced_changes_by_c_code_survive_a_power_loss():
     assert after("power", source) == {"synced": b"kept also"}
 
 
+PRELUDE = """
+import ctypes, io, mmap, os, time
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+def create(path, data, sync=os.fsync):
+    fd = os.open(path, os.O_CREAT | os.O_RDWR)
+    os.write(fd, data), sync(fd)
+    return fd
+fd, directory = create("data/file", b"ab"), os.open("data", os.O_RDONLY)
+for _ in range(4):
+    os.pwrite(fd, b"a", 0), os.fsync(fd)
+"""
+C_WRITE, WRITE = 'libc.pwrite(fd, b"C", 1, None)', 'os.pwrite(fd, b"P", 1)'
+MOVE = 'os.rename("tmp/new", "data/file"); os.fsync(directory)'
+PAGES = """
+os.ftruncate(fd, 4 * 4096); os.fsync(fd)
+file = io.FileIO("data/file", "r+")
+memory = mmap.mmap(file.fileno(), 0, offset=4096)
+memory[4095], memory[8191] = b"12"
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        (f"{C_WRITE}; {WRITE}; os.fsync(fd)", b"CP"),
+        (f"{WRITE}; {C_WRITE}; os.utime(fd); os.fsync(fd)", b"CP"),
+        (f"{WRITE}; os.fsync(fd); {C_WRITE}", b"aP"),
+        (f"{C_WRITE}; time.sleep(50)", b"Cb"),
+        (f'fd = os.open("data/file", os.O_RDWR | os.O_DSYNC); {C_WRITE}', b"Cb"),
+        ("ctypes.memset(libc.mmap(None, 2, 3, 1, fd, None), 67, 1); os.fsync(fd)", b"Cb"),
+        (
+            'create("data/new", b"cd"); libc.rename(b"data/new", b"data/file"); os.fsync(directory)',
+            b"cd",
+        ),
+        (f'os.write(create("tmp/new", b"cd"), b"ef"); {MOVE}', b"cd"),
+        (f'fd = create("tmp/new", b"cd", id); {MOVE}; {WRITE}; os.fsync(fd)', b"cP"),
+        ('create("tmp/new", b"cd"); os.rename("tmp/new", "data/file")', b"ab"),
+        (f'os.rename("data/file", "tmp/new"); {MOVE}', b"ab"),
+        (f"{PAGES}memory.flush(0, 1)", b"ab1"),
+        (f"{PAGES}memory.flush(4096, 8192)", b"ab2"),
+        (
+            f"{WRITE}; mmap.mmap(fd, 0, mmap.MAP_PRIVATE).flush(); mmap.mmap(fd, 0).flush(0, 0)",
+            b"ab",
+        ),
+    ],
+)
+def test_sync_covers_exactly_its_data_however_that_was_written(source, expected):
+    files = after("power", f"{PRELUDE}{source}\nprint('ready'); time.sleep(100)")
+    assert {name: data.replace(b"\0", b"") for name, data in files.items()} == {
+        "file": expected
+    }
+
+
 def test_setup_and_injected_damage_are_durable():
     async def test(testbed):
         node = testbed.node("n1")

@@ -136,7 +136,7 @@ def test_escape_stops_the_run_and_names_the_line(statement, action):
     with pytest.raises(Unsupported) as caught:
         run_program(source, options={"sim-watchdog-s": 0.2})
     assert str(caught.value).startswith(f"node n1 {action}")
-    assert "config/main.py:3 in <module>" in str(caught.value)
+    assert "main.py:3 in <module>" in str(caught.value)
     assert "--on local" in str(caught.value)
 
 
@@ -148,7 +148,7 @@ def test_sync_in_c_code_stops_only_runs_that_may_lose_power():
     print("created")
     """
     assert run_program(source) == ["created"]
-    with pytest.raises(Unsupported, match=r"syncs a file \(fsync\) at config/main\.py:3"):
+    with pytest.raises(Unsupported, match=r"syncs a file \(fsync\) at main\.py:3"):
         run_program(source, power=True)
 
 
@@ -161,7 +161,7 @@ def test_uncaught_exception_is_a_crash_with_its_traceback():
     assert crash.reason == "KeyError: 'x' (main.py:2 in load)"
     assert lines[:2] == [
         "Traceback (most recent call last):",
-        '  File "config/main.py", line 3, in <module>',
+        '  File "main.py", line 3, in <module>',
     ]
 
 
@@ -192,7 +192,7 @@ def test_coverage_survives_a_kill_and_lists_unreached_blocks():
     assert set(visits.counts) == {"main.py:4", "main.py:5", "main.py:8", "pair"}
     assert visits.declared.keys() - visits.counts.keys() == {"main.py:7", "small", "huge"}
     (violation,) = visits.violations.values()
-    assert violation.text == "always('odd-size') was false at config/main.py:10"
+    assert violation.text == "always('odd-size') was false at main.py:10"
 
 
 def test_run_leaves_no_descriptors_or_directories():

@@ -38,7 +38,7 @@ def short_path(text: str) -> str:
     return text.replace(f"{ROOT}/", "")
 
 
-def _location(stack: list[Frame]) -> str:
+def _location(stack: list[Frame], shorten: Callable[[str], str]) -> str:
     """Name the innermost line outside Python and splitbrain, and the user's line that called it."""
     frames = [
         frame
@@ -48,7 +48,7 @@ def _location(stack: list[Frame]) -> str:
     ]
     own = [frame for frame in frames if "/site-packages/" not in frame[0]]
     lines = [
-        f"{short_path(path).rpartition('/site-packages/')[2]}:{line} in {function}"
+        f"{shorten(path.rpartition('/site-packages/')[2])}:{line} in {function}"
         for path, line, function in dict.fromkeys([*(frames or stack)[:1], *own[:1]])
     ]
     return ", called from ".join(lines) or "an unknown line"
@@ -126,6 +126,10 @@ class Machine:
         """Let time pass before the process continues the call at which it is held."""
         self._held_until_ns = self._loop.now_ns + duration_ns
 
+    def shorten(self, text: str) -> str:
+        """Shorten the paths in a text from the process."""
+        return short_path(text)
+
     def observer_generation(self) -> int:
         """Return ``Observers.generation``, or 0 if no fault can wait for this process."""
         return 0
@@ -193,7 +197,7 @@ class Machine:
             process.kill()
 
     def _on_violation(self, name: str, location: str) -> None:
-        text = f"always({name!r}) was false at {short_path(location)}"
+        text = f"always({name!r}) was false at {self.shorten(location)}"
         self._context.visits.violate(Violation(name, text, (self._host.name,)))
 
     def _on_coverage_point(self, name: str, is_reached: bool) -> None:
@@ -208,7 +212,7 @@ class Machine:
 
     def _escape_error(self, action: str, stack: list[Frame]) -> Unsupported:
         return Unsupported(
-            f"{self._title} {action} at {_location(stack)}. The simulator cannot control "
+            f"{self._title} {action} at {_location(stack, self.shorten)}. The simulator cannot control "
             "that. Use --on local."
         )
 
@@ -220,8 +224,9 @@ class Machine:
             self._stop_run(
                 Unsupported(
                     f"{self._title} ran for {self._context.watchdog_s:g} s without blocking, "
-                    f"at {_location(death.stack)}. This is probably an endless loop, or a loop "
-                    "that waits for another thread without sleeping. If the code needs more "
+                    f"at {_location(death.stack, self.shorten)}. This is probably an endless "
+                    "loop, or a loop that waits for another thread without sleeping. "
+                    "If the code needs more "
                     "time, increase the option sim-watchdog-s or use --on local."
                 )
             )

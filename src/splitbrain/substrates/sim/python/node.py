@@ -28,6 +28,7 @@ from splitbrain.substrates.sim.python.machine import Context, Machine, short_pat
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.preloads import Imports
 from splitbrain.substrates.sim.python.process import Image
+from splitbrain.substrates.sim.python.sources import Sources, portable
 from splitbrain.substrates.sim.python.tcp import Host
 from splitbrain.substrates.sim.testbed import NodeWithClock
 
@@ -76,6 +77,7 @@ class PythonNode(NodeWithClock):
     def attach(self, setting: Setting, host: Host, directory: Path, files: ProgramDisk) -> None:
         self.setting, self.host, self.directory, self.files = setting, host, directory, files
         self.may_exit: Callable[[], bool] = lambda: False
+        self.sources = Sources()
         self._stopping_epoch = 0
         self._panics: list[NodeCrash] = []
         self.breakpoint = breakpoint_on(self.name)
@@ -94,6 +96,7 @@ class PythonNode(NodeWithClock):
 
     def _start_incarnation(self, program: Program) -> BaseException | None:
         self.files.on_process_start()
+        self.sources.files = program.files
         self._logged = DistinctFailures()
         error = super()._start_incarnation(program)
         if error is not None:
@@ -113,7 +116,7 @@ class PythonNode(NodeWithClock):
         self._die("killed" if was_stopped else "exited", self.disk.kill)
         if was_stopped or self.may_exit():
             return
-        crash = self._failure(short_path(reason))
+        crash = self._failure(self.shorten(reason))
         self.logbook.crashes.append(crash)
         # The exception that ended the program is also in its log, but is reported only once.
         if self._panics and crash.reason.startswith(self._panics[-1].reason):
@@ -129,9 +132,13 @@ class PythonNode(NodeWithClock):
             disk_error=self.files.counts()["error"],
         )
 
-    def on_log_line(self, line: str) -> None:
+    def shorten(self, text: str) -> str:
+        """Return the program's text in the form that a history can hold."""
+        return portable(text) if self.setting.image.version > 1 else short_path(text)
+
+    def on_log_line(self, line: str, stored: str) -> None:
         """Log a line of the program's output, and collect the failure that it reports, if any."""
-        self.logbook.log(self.name, line)
+        self.logbook.log(self.name, line, stored)
         failures = self.setting.log_failures
         if self.setting.image.version < 2 or not failures.may_be_in(line):
             return
@@ -261,6 +268,9 @@ class _Incarnation(Machine):
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         raise ValueError("the program has no control socket")
 
+    def shorten(self, text: str) -> str:
+        return self._node.shorten(text)
+
     def observer_generation(self) -> int:
         return self._observers.generation
 
@@ -278,7 +288,7 @@ class _Incarnation(Machine):
             return
         if point.is_due(self._node.logbook.time_ns()):
             self._is_debugged = True
-            self._events.append(("debug",))
+            self._events.append(("debug", self._node.sources.originals()))
 
     def _on_debugger(self, action: str, output: str) -> str:
         assert self._node.breakpoint is not None, "only a breakpoint starts the debugger"
@@ -306,8 +316,9 @@ class _Incarnation(Machine):
         return self._offer(_call(kind, path, source), side, can_hold)
 
     def _on_log(self, data: bytes, can_hold: bool = False) -> bool:
-        line = short_path(data.decode(errors="replace"))
-        self._node.on_log_line(line)
+        text = data.decode(errors="replace")
+        line = self.shorten(text)
+        self._node.on_log_line(line, self._node.sources.with_originals(text))
         return self._offer(line, "", can_hold)
 
     def _on_sync(

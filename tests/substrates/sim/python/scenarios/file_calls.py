@@ -242,6 +242,37 @@ def memory_maps():
 
 
 @scenario
+def flush_ranges():
+    file = opened(created("ranges", bytes(5000)), os.O_RDWR)
+    for access in (mmap.ACCESS_WRITE, mmap.ACCESS_READ, mmap.ACCESS_COPY):
+        with mmap.mmap(file, 0, access=access) as memory:
+            spans = (0,), (4096,), (4096, 904), (4096, 905), (1, 1), (0, 0), (-1, 1), (0.0, 1)
+            yield [attempt(memory.flush, *span) for span in spans]
+        yield attempt(memory.flush)
+
+
+@scenario
+def moves_from_the_temporary_directory():
+    with tempfile.TemporaryDirectory() as other:
+        os.mkdir(f"{other}/tree")
+        yield os.stat(other).st_dev == os.stat(".").st_dev
+        yield (
+            os.link(created(f"{other}/tree/file"), "linked"),
+            os.rename(f"{other}/tree", "entered"),
+        )
+        yield content("linked"), content("entered/file"), os.rename("entered", f"{other}/left")
+        yield content(f"{other}/left/file"), attempt(os.rename, f"{other}/missing", "linked")
+
+
+@scenario
+def resolved_paths():
+    directory = os.environ["SCENARIO_DIRECTORY"]
+    link = f"/proc/self/fd/{opened(directory, os.O_RDONLY)}"
+    forms = Path(directory).resolve(), os.getcwdb(), os.readlink(link), os.path.realpath(link)
+    yield [os.fsdecode(it) == directory for it in forms]
+
+
+@scenario
 def file_locks():
     with open("lock", "w") as first, open("lock", "w") as second:
         yield fcntl.flock(first, fcntl.LOCK_EX), fcntl.lockf(first, fcntl.LOCK_EX)
