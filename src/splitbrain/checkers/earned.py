@@ -273,6 +273,8 @@ class Earned:
             if op.type == "ok"
             or (op.type == "fail" and (op.error or "").partition(":")[0] in answers)
         }
+        if self._expectation.sequences and all(op.f != "delete" for op in history):
+            succeeded.add("delete")  # a step that prefers reads or writes skips deletes
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:
             f = failed_functions[0]

@@ -18,6 +18,7 @@ from splitbrain.campaigns.hunt.plan import Plan
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.events import EVENTS, Event
+from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
@@ -26,6 +27,8 @@ _FRESH = 0.5
 """The fraction of configurations that ``Steering`` draws from scratch."""
 _CRASH_LOOPS = 0.18
 """The fraction of a simulated program's runs in which it crashes at one kind of disk call."""
+_RETRY_SHARE = 0.2
+"""Each run in a row that waits for a disk call in vain makes its crash loops this much rarer."""
 _BLOCKED_RUNS_MAX = 3
 """A workload that has never had a successful operation is skipped after this many runs."""
 
@@ -118,6 +121,7 @@ class ProgramChooser:
         self._random = Random(seed).child("hunt")
         self._example = example
         self._startups_s: list[float] = []
+        self._misses: Counter[str] = Counter()
         self._working: set[str] = set()
         self._blocked_runs: Counter[str] = Counter()
         """The number of runs without any success, by workload."""
@@ -132,7 +136,12 @@ class ProgramChooser:
         if goal is None and self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
             code = knowledge.code.get(self._example.system, CodeCoverage())
             calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
-            trigger = f"{stream.choice(calls)}#1" if calls else ""
+            triggers = [
+                trigger
+                for trigger in (f"{call}#1" for call in calls)
+                if stream.random() < _RETRY_SHARE ** self._misses[trigger]
+            ]
+            trigger = stream.choice(triggers) if triggers else ""
         startup_s = statistics.median(self._startups_s or [0.0])
         hints = Hints(trigger=trigger, startup_s=startup_s, skipped=frozenset(self.skipped))
         return Choice(seed, hints=hints, goal=goal, step=str(goal or "random runs"))
@@ -147,6 +156,9 @@ class ProgramChooser:
         self._plan.learn(spec, observation)
         if observation is None:
             return
+        for point in TriggerOptions.of(spec).points:
+            is_missed = isinstance(run, RunResult) and run.reason == "no-effect"
+            self._misses[point] = self._misses[point] + 1 if is_missed else 0
         self._startups_s.append(observation.startup_s)
         if reason := self._why_skipped(spec, observation):
             self.skipped.setdefault(spec.workload, reason)

@@ -46,6 +46,8 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
         chain_factor: lengthens those intervals in a chain, most of whose faults are far shorter.
         restart_shares: between crashes, the interval is at least this fraction of the startup time.
             Otherwise the nodes would never be up for long enough to acknowledge a write.
+        restart_interval_min_s: the shortest interval between crashes, whatever the startup time.
+        operations_min: a run with faults lasts long enough to start this many operations.
         rates: the operations per second of a run with faults (0: no limit), or per election timeout
             if ``scales_rates``.
         calm_rates_hz, calm_lengths_s: for a run without faults, in which only requests can race.
@@ -72,6 +74,8 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
     failover_intervals_t: Sequence[float]
     chain_factor: int = 1
     restart_shares: Sequence[float] = (0.0,)
+    restart_interval_min_s: float = 0.0
+    operations_min: int = 0
     rates: Sequence[float]
     scales_rates: bool = False
     burst_sizes: Sequence[int] = ()
@@ -143,6 +147,8 @@ SIMULATED = Distributions(
     op_timeouts_t=(None, 0.5, 1.0),
     intervals_t=(0.3, 0.6, 1.0, 2.0),
     failover_intervals_t=(1.0, 2.0, 3.0, 4.0),
+    restart_interval_min_s=0.3,  # a simulated interpreter takes up to 0.2 s to start
+    operations_min=150,
     rates=(10.0, 20.0, 20.0, 40.0),
     scales_rates=True,
     burst_sizes=(1, 3, 6, 6),

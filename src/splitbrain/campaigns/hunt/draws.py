@@ -202,7 +202,11 @@ class Draws:
         faults = draw_crash(spec, system, self._catalog, choices)
         interval_t = choices.choice("interval", _CRASH_LOOP_INTERVALS_T)
         interval_s = spec.nemesis_interval_s or round(
-            interval_t * system.election_timeout_s(spec), 3
+            max(
+                interval_t * system.election_timeout_s(spec),
+                self._values.restart_interval_min_s,
+            ),
+            3,
         )
         spec = replace(spec, options={**spec.options, **options}, nemesis_interval_s=interval_s)
         return replace(spec, nemesis=faults) if faults else None
@@ -276,6 +280,7 @@ class Draws:
                 choices.choice("length", values.lengths_t) * election_s,
                 choices.choice("length", values.intervals_max) * interval_s,
             )
+            length_s = max(length_s, values.operations_min / (rate_hz or inf))
         else:
             rate_hz = settings.get("rate") or choices.choice("rate", values.calm_rates_hz)
             length_s = min(
@@ -308,7 +313,7 @@ class Draws:
         if not RESTARTING.isdisjoint(spec.nemesis):
             restart_s = choices.choice("restart share", values.restart_shares) * hints.startup_s
             restart_s *= _STORM_FACTOR if rotation == "storm" else 1
-            interval_s = max(interval_s, round(restart_s, 1))
+            interval_s = max(interval_s, round(restart_s, 1), values.restart_interval_min_s)
         limit_s = self._scope.settings.get("time_limit", values.length_range_s[1])
         interval_s = min(interval_s, max(limit_s / _INTERVALS_MIN, _INTERVAL_MIN_S))
         return interval_s, values.chain_factor if is_silent and rotation == "chains" else 1
