@@ -11,7 +11,7 @@ import io
 import os
 import sys
 from collections.abc import Iterator
-from types import CodeType, FrameType
+from types import CodeType, FrameType, ModuleType
 from typing import Any, Final
 
 from greenlet import getcurrent
@@ -20,7 +20,14 @@ from splitbrain.guest import channel, coverage, scheduler
 from splitbrain.guest.scheduler import state
 
 _OWN_FILES: Final = f"{os.path.dirname(__file__)}/"
+_CACHES: Final = (
+    ("linecache", "cache"),
+    ("re", "_cache"),
+    ("re", "_cache2"),
+    ("sys", "path_importer_cache"),
+)
 
+_private_modules: Final[dict[str, ModuleType]] = {}
 _originals: Final[dict[str, str]] = {}
 """The user's own path for each source file that was copied to the node."""
 
@@ -49,6 +56,26 @@ class _Terminal(io.TextIOBase):
 
 
 @contextlib.contextmanager
+def _private_caches() -> Iterator[None]:
+    """Hide the modules, source lines and patterns that the debugger loads from the program.
+
+    Finding them cached would save the program some calls, and each call can stall a thread.
+    """
+    caches = [vars(sys.modules[module]).get(name, {}) for module, name in _CACHES]
+    copies = [dict(cache) for cache in caches]
+    modules = set(sys.modules)
+    sys.modules.update(_private_modules | sys.modules)
+    try:
+        yield
+    finally:
+        for name in sys.modules.keys() - modules:
+            _private_modules[name] = sys.modules.pop(name)
+        for cache, copy in zip(caches, copies, strict=True):
+            cache.clear()
+            cache.update(copy)
+
+
+@contextlib.contextmanager
 def _frozen(terminal: _Terminal) -> Iterator[None]:
     """Run the debugger's code without affecting the program's clock or its thread schedule."""
     saved = state.now_ns, state.calls, state.can_switch, state.is_frozen
@@ -56,7 +83,8 @@ def _frozen(terminal: _Terminal) -> Iterator[None]:
     state.can_switch, state.is_frozen = False, True
     sys.stdin = sys.stdout = sys.stderr = terminal
     try:
-        yield
+        with _private_caches():
+            yield
     finally:
         sys.stdin, sys.stdout, sys.stderr = streams
         scheduler.random.setstate(random_state)
