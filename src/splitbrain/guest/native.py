@@ -13,16 +13,15 @@ libc: Final = ctypes.PyDLL(None, use_errno=True)
 
 _TRAMPOLINE: Final = (
     "57 56 52 51 4883ec28"  # push four arguments, and reserve five words
-    "{PyGILState_Ensure} 4889442418"  # word 3 = the state of the GIL
-    "4889e7 488d742408 488d542410 {PyErr_Fetch}"  # words 0 to 2 = the exception
+    "48b8{PyGILState_Ensure}ffd0 4889442418"  # word 3 = the state of the GIL
+    "4889e7 488d742408 488d542410 48b8{PyErr_Fetch}ffd0"  # words 0 to 2 = the exception
     "488b7c2440 488b742438 488b542430 488b4c2428"  # load the arguments
-    "{function} 4889442420"  # word 4 = the result
-    "488b3c24 488b742408 488b542410 {PyErr_Restore}"
-    "488b7c2418 {PyGILState_Release}"
+    "48b8{function}ffd0 4889442420"  # word 4 = the result
+    "488b3c24 488b742408 488b542410 48b8{PyErr_Restore}ffd0"
+    "488b7c2418 48b8{PyGILState_Release}ffd0"
     "488b442420 4883c448 c3"  # return word 4
 )
-"""Machine code that calls a function while the pending Python exception is set aside."""
-_CALL: Final = "48b8 {} ffd0"  # mov rax, ADDRESS; call rax
+"""Calls a function while the pending exception is set aside. ``48b8...ffd0`` calls an address."""
 _PYTHON_API: Final = ("PyGILState_Ensure", "PyErr_Fetch", "PyErr_Restore", "PyGILState_Release")
 
 _DT_PLTRELSZ, _DT_STRTAB, _DT_SYMTAB, _DT_RELA, _DT_RELASZ, _DT_JMPREL = 2, 5, 6, 7, 8, 23
@@ -54,8 +53,13 @@ def callback(
     plain = ctypes.CFUNCTYPE(result, *arguments, use_errno=use_errno)(function)
     _callbacks.append(plain)
     targets = {"function": plain, **{name: ctypes.pythonapi[name] for name in _PYTHON_API}}
-    calls = {k: _CALL.format(struct.pack("P", _address(v)).hex()) for k, v in targets.items()}
-    code = bytes.fromhex(_TRAMPOLINE.format_map(calls))
+    return machine_code(_TRAMPOLINE, **{name: _address(it) for name, it in targets.items()})
+
+
+def machine_code(template: str, **addresses: int) -> int:
+    """Return the address of a new function. ``template`` is hexadecimal, with fields for addresses."""
+    fields = {name: struct.pack("P", it).hex() for name, it in addresses.items()}
+    code = bytes.fromhex(template.format_map(fields))
     allocate = libc["mmap"]
     allocate.restype = c_void_p
     allocate.argtypes = c_void_p, c_size_t, c_int, c_int, c_int, c_size_t

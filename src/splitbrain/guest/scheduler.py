@@ -107,6 +107,8 @@ random: Final = _random.Random(0)
 """The stream for all decisions of the simulated operating system."""
 threads: Final[dict[int, Thread]] = {}
 """The threads that have not ended, by identifier."""
+running_ident: Final = memoryview(bytearray(MAIN_IDENT.to_bytes(8, "little"))).cast("q")
+"""The identifier of the thread that runs or ran last, in memory that C code can read."""
 
 _hub: Final = getcurrent()
 _runnable: Final[list[Thread]] = []
@@ -317,6 +319,7 @@ def run_forever() -> NoReturn:
             if thread is not previous:
                 _exchange_asyncio_state(previous, thread)
                 previous = thread
+                running_ident[0] = thread.ident
             state.thread = thread
             (thread if thread.blocked_in is None else thread.blocked_in).switch()
             state.thread = None

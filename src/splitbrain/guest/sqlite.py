@@ -13,7 +13,6 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
-import itertools
 import os
 import stat
 import sys
@@ -24,13 +23,11 @@ from typing import Any, Final
 
 from splitbrain.guest import native, scheduler
 from splitbrain.guest.clocks import sleep
-from splitbrain.guest.scheduler import WaitQueue, current_ident, state
+from splitbrain.guest.scheduler import WaitQueue, running_ident, state
 
 _OK, _BUSY = 0, 5
 _CONFIG_MUTEX: Final = 10
 _FIRST_STATIC_MUTEX: Final = 2
-_ALLOCATOR_MUTEXES: Final = (3, 6, 7)
-"""STATIC_MEM, STATIC_LRU and STATIC_PMEM. They are used very often, and no holder ever blocks."""
 _HANDOVER_RATE: Final = 0.1
 """How often a thread yields before it overtakes the waiters of a mutex, so that they do not starve."""
 _REQUIRED_IMPORTS: Final = (
@@ -144,80 +141,77 @@ def _libc_callbacks() -> dict[str, int]:
 # --- mutexes ---
 
 
-class _Mutex:
-    """A recursive mutex. It is a preemption point only while another thread waits for it."""
+class _Mutex(ctypes.Structure):
+    """A recursive mutex. ``contenders`` is the number of threads in ``_enter_contended``."""
 
-    __slots__ = ("count", "owner", "waiters")
+    _fields_ = (("owner", c_long), ("count", c_long), ("contenders", c_long))
 
     def __init__(self) -> None:
-        self.count = self.owner = 0
         self.waiters: WaitQueue = {}
 
 
+# SQLite locks a mutex for each value that it returns, so the uncontended cases avoid Python.
+_ENTER: Final = (
+    "48a1{ident} 483907 7409"  # if the running thread is not the owner:
+    "488b0f 480b4f10 750a"  # go to the last line if there is an owner or a contender
+    "488907 48ff4708 31c0 c3"  # set the owner, increase the count, and return 0
+    "48b8{contended}ffe0"
+)
+_LEAVE: Final = (
+    "48ff4f08 750b"  # decrease the count, and return unless it is 0
+    "48832700 48837f1000 7501 c3"  # clear the owner, and return unless there is a contender
+    "48b8{contended}ffe0"
+)
+_GET_IDENT: Final = "48a1{ident} c3"
+
 _mutexes: Final[dict[int, _Mutex]] = {}
-"""The mutexes by handle. The handle of a static mutex is its kind."""
-_handles: Final = itertools.count(1000)
+"""The mutexes by address."""
+_static_mutexes: Final[dict[int, int]] = {}
+"""The address of the static mutex of each kind."""
 
 
 def _new_mutex(kind: int) -> int:
-    if kind in _ALLOCATOR_MUTEXES:
-        return 0  # SQLite skips a null mutex
-    handle = kind if kind >= _FIRST_STATIC_MUTEX else next(_handles)
-    if handle not in _mutexes:
-        _mutexes[handle] = _Mutex()
-    return handle
+    if kind in _static_mutexes:
+        return _static_mutexes[kind]
+    address = ctypes.addressof(mutex := _Mutex())
+    _mutexes[address] = mutex
+    if kind >= _FIRST_STATIC_MUTEX:
+        _static_mutexes[kind] = address
+    return address
 
 
-def _free_mutex(handle: int) -> None:
-    if _mutexes.pop(handle).waiters:  # they would use freed memory
+def _free_mutex(address: int) -> None:
+    if _mutexes.pop(address).contenders:  # they would use freed memory
         scheduler.escape("closed an SQLite connection that another thread was using")
 
 
-def _wait_for(mutex: _Mutex) -> None:
-    if not mutex.count and scheduler.random.random() < _HANDOVER_RATE:
-        scheduler.wait((mutex.waiters,), state.now_ns)
-    while mutex.count:
+def _enter_contended(address: int) -> None:
+    mutex = _mutexes[address]
+    mutex.contenders += 1
+    if not mutex.owner and state.can_switch and scheduler.random.random() < _HANDOVER_RATE:
+        scheduler.wait((), state.now_ns)
+    while mutex.owner:
         scheduler.wait((mutex.waiters,))
+    mutex.contenders -= 1
+    mutex.owner, mutex.count = running_ident[0], 1
 
 
-def _enter(handle: int) -> None:
-    mutex, ident = _mutexes[handle], current_ident()
-    if mutex.owner != ident:
-        if mutex.count or (mutex.waiters and state.can_switch):
-            _system_call(_wait_for, blocks=True)(mutex)
-        mutex.owner = ident
-    mutex.count += 1
-
-
-def _try_to_enter(handle: int) -> int:
-    mutex, ident = _mutexes[handle], current_ident()
-    if mutex.count and mutex.owner != ident:
-        return _BUSY
-    mutex.owner = ident
-    mutex.count += 1
-    return _OK
-
-
-def _leave(handle: int) -> None:
-    mutex = _mutexes[handle]
-    mutex.count -= 1
-    if not mutex.count:
-        mutex.owner = 0
-        if mutex.waiters:
-            scheduler.wake_all(mutex.waiters)
-
-
-def _mutex_methods() -> Any:
+def _mutex_methods(ident: int) -> Any:
     """Return a ``sqlite3_mutex_methods``. Only debug builds call its last two functions."""
+
+    def with_fast_path(code: str, contended: Callable[[int], int | None]) -> int:
+        slow_path = native.callback(_system_call(contended, blocks=True), c_int, c_void_p)
+        return native.machine_code(code, ident=ident, contended=slow_path)
+
     succeed, confirm = native.callback(lambda: _OK, c_int), native.callback(lambda: 1, c_int)
     return (c_void_p * 9)(
         succeed,
         succeed,
-        native.callback(_new_mutex, c_long, c_int),
-        native.callback(_free_mutex, None, c_long),
-        native.callback(_enter, None, c_long),
-        native.callback(_try_to_enter, c_int, c_long),
-        native.callback(_leave, None, c_long),
+        native.callback(_new_mutex, c_void_p, c_int),
+        native.callback(_free_mutex, None, c_void_p),
+        with_fast_path(_ENTER, _enter_contended),
+        with_fast_path(_ENTER, lambda _: _BUSY),
+        with_fast_path(_LEAVE, lambda it: scheduler.wake_all(_mutexes[it].waiters)),
         confirm,
         confirm,
     )
@@ -238,11 +232,12 @@ def _simulate(module: ctypes.CDLL) -> ctypes.CDLL | None:
         return None
     library = native.library_of(module.sqlite3_os_init)
     found = native.redirect(library, _libc_callbacks())
-    ident = native.callback(current_ident, c_long)  # for check_same_thread
-    found |= native.redirect(module, {"PyThread_get_thread_ident": ident})
+    ident = ctypes.addressof(c_long.from_buffer(running_ident))
+    get_ident = native.machine_code(_GET_IDENT, ident=ident)  # for check_same_thread
+    found |= native.redirect(module, {"PyThread_get_thread_ident": get_ident})
     is_simulated = (
         all(found & names for names in _REQUIRED_IMPORTS)
-        and library.sqlite3_config(_CONFIG_MUTEX, _mutex_methods()) == _OK
+        and library.sqlite3_config(_CONFIG_MUTEX, _mutex_methods(ident)) == _OK
         and library.sqlite3_initialize() == _OK
     )
     return library if is_simulated else None

@@ -11,7 +11,7 @@ import pytest
 from splitbrain.errors import Unsupported
 from tests.substrates.sim.python.programs import finish, output, run_program, simulate, start
 
-OPTIONS = {"sim-version": 2, "sim-preload": "sqlite3"}
+OPTIONS = {"sim-preload": "sqlite3"}
 WRITER = """
 import sqlite3, sys, time
 database = sqlite3.connect("data/db", isolation_level=None)
@@ -146,3 +146,16 @@ def test_a_library_that_cannot_be_redirected_stops_the_run_when_it_is_used(stand
     """
     with pytest.raises(Unsupported, match=r"statically linked .*main\.py:5"):
         run_program(source, options=OPTIONS)
+
+
+def test_closing_a_connection_that_another_thread_waits_for_stops_the_run():
+    source = """
+    import sqlite3, threading, time
+    database = sqlite3.connect("data/db", check_same_thread=False)
+    threading.Timer(0.01, database.executescript, ["select 1"]).start()
+    database.executescript("create table t (x)")
+    database.close()
+    """
+    options = OPTIONS | {"sim-fsync-ms": 100}
+    with pytest.raises(Unsupported, match=r"closed an SQLite connection .*main\.py:5"):
+        [run_program(source, seed=it, options=options) for it in range(20)]  # it is a race

@@ -58,6 +58,13 @@ def shared_connection():
 
 
 @scenario
+def shared_cache():
+    databases = [connect("file:cache?cache=shared", uri=True) for _ in range(4)]
+    in_threads(lambda it: rows(databases[it], f"insert into t values ({it})"), 4)
+    yield rows(databases[0])
+
+
+@scenario
 def wrong_thread():
     database = connect(":memory:", check_same_thread=True)
     cursor = database.execute("select 1")
