@@ -7,15 +7,27 @@ import os
 import sys
 from typing import Any, Final
 
+from splitbrain.guest import scheduler
 from splitbrain.guest.patching import replace, replace_functions
 
 _stream: Final = _random.Random(0)
+_LOCAL_KEYS: Final = ("multiprocessing.process", "opentelemetry.context")
+"""Modules whose random keys never leave a simulated process, so that nodes may share them."""
+
+
+def _draw(bits: int) -> int:
+    if not scheduler.state.now_ns:
+        callers = sys._getframe(2), sys._getframe(3)
+        scheduler.state.early_calls += all(
+            it.f_globals.get("__name__") not in _LOCAL_KEYS for it in callers
+        )
+    return _stream.getrandbits(bits)
 
 
 def _random_bytes(size: int, flags: int = 0) -> bytes:
     if size < 0:
         raise ValueError("negative argument not allowed")
-    return _stream.getrandbits(8 * size).to_bytes(size, "little")
+    return _draw(8 * size).to_bytes(size, "little")
 
 
 def install() -> None:
@@ -27,15 +39,10 @@ def install() -> None:
     seed_from = random.Random.seed
 
     def seed(self: random.Random, a: Any = None, version: int = 2) -> None:
-        seed_from(self, _stream.getrandbits(128) if a is None else a, version)
+        seed_from(self, _draw(128) if a is None else a, version)
 
     replace(random.Random, seed=seed)
     replace(random, seed=vars(random)["_inst"].seed)  # it was bound to the original method
-
-
-def state() -> object:
-    """Return a value that changes whenever a random number is drawn from a shared stream."""
-    return _stream.getstate(), sys.modules["random"].getstate()
 
 
 def seed(value: int) -> None:

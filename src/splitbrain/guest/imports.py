@@ -8,6 +8,7 @@ See ``substrates.sim.python.preloads``.
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from importlib import import_module
@@ -16,12 +17,16 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 from zlib import crc32
 
-from splitbrain.guest import EVERY_VARIABLE, channel, coverage, descriptors, entropy, scheduler
+from splitbrain.guest import EVERY_VARIABLE, channel, coverage, descriptors, scheduler
 from splitbrain.guest.patching import replace, replace_functions
 
 _PLAIN_TYPES: Final = frozenset(map(id, (bool, float, str, bytes, type(None))))
 _CONTAINERS: Final = frozenset(map(id, (dict, list, tuple)))
 _ITEMS_MAX: Final = 100
+_IDENTITIES: Final = re.compile(r" at 0x[0-9a-f]+|[0-9a-f]{8}-[0-9a-f-]{27}")
+"""Addresses and UUIDs. The use of randomness is detected separately."""
+_FOR_SUBPROCESSES: Final = "multiprocessing.process"
+"""This module stores the working directory, but only for starting subprocesses."""
 _bootstrap: Final = sys.modules["_frozen_importlib"]
 _load: Final = _bootstrap._load_unlocked
 _class_attributes: Final = vars(type)["__dict__"].__get__
@@ -57,8 +62,8 @@ def _summaries(module: str, variables: Mapping[str, Any]) -> Iterator[object]:
 
 
 def _fingerprint(name: str, module: object) -> int:
-    variables = vars(module) if type(module) is ModuleType else {}
-    return crc32(ascii([*_summaries(name, variables)]).encode())
+    variables = vars(module) if type(module) is ModuleType and name != _FOR_SUBPROCESSES else {}
+    return crc32(_IDENTITIES.sub("", ascii([*_summaries(name, variables)])).encode())
 
 
 def _load_and_report(spec: ModuleSpec) -> object:
@@ -105,7 +110,7 @@ class _Environment(dict[bytes, bytes]):
 
 def _process_state() -> object:
     """Return a value that changes when an import uses something that nodes must not share."""
-    return entropy.state(), scheduler.state.early_calls, [*descriptors.table]
+    return sys.modules["random"].getstate(), scheduler.state.early_calls, [*descriptors.table]
 
 
 def preload(name: str) -> tuple[dict[str, int], list[str], bool]:

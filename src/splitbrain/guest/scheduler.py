@@ -80,7 +80,7 @@ class _State:
         unpreemptible: while this is positive, a thread switches only if it has to block.
         swap_loop: sets asyncio's running loop, and returns the previous one.
         interruption: a function that the main thread must call as soon as possible.
-        early_calls: how often an import in the zygote has needed a clock, a thread or a process ID.
+        early_calls: the zygote's uses of clocks, threads, randomness and its process ID.
         main_waiter: the main thread's latest waiter.
     """
 

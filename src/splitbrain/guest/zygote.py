@@ -117,6 +117,8 @@ def _on_start(settings: dict[str, Any]) -> None:
     entropy.seed(seed + 1)
     escapes.start(pid=_FIRST_PID + int(scheduler.random.random() * 30000))
     threads.start()
+    if scheduler.state.version >= 2:
+        garbage.start_bounding()
     if settings["forbids_syncs"]:
         escapes.forbid_syncs()
     endpoints.start(settings["name"], settings["addresses"])

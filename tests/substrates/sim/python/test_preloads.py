@@ -19,7 +19,7 @@ LIBRARIES = {
     "imports_program": "try: import settings\nexcept ImportError: pass\nelse: del settings",
     "starts_thread": "import threading\nthreading.Thread(target=int).start()",
     "sleeps": "import time\ntry: time.sleep(1)\nexcept Exception: pass",
-    "last": "",
+    "last": "import multiprocessing\nMISSING = str(object())",
 }
 PROGRAM = f"""
 import os, plain
