@@ -24,10 +24,12 @@ ALL: Final = "all"
 NONE: Final = "none"
 EVENT_LOOP: Final = "event-loop"
 """The site at which a thread wakes from ``select``, ``poll`` or ``epoll``."""
-GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 30.0}
+GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 60.0}
 """The mean number of visits until a site's first stall, for each kind of code."""
 
-_SPARSITIES: Final = (1.0, 1.0, 2.0, 5.0)
+_BACKOFF: Final = 0.35
+"""The gaps of a site grow with this power of its visits."""
+_SPARSITIES: Final = (0.7, 1.0, 2.5)
 """Each process multiplies the gaps by one of these."""
 _DURATIONS_NS: Final = (300_000, 25_000_000)
 """With CPython's switch interval of 5 ms, five busy threads cause the longest of these stalls."""
@@ -121,7 +123,7 @@ def site_at(file: str, code: CodeType, line: int, gap: float) -> Site:
 
 def advance(site: Site) -> None:
     """Draw the number of visits until the site is due again."""
-    site.countdown = 1 + int(-log1p(-site.draw(0)) * site.gap * sqrt(1 + site.visits))
+    site.countdown = 1 + int(-log1p(-site.draw(0)) * site.gap * (1 + site.visits) ** _BACKOFF)
     site.visits += site.countdown
     _plan.work += site.countdown
 
@@ -139,13 +141,13 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
         return _SLICE_NS
     if not _is_selected(site.name) or len(scheduler.threads) < 2:
         return 0
-    share = 1.0
+    share, is_cold = 1.0, site.is_described and site.visits - site.countdown <= _COLD_VISITS
     if site.name not in _plan.selection:
-        is_cold = site.is_described and site.visits - site.countdown <= _COLD_VISITS
         share = 1.0 if is_cold else (_plan.credit_ns / _CREDIT_MAX_NS) ** 2
         share *= 1.0 if is_near else _FAR_SHARE
     shortest_ns, longest_ns = _DURATIONS_NS
-    duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** site.draw(1))
+    length = sqrt(site.draw(1)) if is_cold else site.draw(1)
+    duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** length)
     cost_ns = max(0, now_ns + duration_ns - max(now_ns, _plan.until_ns))
     if site.draw(2) >= share or cost_ns > _plan.credit_ns:
         return 0
