@@ -1,7 +1,7 @@
-"""The simulation tutorial's failure occurs as documented, and its fix removes the failure."""
+"""The simulation tutorial works with whichever failure its hunt finds."""
 
+import os
 import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -10,43 +10,52 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
+EXAMPLE = ROOT / "examples/replicated_register"
 PAGE = (ROOT / "docs/getting-started/simulate-your-service.md").read_text()
-((RUN, VERDICT),) = re.findall(r"```console\n\$ (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
 ((BUG, FIX),) = re.findall(r"```diff\n-(.*)\n\+(.*)\n", PAGE)
-
-
-@pytest.fixture
-def example(tmp_path):
-    return shutil.copytree(ROOT / "examples/replicated_register", tmp_path / "tutorial")
-
-
-def execute(directory, command):
-    argv = [sys.executable, "-m", *shlex.split(command)]
-    return subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
+DEBUGGER_INPUT = "".join(re.findall(r"^\(Pdb\) (.*\n)", PAGE, flags=re.MULTILINE))
 
 
 def documented(start):
     return next(line for line in PAGE.splitlines() if line.startswith(start))
 
 
-def apply_fix(directory):
-    server = directory / "server.py"
-    server.write_text(server.read_text().replace(BUG, FIX))
+def execute(directory, command, *exit_codes):
+    done = subprocess.run(
+        ["/bin/sh", "-c", command],
+        cwd=directory,
+        env={**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.defpath}"},
+        input=DEBUGGER_INPUT,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    print(done.stdout, done.stderr)
+    assert done.returncode in exit_codes
+    return done.stdout
 
 
-def test_the_documented_run_fails_until_the_bug_is_fixed(example):
-    assert VERDICT in execute(example, RUN).stdout
-    apply_fix(example)
-    fixed = execute(example, RUN)
-    assert fixed.returncode == 0, fixed.stdout + fixed.stderr
+def test_the_breakpoint_and_the_fix_match_the_example():
+    number = int(re.search(r"break (\d+)", DEBUGGER_INPUT)[1])
+    before, _, after = (EXAMPLE / "server.py").read_text().splitlines()[number - 2 : number + 1]
+    assert before.strip().startswith("latest = ")
+    assert after.strip() == BUG
 
 
 @pytest.mark.deep
-def test_the_generated_test_fails_until_the_bug_is_fixed(example):
-    assert execute(example, documented("splitbrain hunt register")).returncode == 1
-    assert execute(example, RUN).returncode == 1
-    assert execute(example, documented("splitbrain shrink")).returncode == 0
-    shutil.copy(example / "store/latest/test_no_not_linearizable.py", example)
-    assert execute(example, documented("pytest test_")).returncode == 1
-    apply_fix(example)
-    assert execute(example, documented("pytest test_")).returncode == 0
+def test_the_generated_test_fails_until_the_bug_is_fixed(tmp_path):
+    example = shutil.copytree(EXAMPLE, tmp_path / "tutorial")
+    execute(example, documented("splitbrain hunt register") + " --jobs 1", 1)
+    execute(example, documented("splitbrain shrink") + " --minutes 0.2", 0)
+    replay = documented("splitbrain replay")
+    assert any(
+        "'accepted'" in execute(example, replay.replace("n1@", f"{node}@"), 0, 4)
+        for node in ("n1", "n2", "n3")
+    )
+    execute(example, documented("cp store/"), 0)
+
+    moved = example.rename(tmp_path / "moved")
+    assert "splitbrain: 1 invalid" in execute(moved, documented("pytest test_"), 1)
+    server = moved / "server.py"
+    server.write_text(server.read_text().replace(BUG, FIX))
+    assert "splitbrain: 1 valid" in execute(moved, documented("pytest test_"), 0)
