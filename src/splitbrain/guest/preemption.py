@@ -15,6 +15,8 @@ import io
 import os
 import sys
 import time
+from collections.abc import Iterator
+from itertools import islice
 from opcode import opmap
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -87,10 +89,10 @@ def _function_of(frame: FrameType) -> _Function:
 
 def _on_event(frame: Any, event: str, callee: Any) -> None:
     """Count a visit of a site. This runs several times for each call, so it returns early."""
-    if event == "c_call":
-        if callee.__name__ not in _REAL_CALLS or not _enters_kernel(callee):
+    if event == "return":
+        if id(frame.f_code) not in _replacements:
             return
-    elif event == "return" and id(frame.f_code) not in _replacements:
+    elif event == "c_call" and not (callee.__name__ in _REAL_CALLS and _enters_kernel(callee)):
         return
     function = _functions.get(id(frame.f_code)) or _function_of(frame)
     top = frame
@@ -103,7 +105,8 @@ def _on_event(frame: Any, event: str, callee: Any) -> None:
         frame = _outside_standard_library(frame)
         function = _function_of(frame)
     elif event == "call":
-        if (back := frame.f_back) is not None and (caller := _function_of(back)).is_user:
+        back = frame.f_back or frame
+        if (caller := _functions.get(id(back.f_code)) or _function_of(back)).is_user:
             frame, function = back, caller
     elif event == "c_exception":
         return
@@ -137,23 +140,29 @@ def _enters_kernel(callee: Any) -> bool:
 
 
 def _on_due(site: Site, frame: Any, event: str) -> None:
-    stalls.advance(site)
+    is_near = any(it.is_user for it in islice(_stack(frame), _NEAR_FRAMES))
+    duration_ns = stalls.draw_duration_ns(site, is_near)
+    if duration_ns and _can_switch(frame, event):
+        sys.call_tracing(_stall, (site, duration_ns))
+
+
+def _can_switch(frame: Any, event: str) -> bool:
     if state.thread is None or not state.can_switch or state.unpreemptible:
-        return
+        return False
     if _function_of(frame).is_guest:
         frame = frame.f_back
         if _instruction(frame)[0] not in _CALLS:  # such as the start of a with block
-            return
+            return False
     elif event == "call":
         operation, argument = _instruction(frame)
         if operation != _RESUME or argument & _AFTER_AWAIT:
-            return
-    stack = _stack(frame)
-    if _copies_locals(frame.f_code) or any(it.is_guest or it.is_atomic for it in stack):
-        return
-    is_near = any(it.is_user for it in stack[:_NEAR_FRAMES])
-    if duration_ns := stalls.draw_duration_ns(site, is_near):
-        sys.call_tracing(_stall, (site, duration_ns))
+            return False
+    stack = list(_stack(frame))
+    while stack and stack[-1].is_guest:  # these functions started the thread
+        stack.pop()
+    return not (
+        _copies_locals(frame.f_code) or any(it.is_guest or it.is_atomic for it in stack)
+    )
 
 
 def _stall(site: Site, duration_ns: int) -> None:
@@ -176,15 +185,10 @@ def _copies_locals(code: CodeType) -> bool:
     )
 
 
-def _stack(frame: FrameType | None) -> list[_Function]:
-    """Return a thread's functions, innermost first, without those that started the thread."""
-    stack = []
+def _stack(frame: FrameType | None) -> Iterator[_Function]:
     while frame is not None:
-        stack.append(_function_of(frame))
+        yield _function_of(frame)
         frame = frame.f_back
-    while stack and stack[-1].is_guest:
-        stack.pop()
-    return stack
 
 
 def _find_replacements() -> None:
@@ -210,4 +214,5 @@ def start(seed: int, selection: tuple[str, ...]) -> None:
 
     if state.version > 1 and stalls.NONE not in selection:
         stalls.start(seed, selection)
-        state.on_spawn = observe
+        if selection != (stalls.EVENT_LOOP,):
+            state.on_spawn = observe

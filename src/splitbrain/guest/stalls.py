@@ -33,8 +33,8 @@ _SPARSITIES: Final = (0.7, 1.0, 2.5)
 """Each process multiplies the gaps by one of these."""
 _DURATIONS_NS: Final = (300_000, 25_000_000)
 """With CPython's switch interval of 5 ms, five busy threads cause the longest of these stalls."""
-_FAR_SHARE: Final = 0.03
-"""The fraction of the stalls that happen in code that the user's code has not called."""
+_FAR_FACTOR: Final = 10
+"""Code that the user's code has not called has longer gaps, and skips most stalls that are due."""
 _STALLED_SHARE: Final = 0.4
 _CREDIT_MAX_NS: Final = 60_000_000
 """Any thread is stalled for at most this long plus ``_STALLED_SHARE`` of any period."""
@@ -114,16 +114,18 @@ def site_at(file: str, code: CodeType, line: int, gap: float) -> Site:
     name = f"{file}:{code.co_qualname}+{line - code.co_firstlineno}".replace(",", "_")
     if name not in _sites:
         _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, gap)
-        advance(_sites[name])
+        _advance(_sites[name])
     site = _sites[name]
     if gap * _plan.sparsity < site.gap:  # another call on this line is a system call
         site.gap, site.countdown, site.is_described = gap * _plan.sparsity, 1, True
     return site
 
 
-def advance(site: Site) -> None:
+def _advance(site: Site, factor: float = 1.0) -> None:
     """Draw the number of visits until the site is due again."""
-    site.countdown = 1 + int(-log1p(-site.draw(0)) * site.gap * (1 + site.visits) ** _BACKOFF)
+    site.countdown = 1 + int(
+        -log1p(-site.draw(0)) * factor * site.gap * (1 + site.visits) ** _BACKOFF
+    )
     site.visits += site.countdown
     _plan.work += site.countdown
 
@@ -133,6 +135,8 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
 
     ``is_near`` is whether the user's code has called it, rather than only a framework.
     """
+    is_near = is_near or site.name in _plan.selection
+    _advance(site, 1.0 if is_near else _FAR_FACTOR)
     now_ns = state.now_ns
     if elapsed_ns := now_ns - _plan.credited_ns:
         _plan.credit_ns = min(_CREDIT_MAX_NS, _plan.credit_ns + _STALLED_SHARE * elapsed_ns)
@@ -144,16 +148,17 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
     share, is_cold = 1.0, site.is_described and site.visits - site.countdown <= _COLD_VISITS
     if site.name not in _plan.selection:
         share = 1.0 if is_cold else (_plan.credit_ns / _CREDIT_MAX_NS) ** 2
-        share *= 1.0 if is_near else _FAR_SHARE
+        share *= 1.0 if is_near else 1 / _FAR_FACTOR
     shortest_ns, longest_ns = _DURATIONS_NS
     length = sqrt(site.draw(1)) if is_cold else site.draw(1)
     duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** length)
-    cost_ns = max(0, now_ns + duration_ns - max(now_ns, _plan.until_ns))
-    if site.draw(2) >= share or cost_ns > _plan.credit_ns:
-        return 0
-    _plan.credit_ns -= cost_ns
-    _plan.until_ns = max(_plan.until_ns, now_ns + duration_ns)
-    return duration_ns
+    return (
+        duration_ns if site.draw(2) < share and _cost_ns(duration_ns) <= _plan.credit_ns else 0
+    )
+
+
+def _cost_ns(duration_ns: int) -> int:
+    return max(0, duration_ns - max(0, _plan.until_ns - state.now_ns))
 
 
 def note_visit(site: Site) -> None:
@@ -166,6 +171,8 @@ def stall(site: Site, duration_ns: int) -> None:
     """Stop the current thread, and report the most closely related code that ran meanwhile."""
     ident = scheduler.current_ident()
     visited = stalled[ident] = {}
+    _plan.credit_ns = max(0.0, _plan.credit_ns - _cost_ns(duration_ns))
+    _plan.until_ns = max(_plan.until_ns, state.now_ns + duration_ns)
     try:
         scheduler.wait((), state.now_ns + duration_ns)
     finally:

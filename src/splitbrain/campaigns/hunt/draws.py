@@ -49,6 +49,7 @@ from splitbrain.runner.catalog import make_system
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim.knobs import SimOptions, draw_hunt_options
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.keys import KeyWindow
 
 _ATTEMPTS = 40
@@ -217,6 +218,7 @@ class Draws:
         if sizes := [it for it in self._values.burst_sizes if spec.nemesis or it > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
+            options |= self._stall_option(spec, choices)
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)
         options = {**self._scope.builtin(options), **spec.options}
@@ -224,6 +226,13 @@ class Draws:
             unused = RotationOptions.declarations().keys() - self._scope.given.keys()
             options = {name: value for name, value in options.items() if name not in unused}
         return replace(spec, options=options)
+
+    def _stall_option(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+        """Let most runs with faults skip the stalls of threads, which can double their cost."""
+        is_current = PythonOptions.of(self._scope.builtin(spec.options)).sim_version > 1
+        if is_current and choices.choice("spare threads", (True, True, False)):
+            return PythonOptions.named(sim_stalls="event-loop")
+        return {}
 
     def _fault_options(
         self, spec: TestSpec, system: System, choices: Choices

@@ -65,6 +65,7 @@ class PlanDraws(Draws):
                     possible = [name for name in goal.names if not support.why_not(name)]
                     names = _possible_names(goal, possible, attempt)
                     spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
+                    spec = self._with_defaults(spec, self._stall_option(spec, choices))
                     spec = self._sequenced(goal, spec, system, hints)
                 if self._scope.allows(spec):
                     return spec
