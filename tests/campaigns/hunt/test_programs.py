@@ -5,9 +5,17 @@ import subprocess
 import sys
 from pathlib import Path
 
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
+from splitbrain.campaigns.hunt.observations import Observation
+from splitbrain.campaigns.hunt.policies import SimulatedProgramPolicy
+from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.state import HuntState
+from splitbrain.campaigns.hunt.tasks import Reply, Run, broken_run
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import Unsupported
 from splitbrain.runner.catalog import builtin, load
 from splitbrain.runner.run import run
 from splitbrain.runner.specify import make_spec
@@ -108,3 +116,17 @@ def test_a_hunt_stops_when_the_program_leaves_the_simulation(tmp_path):
     code, output = hunt(tmp_path, "import subprocess; subprocess.run(['true'])")
     assert code == 4, output
     assert "started a subprocess at server.py:1" in output
+
+
+def test_a_hunt_preloads_libraries_until_a_run_ends_with_an_error(tmp_path):
+    state = HuntState(Request(directory=tmp_path, seconds=60, seed=1), print, lambda: 0.0)
+    policy, plain = SimulatedProgramPolicy(state, Catalogs()), TestSpec(workload="register")
+    policy.intercept(
+        Run(1, plain), Reply(1, None, observation=Observation(preloads=("a", "b")))
+    )
+    preloading = policy.prepared(plain)
+    assert preloading.options == {"sim-preload": "a,b"}
+
+    assert policy.intercept(Run(2, preloading), Reply(2, broken_run(Unsupported("no"))))
+    assert (list(state.queue), policy.unsupported) == ([Run(2, plain)], "")
+    assert policy.prepared(plain) == plain
