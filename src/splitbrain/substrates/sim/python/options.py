@@ -33,7 +33,8 @@ class PythonOptions(Options, owner="sim"):
         (),
         "Comma-separated modules that are imported once, instead of at each start of a "
         "simulated Python program. Use this for large libraries such as aiohttp. All nodes "
-        "share any random numbers that these modules generate while they are imported.",
+        "share any random numbers that these modules generate while they are imported. "
+        "A hunt chooses the modules itself, unless you list them or pass 'none'.",
     )
     sim_cover: tuple[str, ...] = option(
         (),

@@ -85,7 +85,7 @@ class PythonTestbed(SimTestbed):
         context = Context(
             loop, run.visits, coverage.fd, options.sim_watchdog_s, Affinity(), self._abort
         )
-        preloads = tuple((module,) for module in options.sim_preload)
+        preloads = tuple((module,) for module in options.sim_preload if module != "none")
         image = Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version)
         self._setting = Setting(
             context,
