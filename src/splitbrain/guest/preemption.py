@@ -47,7 +47,7 @@ class _Function:
         sites: its sites, by the offset of the instruction.
     """
 
-    __slots__ = ("code", "gap", "is_atomic", "is_guest", "is_user", "label", "sites")
+    __slots__ = ("code", "is_atomic", "is_guest", "is_user", "label", "origin", "sites")
 
     def __init__(self, frame: FrameType) -> None:
         code, module = frame.f_code, str(frame.f_globals.get("__name__", ""))
@@ -58,9 +58,7 @@ class _Function:
         self.is_guest = path.startswith(_GUEST)
         self.is_user = not self.is_guest and coverage.is_user_file(path, module)
         is_standard = path.startswith(_STANDARD_LIBRARY) and "/site-packages/" not in path
-        self.gap = stalls.GAPS[
-            "user" if self.is_user else "standard" if is_standard else "library"
-        ]
+        self.origin = "user" if self.is_user else "standard" if is_standard else "library"
         owner = frame.f_globals.get(code.co_qualname.partition(".")[0])
         # C code holds a lock of the one real thread during imports, and around a raw file's methods.
         self.is_atomic = path.startswith("<frozen importlib") or (
@@ -69,8 +67,7 @@ class _Function:
 
     def add_site(self, frame: FrameType, is_system_call: bool) -> Site:
         line = frame.f_lineno or self.code.co_firstlineno
-        gap = stalls.GAPS["user"] if is_system_call else self.gap
-        site = stalls.site_at(self.label, self.code, line, gap)
+        site = stalls.site_at(self.label, self.code, line, self.origin, is_system_call)
         self.sites[frame.f_lasti] = site
         return site
 
@@ -127,7 +124,7 @@ def _outside_standard_library(frame: FrameType) -> FrameType:
         function = _function_of(caller)
         if function.is_guest or caller.f_back is None:
             break
-        if function.gap != stalls.GAPS["standard"]:
+        if function.origin != "standard":
             return caller
         caller = caller.f_back
     return frame

@@ -24,7 +24,8 @@ ALL: Final = "all"
 NONE: Final = "none"
 EVENT_LOOP: Final = "event-loop"
 """The site at which a thread wakes from ``select``, ``poll`` or ``epoll``."""
-GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 60.0}
+_SELECTED_GAP: Final = 1.0
+_GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 60.0}
 """The mean number of visits until a site's first stall, for each kind of code."""
 
 _BACKOFF: Final = 0.35
@@ -33,6 +34,7 @@ _SPARSITIES: Final = (0.7, 1.0, 2.5)
 """Each process multiplies the gaps by one of these."""
 _DURATIONS_NS: Final = (300_000, 25_000_000)
 """With CPython's switch interval of 5 ms, five busy threads cause the longest of these stalls."""
+_BUSY_LONGEST_NS: Final = 4_000_000
 _FAR_FACTOR: Final = 10
 """Code that the user's code has not called has longer gaps, and skips most stalls that are due."""
 _STALLED_SHARE: Final = 0.4
@@ -52,6 +54,7 @@ class Site:
 
     Attributes:
         name: ``FILE:FUNCTION+LINES``, which stays the same if other functions are edited.
+        origin: ``user``, ``library`` or ``standard``.
         countdown: the number of visits until the next stall is due.
         visits: the number of visits, including those of the countdown.
         is_described: whether the explanation of another thread's stall can mention it.
@@ -64,15 +67,16 @@ class Site:
         "is_described",
         "location",
         "name",
+        "origin",
         "seed",
         "visits",
     )
 
-    def __init__(self, name: str, location: str, code: CodeType, gap: float) -> None:
-        self.name, self.location, self.code = name, location, code
+    def __init__(self, name: str, location: str, code: CodeType, origin: str) -> None:
+        self.name, self.location, self.code, self.origin = name, location, code, origin
         self.seed = zlib.crc32(name.encode(errors="replace"))
-        self.is_described = gap < GAPS["standard"] or name in _plan.selection
-        self.gap = GAPS["user"] if name in _plan.selection else gap * _plan.sparsity
+        self.is_described = origin != "standard" or name in _plan.selection
+        self.gap = _SELECTED_GAP if name in _plan.selection else _GAPS[origin] * _plan.sparsity
         self.visits = self.countdown = 0
 
     def draw(self, purpose: int) -> float:
@@ -110,14 +114,18 @@ def _is_selected(name: str) -> bool:
     return ALL in _plan.selection or name in _plan.selection
 
 
-def site_at(file: str, code: CodeType, line: int, gap: float) -> Site:
-    name = f"{file}:{code.co_qualname}+{line - code.co_firstlineno}".replace(",", "_")
+def site_at(file: str, code: CodeType, line: int, origin: str, is_system_call: bool) -> Site:
+    function = code.co_qualname.replace(".<locals>", "")
+    name = f"{file}:{function}+{line - code.co_firstlineno}".replace(",", "_")
+    gap = _GAPS["user" if is_system_call else origin]
     if name not in _sites:
-        _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, gap)
+        _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, origin)
         _advance(_sites[name])
     site = _sites[name]
-    if gap * _plan.sparsity < site.gap:  # another call on this line is a system call
-        site.gap, site.countdown, site.is_described = gap * _plan.sparsity, 1, True
+    if gap * _plan.sparsity < site.gap:
+        site.gap = gap * _plan.sparsity
+        site.visits -= site.countdown
+        _advance(site)
     return site
 
 
@@ -145,11 +153,12 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
         return _SLICE_NS
     if not _is_selected(site.name) or len(scheduler.threads) < 2:
         return 0
-    share, is_cold = 1.0, site.is_described and site.visits - site.countdown <= _COLD_VISITS
-    if site.name not in _plan.selection:
-        share = 1.0 if is_cold else (_plan.credit_ns / _CREDIT_MAX_NS) ** 2
-        share *= 1.0 if is_near else 1 / _FAR_FACTOR
+    is_cold = site.is_described and site.visits - site.countdown <= _COLD_VISITS
+    # As the credit runs low, hot sites get shorter stalls, and then fewer of them.
+    credit = 1.0 if is_cold else _plan.credit_ns / _CREDIT_MAX_NS
+    share = min(1.0, 2 * credit) / (1 if is_near else _FAR_FACTOR)
     shortest_ns, longest_ns = _DURATIONS_NS
+    longest_ns = max(_BUSY_LONGEST_NS, int(longest_ns * credit**2))
     length = sqrt(site.draw(1)) if is_cold else site.draw(1)
     duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** length)
     return (
@@ -178,7 +187,12 @@ def stall(site: Site, duration_ns: int) -> None:
     finally:
         del stalled[ident]
     rivals = [(_thread_name(visited[it]), it.location) for it in _closest(site, visited)]
-    fields = {"site": site.name, "at": site.location, "thread": _thread_name(ident)}
+    fields = {
+        "site": site.name,
+        "origin": site.origin,
+        "at": site.location,
+        "thread": _thread_name(ident),
+    }
     channel.effects.append(("stall", {**fields, "duration_ns": duration_ns, "rivals": rivals}))
 
 
@@ -191,7 +205,7 @@ def _closest(site: Site, visited: dict[Site, int]) -> list[Site]:
     ranks = [
         (
             it.code.co_filename != code.co_filename,
-            it.gap,
+            _GAPS[it.origin],
             -len(names.intersection(it.code.co_names)),
             it.name,
         )

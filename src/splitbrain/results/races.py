@@ -16,7 +16,10 @@ _OPTION: Final = "sim-stalls"
 
 
 def stalls_before(events: Iterable[Event], end_ns: int) -> list[Event]:
-    """Return the stalls that began by ``end_ns``, latest first. Those with a rival come first."""
+    """Return the stalls that began by ``end_ns``, latest first.
+
+    Those without a rival and those in the standard library are unlikely causes, and come last.
+    """
     stalls = [
         event
         for event in events
@@ -24,7 +27,14 @@ def stalls_before(events: Iterable[Event], end_ns: int) -> list[Event]:
         and "rivals" in event
         and event["time_ns"] - event["duration_ns"] <= end_ns
     ]
-    return sorted(stalls, key=lambda event: (not event["rivals"], -event["time_ns"]))
+    return sorted(
+        stalls,
+        key=lambda event: (
+            not event["rivals"],
+            event["origin"] == "standard",
+            -event["time_ns"],
+        ),
+    )
 
 
 def _selected_sites(spec: TestSpec) -> list[str]:

@@ -81,7 +81,7 @@ no verdict once the bug is fixed.
 _RETRY_S = 3.0
 """How long to try other seeds after a change that affects every message."""
 _STALL_SEEDS = 3
-_RECENT_SITES = 8
+_RECENT_SITES = 6
 """The sites of this many stalls just before the anomaly are tried first."""
 _SEEDS_MAX = 60
 """The maximum number of seeds to try after such a change."""
@@ -151,6 +151,7 @@ class Search:
             self.guess_operations()
             self.drop_operations()
             self.drop_faults()
+            self.drop_stalls()
             self.simplify()
         return self.best
 
@@ -248,7 +249,13 @@ class Search:
             option = PythonOptions.named(sim_stalls=",".join(sites) or "none")
             spec = replace(self.spec, options={**self.spec.options, **option})
             seeds = range(spec.seed, spec.seed + _STALL_SEEDS)
-            return any(self.try_spec(replace(spec, seed=seed)) for seed in seeds)
+            if not any(
+                self.try_spec(replace(spec, seed=seed)) for seed in seeds[: len(sites) + 1]
+            ):
+                return False
+            if (shorter := only_until(self.spec, self.anomaly_end_ns())).operations:
+                self.try_spec(shorter)
+            return True
 
         if PythonOptions.of(self.spec).sim_version == 1 or keeps(()):
             return
@@ -257,7 +264,7 @@ class Search:
         if not {"all", "event-loop"}.isdisjoint(PythonOptions.of(self.spec).sim_stalls):
             sites += ("event-loop",)
         recent = sites[:_RECENT_SITES]
-        minimize(recent if keeps(recent) else sites, keeps, min_count=1)
+        minimize(recent if recent and keeps(recent) else sites, keeps, min_count=1)
 
     def use_script(self, *, retry_s: float = 0.0) -> bool:
         """Replace the random faults and operations with the recorded ones."""

@@ -49,7 +49,14 @@ class Stagger(Wrapper, frozen=True):
 
 
 class Bursts(Wrapper, frozen=True):
-    """Starts about ``size`` operations at a time, on one key, with a mean gap of ``mean_ns`` each."""
+    """Starts about ``size`` operations at a time, on one key, with a mean gap of ``mean_ns`` each.
+
+    >>> from splitbrain.harness.generator import invocations
+    >>> reads = lift(lambda test, ctx: {"f": "read", "key": ctx.random.randrange(2)})
+    >>> ops = invocations(Bursts(reads, _SECOND, 2), max_ops=1000)
+    >>> round(ops[-1].time_ns / _SECOND, -3), len({(op.time_ns, op.key) for op in ops}) < 700
+    (1000.0, True)
+    """
 
     mean_ns: float
     size: int

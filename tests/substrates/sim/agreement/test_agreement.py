@@ -1,6 +1,8 @@
 """Each program in ``stores.py`` gets the same verdict in the simulator and as a real process."""
 
+import re
 import shutil
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -9,7 +11,11 @@ from click.testing import CliRunner
 
 import splitbrain as sb
 from splitbrain.campaigns.hunt.counting import warnings_of
+from splitbrain.campaigns.shrink.search import Search
 from splitbrain.cli import main
+from splitbrain.results.runs import read_run
+from splitbrain.runner.catalog import builtin, load
+from splitbrain.runner.run import run
 from splitbrain.substrates.lossy_disk.client import why_impossible
 
 pytestmark = pytest.mark.processes
@@ -102,3 +108,23 @@ def test_logs_and_pdb_show_the_original_file_but_the_history_does_not(tmp_path):
     )
     assert result.output.count(f"> {source}({line})put()") == 2, result.output
     assert "identical to the stored one" in result.output, result.output
+
+
+@pytest.mark.integration
+def test_shrinking_names_the_lines_of_a_race():
+    assert "shrink names its lines" in run_store("RewritesWithoutLock", BUSY).output
+    spec = read_run(Path("store/latest")).spec
+    run_test = partial(run, catalog=load([str(PLUGIN)], builtin()), store=None)
+    search = Search(run_test(spec).kinds_in_order[0], run_test, float("inf"), None)
+    search.repeat(spec)
+    assert search.use_script()
+    search.drop_stalls()
+    output = str(search.run)
+    race = r"race +on n1, thread \d+ was stopped at stores.py:\d+ in put while .*stores.py:\d+ in get"
+    assert re.search(race, output), output
+
+
+def test_a_valid_verdict_names_a_selected_site_that_no_longer_exists():
+    result = run_store("FilePerKey", f"{CALM} -o sim-stalls=stores.py:gone+1")
+    assert "no thread was stalled at stores.py:gone+1" in result.output
+    assert run_store("FilePerKey", f"{CALM} -o sim-stalls=stores.py:41").exit_code == 2

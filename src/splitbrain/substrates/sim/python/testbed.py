@@ -72,6 +72,8 @@ class PythonTestbed(SimTestbed):
         require_support()
         if len(run.spec.nodes) > _NODES_MAX:
             raise Unsupported(f"the simulator runs at most {_NODES_MAX} Python programs")
+        options = PythonOptions.of(run.spec)
+        stalls = stall_selection(options)
         super().__init__(loop, run, knobs)
         self.observers = Observers()
         self._random = run.random.child("substrate")
@@ -80,7 +82,6 @@ class PythonTestbed(SimTestbed):
         self._network = Network(loop, self.net, self._random)
         parent = _MEMORY_DIRECTORY if os.access(_MEMORY_DIRECTORY, os.W_OK) else None
         self._directory = Path(tempfile.mkdtemp(prefix="splitbrain-sim-", dir=parent))
-        options = PythonOptions.of(run.spec)
         coverage = Coverage()
         context = Context(
             loop, run.visits, coverage.fd, options.sim_watchdog_s, Affinity(), self._abort
@@ -92,7 +93,7 @@ class PythonTestbed(SimTestbed):
             image,
             coverage,
             options.sim_cover,
-            stall_selection(options),
+            stalls,
             run.power,
             self.observers,
             run.log_failures,
