@@ -342,9 +342,12 @@ class Play:
             ([at or repeated], []) if at or repeated else next_calls(self._crash_points)
         )
         trigger = {"at": calls, "except": tried, "node": node, "within_s": WITHIN_S_MAX}
-        crash = self._faults.start(
-            Injection(self._call_fault or faults[0], self._names([node]), trigger)
+        # A kill keeps an incomplete record, which a power loss would usually discard.
+        fault = (
+            self._call_fault
+            or faults[-1 if at == "after-write" and not self.variant % 2 else 0]
         )
+        crash = self._faults.start(Injection(fault, self._names([node]), trigger))
         await asyncio.sleep(_ARM_S)
         task = asyncio.create_task(step)
         try:

@@ -35,6 +35,8 @@ async def crash_during_recovery(play: Play) -> None:
     """Crashes all nodes, and then a majority again at the same disk call of their recovery."""
     first, *rest = majority = play.nodes[: len(play.nodes) // 2 + 1]
     await play.writes(20)
+    with play.optional("an incomplete last write"):
+        await play.crash_during(first, play.writes(5), at="after-write")
     await play.crash(play.nodes)
     point = await play.crash_during(first, play.recover(play.nodes))
     with play.optional(_MAJORITY):

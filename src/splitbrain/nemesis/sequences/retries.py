@@ -39,6 +39,19 @@ async def unanswered_failover(play: Play) -> None:
     await play.writes(10)
 
 
+@sequence(needs="pause")
+async def overtaking_retries(play: Play) -> None:
+    """Pauses a server until clients time out, so that it handles requests and retries at once."""
+    for duration in play.pick((1.3, 2.3), (0.7, 3.0)):
+        leader = await play.leader()
+        await play.reads(leader, count=5)
+        pause = await play.inject("pause", leader)
+        await play.burst(10, leader, of="writes")
+        await play.sleep(duration)
+        await play.heal(pause)
+        await play.reads(leader)
+
+
 async def _withhold_replies(play: Play, duration: float) -> Started:
     delay_ms = round(duration * play.election_ms)
     if play.has("lost-reply"):
@@ -50,4 +63,4 @@ async def _withhold_replies(play: Play, duration: float) -> Started:
     )
 
 
-FAULT_SEQUENCES = by_name(unanswered_writes, unanswered_failover)
+FAULT_SEQUENCES = by_name(unanswered_writes, unanswered_failover, overtaking_retries)
