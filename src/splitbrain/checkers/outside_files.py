@@ -29,6 +29,11 @@ def outside_files(history: History, kind: str) -> list[str]:
     return sorted({name for files in nodes for name in files.get(kind, ())})
 
 
+def is_cause(summary: str) -> bool:
+    """Return whether an unknown verdict's summary blames the location of the data."""
+    return MISSED_DATA in summary or EMPTY_DISK in summary
+
+
 def recovered_text(names: list[str]) -> str:
     return f"{MISSED_DATA}: the program wrote {_listed(names)}, and read that data after a power loss"
 

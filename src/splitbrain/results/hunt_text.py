@@ -6,6 +6,7 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 
+from splitbrain.checkers import outside_files
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
 from splitbrain.results.hunts import HuntOutput, by_reason
 from splitbrain.results.text import plural
@@ -18,6 +19,7 @@ OVERLOADED = "failed on an overloaded machine"
 BROKE_ONCE = "an error that did not recur"
 TOO_SLOW = "the program used too much CPU time"
 WORKER_LOST = "its worker was lost"
+MISPLACED_DATA = "the data was not in the data directory"
 _REASONS = {
     **UNKNOWN_REASONS,
     "no-effect": UnknownReason(
@@ -30,6 +32,7 @@ _REASONS = {
         "",
         "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
     ),
+    MISPLACED_DATA: UnknownReason("", outside_files.ADVICE),
     TOO_SLOW: UnknownReason("", "lower `--rate`, or raise `--option sim-watchdog-s`"),
     WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
 }

@@ -827,10 +827,7 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
             "check these clients' addresses and their nodes' logs; if a node serves requests only "
             "as the leader, make the client find the leader"
         )
-    if (
-        outside_files.MISSED_DATA in decider.summary
-        or outside_files.EMPTY_DISK in decider.summary
-    ):
+    if outside_files.is_cause(decider.summary):
         return outside_files.ADVICE
     if spec is not None and spec.sequences and (advice := _sequence_advice(decider, spec)):
         return advice

@@ -10,7 +10,7 @@ from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
 from splitbrain.checkers import outside_files
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.hunt_text import WORKER_LOST
+from splitbrain.results.hunt_text import MISPLACED_DATA, WORKER_LOST
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 
@@ -84,6 +84,8 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
 
 def unknown_reason(run: RunResult, seen: Observation | None) -> str:
     """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
+    if outside_files.is_cause(run.result.summary):
+        return MISPLACED_DATA
     is_stopped = run.reason == "unfinished" and _never_served(run)
     return "vacuous" if is_stopped or (seen and seen.obstacle) else run.reason or ""
 

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.counting import warnings_of
+from splitbrain.campaigns.hunt.counting import unknown_reason, warnings_of
 from splitbrain.campaigns.shrink.search import Search
 from splitbrain.cli import main
 from splitbrain.results.runs import read_run
@@ -25,7 +25,7 @@ CALM = "--time-limit 0.5 --rate 100 -o strict-nodes=true"
 BUSY = "--time-limit 1 --rate 1000 -o keys=1 --concurrency 10"
 POWER = "--time-limit 1.2 --rate 100 --nemesis power --nemesis-interval 0.6 -o keys=20"
 VALID, INVALID, UNKNOWN = 0, 1, 3
-LOSS = "powered off"
+LOSS = " on key "
 
 CASES = {
     "WritesInC": (POWER, VALID, ""),
@@ -54,7 +54,7 @@ def _in_temporary_directory(tmp_path, monkeypatch):
 
 def run_store(store, settings, *, on="sim", plugin=PLUGIN):
     words = (
-        f"run register --system stores --on {on} --nodes 1 --seed 1 --concurrency 3 "
+        f"run register --system stores --on {on} --nodes 1 --seed 2 --concurrency 3 "
         f"-o min-response-fraction=0 -o store-class={store} {settings}"
     )
     return CliRunner().invoke(main, [*words.split(), "--load", str(plugin)])
@@ -85,6 +85,7 @@ def test_run_and_hunt_name_the_files_outside_the_data_directory(store, verdict, 
     )  # fmt: skip
     assert result.verdict == verdict, str(result)
     assert text in str(result)
+    assert ("data directory" in unknown_reason(result, None)) == result.unknown
     assert text.partition(",")[0] in next(
         warnings_of(SimpleNamespace(value=result, observation=None))
     )
