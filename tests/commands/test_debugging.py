@@ -44,6 +44,7 @@ def crashed(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
     result = splitbrain(
         "run", "echo", *settings.split(), "--seed", 1, "--results-dir", directory,
         "--option", f"program=python3 {directory}/node.py", "--option", "recovery-seconds=0.1",
+        "--option", "sim-stalls=none",
     )  # fmt: skip
     assert result.exit_code == 1, result.output
     return (directory / "latest").resolve(), result.stdout
