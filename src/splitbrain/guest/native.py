@@ -79,7 +79,7 @@ def library_of(function: Any) -> ctypes.CDLL:
     """Return the shared library that defines a C function."""
     info = (ctypes.c_char_p * 4)()  # Dl_info starts with the file's name
     libc.dladdr(function, info)
-    return ctypes.CDLL(info[0].decode(errors="surrogateescape"))
+    return ctypes.CDLL((info[0] or b"").decode(errors="surrogateescape"))
 
 
 def _imports(library: ctypes.CDLL) -> Iterator[tuple[str, int]]:

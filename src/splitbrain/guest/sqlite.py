@@ -17,7 +17,7 @@ import os
 import stat
 import sys
 from collections.abc import Callable
-from ctypes import POINTER, c_char_p, c_int, c_long, c_uint, c_void_p, string_at
+from ctypes import c_char_p, c_int, c_long, c_uint, c_void_p, string_at
 from importlib.util import find_spec
 from typing import Any, Final
 
@@ -88,9 +88,14 @@ def _allocate(fd: int, offset: int, size: int) -> int | None:
     return 0
 
 
-def _get_time(result: Any) -> None:
+def _sleep_for(duration: int) -> None:
+    seconds, nanoseconds = native.read("qq", duration)
+    sleep(seconds + nanoseconds / 1e9)
+
+
+def _get_time(result: int) -> None:
     now_ns = scheduler.read_clock_ns() + state.wall_offset_ns
-    result[0], result[1] = divmod(now_ns // 1000, 1_000_000)
+    (c_long * 2).from_address(result)[:] = divmod(now_ns // 1000, 1_000_000)
 
 
 def _link_status(path: bytes, result: int) -> None:
@@ -115,7 +120,7 @@ def _libc_callbacks() -> dict[str, int]:
         call = _system_call(function, blocks=blocks)
         return native.callback(call, c_long, *types, use_errno=True)
 
-    pair = POINTER(c_long)
+    # Pointers arrive as integers, because creating a pointer object could run finalizers.
     return {
         "open": wrap(_on_path(os.open), c_char_p, c_int, c_int),
         "close": wrap(os.close, c_int),
@@ -133,8 +138,8 @@ def _libc_callbacks() -> dict[str, int]:
         "fdatasync": wrap(os.fdatasync, c_int, blocks=True),
         "sleep": wrap(sleep, c_uint, blocks=True),
         "usleep": wrap(lambda it: sleep(it / 1e6), c_uint, blocks=True),
-        "nanosleep": wrap(lambda it: sleep(it[0] + it[1] / 1e9), pair, blocks=True),
-        "gettimeofday": wrap(_get_time, pair, blocks=True),  # polling the clock takes time
+        "nanosleep": wrap(_sleep_for, c_void_p, blocks=True),
+        "gettimeofday": wrap(_get_time, c_void_p, blocks=True),  # polling the clock takes time
     }
 
 
