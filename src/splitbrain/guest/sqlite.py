@@ -26,6 +26,7 @@ from splitbrain.guest.clocks import sleep
 from splitbrain.guest.scheduler import WaitQueue, running_ident, state
 
 _OK, _BUSY = 0, 5
+_SYS_STAT, _SYS_LSTAT = 4, 6
 _CONFIG_MUTEX: Final = 10
 _FIRST_STATIC_MUTEX: Final = 2
 _HANDOVER_RATE: Final = 0.1
@@ -95,13 +96,13 @@ def _sleep_for(duration: int) -> None:
 
 def _get_time(result: int) -> None:
     now_ns = scheduler.read_clock_ns() + state.wall_offset_ns
-    (c_long * 2).from_address(result)[:] = divmod(now_ns // 1000, 1_000_000)
+    (c_long * 2).from_address(result)[:] = list(divmod(now_ns // 1000, 1_000_000))
 
 
 def _link_status(path: bytes, result: int) -> None:
     """Hide the same links as ``os.lstat``. The real name of the node's directory is random."""
-    real = native.libc.lstat if stat.S_ISLNK(os.lstat(path).st_mode) else native.libc.stat
-    real(path, c_void_p(result))
+    call = _SYS_LSTAT if stat.S_ISLNK(os.lstat(path).st_mode) else _SYS_STAT
+    native.libc.syscall(call, path, c_void_p(result))  # glibc before 2.33 does not export stat
 
 
 def _working_directory(buffer: int, size: int) -> int:
@@ -133,6 +134,7 @@ def _libc_callbacks() -> dict[str, int]:
         "mkdir": wrap(_on_path(os.mkdir), c_char_p, c_int),
         "rmdir": wrap(_on_path(os.rmdir), c_char_p),
         "lstat": wrap(_link_status, c_char_p, c_void_p),
+        "__lxstat": wrap(lambda _, *rest: _link_status(*rest), c_int, c_char_p, c_void_p),
         "getcwd": wrap(_working_directory, c_void_p, c_long),
         "fsync": wrap(os.fsync, c_int, blocks=True),
         "fdatasync": wrap(os.fdatasync, c_int, blocks=True),

@@ -159,3 +159,14 @@ def test_closing_a_connection_that_another_thread_waits_for_stops_the_run():
     options = OPTIONS | {"sim-fsync-ms": 100}
     with pytest.raises(Unsupported, match=r"closed an SQLite connection .*main\.py:5"):
         [run_program(source, seed=it, options=options) for it in range(20)]  # it is a race
+
+
+def test_a_function_that_blocks_keeps_its_connection_locked():
+    source = """
+    import sqlite3, threading, time
+    database = sqlite3.connect(":memory:", check_same_thread=False)
+    database.create_function("slow", 0, lambda: print("in") or time.sleep(1) or print("out"))
+    for _ in range(3):
+        threading.Thread(target=database.executescript, args=["select slow()"]).start()
+    """
+    assert run_program(source, options=OPTIONS) == ["in", "out"] * 3

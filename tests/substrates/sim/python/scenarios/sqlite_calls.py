@@ -44,17 +44,9 @@ def busy_waits():
 
 @scenario
 def shared_connection():
-    database, calls = connect("shared"), []
-
-    def slowly(number):
-        calls.append(number)
-        time.sleep(0.001)
-        calls.append(number)
-        return number
-
-    database.create_function("slowly", 1, slowly)
-    in_threads(lambda it: database.executescript(f"insert into t values (slowly({it}))"), 6)
-    yield rows(database), calls[::2] == calls[1::2], rows(database, "pragma integrity_check")
+    database = connect("shared")
+    in_threads(lambda it: database.executescript(f"insert into t values ({it})"), 6)
+    yield rows(database), rows(database, "pragma integrity_check")
 
 
 @scenario
