@@ -89,7 +89,10 @@ def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     assert list(repeated_run.history)[:final] == history[:final]
     assert kind in repeated_run.kinds
     fixed = run_trial({**arguments, "bugs": ()}, store=tmp_path, seed=seed)
-    assert fixed.valid, str(fixed)
+    # A correct cluster may reject the script's only write, but it must serve the final phase.
+    assert fixed.valid or fixed.reason == "vacuous", str(fixed)
+    assert any(op.type == "ok" for op in list(fixed.history)[final:])
+    assert "recovery-seconds" not in arguments.get("options", {})
 
 
 class Nodes:

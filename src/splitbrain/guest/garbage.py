@@ -59,6 +59,8 @@ def collect_if_due() -> None:
 
 def _is_safe(frame: FrameType | None) -> bool:
     """Whether a stack is in ``collect_if_due``, or its only simulation frames started the thread."""
+    if frame is not None and frame.f_code is getattr(sys.getprofile(), "__code__", None):
+        frame = frame.f_back  # a busy thread spends much of its time in the profile function
     is_own = []
     while frame is not None:
         if frame.f_code is collect_if_due.__code__:

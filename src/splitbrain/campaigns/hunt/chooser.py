@@ -27,7 +27,7 @@ _FRESH = 0.5
 """The fraction of configurations that ``Steering`` draws from scratch."""
 _CRASH_LOOPS = 0.18
 """The fraction of a simulated program's runs in which it crashes at one kind of disk call."""
-_RETRY_SHARE = 0.2
+_RETRY_SHARE = 0.1
 """Each run in a row that waits for a disk call in vain makes its crash loops this much rarer."""
 _BLOCKED_RUNS_MAX = 3
 """A workload that has never had a successful operation is skipped after this many runs."""

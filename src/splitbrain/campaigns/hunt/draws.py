@@ -63,6 +63,8 @@ RETRY_TIMEOUT_T = 5.0
 """A retry is most likely to go wrong if a failover occurs while its reply is being lost."""
 _STORM_FACTOR = 2
 """A storm starts several faults per interval, so nodes need longer intervals to restart."""
+_UPTIME = RotationOptions.named(quiet=1.0)
+"""Without this pause between its waves, a storm keeps a single node down almost all the time."""
 _INTERVAL_MIN_S = 0.1
 _INTERVALS_MIN = 5
 """A run lasts at least this many nemesis intervals."""
@@ -222,6 +224,8 @@ class Draws:
             options |= {**FAULT_OPTIONS, **self._fault_options(spec, system, choices)}
             options |= self._timeout_option(spec, system, choices)
         options = {**self._scope.builtin(options), **spec.options}
+        if _crashes_only_node(spec) and RotationOptions.of(options).rotation == "storm":
+            options = {**self._scope.builtin(_UPTIME), **options}
         if not spec.nemesis:
             unused = RotationOptions.declarations().keys() - self._scope.given.keys()
             options = {name: value for name, value in options.items() if name not in unused}
@@ -328,6 +332,12 @@ class Draws:
         return interval_s, values.chain_factor if is_silent and rotation == "chains" else 1
 
 
+def _crashes_only_node(spec: TestSpec) -> bool:
+    """Whether a simulation has a single node, so that every crash stops all clients."""
+    is_single = spec.substrate == "sim" and len(spec.nodes) == 1
+    return is_single and not RESTARTING.isdisjoint(spec.nemesis)
+
+
 def _can_await(event: str, spec: TestSpec, system: System) -> bool:
     restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
     if (event == RESTART and not restarts) or (event == DISK_CALL and not system.needs_mounts):
@@ -344,11 +354,13 @@ def _knobs(spec: TestSpec, system: System, choices: Choices) -> dict[str, Scalar
     """Draw the simulator's timing settings, except those that are outside the fault model."""
     fault_model = fault_model_of(system, spec)
 
-    def is_withstood(fault: Fault) -> bool:
+    def is_suitable(fault: Fault) -> bool:
+        if fault == Fault.CLIENT_LINKS and _crashes_only_node(spec):
+            return False  # a lost SYN delays a reconnection until after the next crash
         return fault in fault_model and fault_model[fault].size is None
 
     return {
         name: value
         for name, value in draw_hunt_options(spec.nodes, choices).items()
-        if name not in _KNOB_FAULTS or (value and is_withstood(_KNOB_FAULTS[name]))
+        if name not in _KNOB_FAULTS or (value and is_suitable(_KNOB_FAULTS[name]))
     }
