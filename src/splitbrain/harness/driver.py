@@ -455,7 +455,7 @@ class _Driver:
                 self._recorder.event({"time_ns": self._now(), **event})
         value: dict[str, Any] = {"phase": "end"}
         logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
-        outside = {"outside": getattr(setup.testbed, "outside_files", dict)()}
+        outside: dict[str, Any] = {"outside": getattr(setup.testbed, "outside_files", dict)()}
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
