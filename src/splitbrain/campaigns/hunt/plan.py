@@ -33,7 +33,7 @@ _LEAD_WORKLOADS = 2
 _PLAYS_PER_RUN = 4
 _FIRST_PLAYS = 2
 """In the first pass, a sequence that needs its own cluster is played this many times."""
-_LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases"})
+_LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases", "long-timeouts"})
 _FAULTS_PER_RUN = 4
 _NEW_POINTS_WEIGHT = 3
 """How much more often a sequence is varied while it keeps finding new crash points."""

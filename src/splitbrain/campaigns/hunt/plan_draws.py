@@ -218,7 +218,8 @@ class PlanDraws(Draws):
             sequence_variant=goal.variant,
             tried_crash_points=crash_points_text(goal.crash_points),
         )
-        if DriverOptions.of(spec).driver_retries:
+        presets = self._catalog.sequences[spec.sequences[0]].presets
+        if DriverOptions.of(spec).driver_retries or "long-timeouts" in presets:
             options |= RunOptions.named(op_timeout=RETRY_TIMEOUT_T * election_s)
         options = {name: value for name, value in options.items() if value}
         slowest_hz, fastest_hz = _RATE_RANGE_HZ

@@ -19,7 +19,15 @@ ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
     "slow-replies": ("lost-reply", "client-delay"),
 }
 """Names that stand for any of several faults."""
-PRESETS: Final = ("small-batches", "snapshots", "retries", "shards", "many-keys", "leases")
+PRESETS: Final = (
+    "small-batches",
+    "snapshots",
+    "retries",
+    "shards",
+    "many-keys",
+    "leases",
+    "long-timeouts",
+)
 """The kinds of settings that a sequence can request from a hunt."""
 
 Script = Callable[[Any], Awaitable[None]]
@@ -74,7 +82,7 @@ def sequence(
         uses: further faults, which the sequence injects only if ``Play.has`` them.
         min_nodes: the smallest number of nodes.
         presets: the settings that a hunt supplies if the system has them: ``small-batches``,
-            ``snapshots``, ``retries``, ``shards``, ``many-keys`` and ``leases``.
+            ``snapshots``, ``retries``, ``shards``, ``many-keys``, ``leases`` and ``long-timeouts``.
         crash_points: whether the sequence calls ``Play.crash_during``.
         stops_majority: whether it crashes or pauses more than a minority of the nodes at once.
         spares_leader: whether its faults affect only followers.

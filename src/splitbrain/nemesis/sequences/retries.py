@@ -52,6 +52,36 @@ async def overtaking_retries(play: Play) -> None:
         await play.reads(leader)
 
 
+@sequence(needs="partition", min_nodes=3, presets="long-timeouts")
+async def orphaned_writes(play: Play) -> None:
+    """Reconnects a replaced leader while its clients still wait for writes that it has lost."""
+    old = await play.leader("old leader")
+    cut = await play.isolate(old)
+    new = await play.leader("new leader", besides=old)
+    await play.writes(play.pick(8, 3), new)
+    await play.burst(5, old, of="writes")
+    await play.heal(cut)
+    await play.sleep(2.0)
+    await play.reads(count=5)
+
+
+@sequence(needs=("partition", "one-way"), min_nodes=3, presets="long-timeouts")
+async def unanswered_forwarding(play: Play) -> None:
+    """Cuts the leader's replies to a node that forwards writes, while others overwrite the keys."""
+    for duration in play.pick((0.9, 2.0), (0.4, 1.3)):
+        leader = await play.leader()
+        proxy = play.minority("forwarder", besides=leader)[0]
+        await play.burst(8, proxy)
+        await play.sleep(0.2)
+        cut = await play.cut(leader, proxy, both_ways=False)
+        await play.burst(5, proxy, of="writes")
+        await play.burst(16, leader)
+        await play.sleep(duration)
+        await play.heal(cut)
+        await play.sleep(1.0)
+        await play.reads(count=4)
+
+
 async def _withhold_replies(play: Play, duration: float) -> Started:
     delay_ms = round(duration * play.election_ms)
     if play.has("lost-reply"):
@@ -63,4 +93,10 @@ async def _withhold_replies(play: Play, duration: float) -> Started:
     )
 
 
-FAULT_SEQUENCES = by_name(unanswered_writes, unanswered_failover, overtaking_retries)
+FAULT_SEQUENCES = by_name(
+    unanswered_writes,
+    unanswered_failover,
+    overtaking_retries,
+    orphaned_writes,
+    unanswered_forwarding,
+)
