@@ -158,6 +158,7 @@ class Earned:
             "sequences_omitted": sorted({name for play in records for name in play.omitted}),
             "incomplete_sequences": incomplete,
             "never_served": never_served,
+            "never_sent": self._never_sent(history),
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,
@@ -273,14 +274,18 @@ class Earned:
             if op.type == "ok"
             or (op.type == "fail" and (op.error or "").partition(":")[0] in answers)
         }
-        if self._expectation.sequences and all(op.f != "delete" for op in history):
-            succeeded.add("delete")  # a step that prefers reads or writes skips deletes
+        succeeded.update(self._never_sent(history))
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:
             f = failed_functions[0]
             ops = (op for op in history if op.f == f and op.process != NEMESIS)
             error = most_frequent_error(ops, f"{f} errors")
             yield "vacuous", f"no {' and no '.join(failed_functions)} ever succeeded{error}"
+
+    def _never_sent(self, history: History) -> list[str]:
+        """Steps of sequences that prefer reads or writes skip deletes, so a run may have none."""
+        may_skip = self._expectation.sequences and "delete" in self._expectation.functions
+        return ["delete"] if may_skip and all(op.f != "delete" for op in history) else []
 
     def _effect_problems(self, bands: Sequence[Band], hidden_kinds: Sequence[str]) -> Problems:
         expect, required = self._expectation, self._required

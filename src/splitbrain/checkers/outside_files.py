@@ -35,7 +35,8 @@ def is_cause(summary: str) -> bool:
 
 
 def recovered_text(names: list[str]) -> str:
-    return f"{MISSED_DATA}: the program wrote {_listed(names)}, and read that data after a power loss"
+    files = _listed(names)
+    return f"{MISSED_DATA}: the program wrote {files}, and reopened that data after a power loss"
 
 
 def written_text(names: list[str]) -> str:

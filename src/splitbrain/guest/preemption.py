@@ -32,6 +32,8 @@ _CALLS: Final = frozenset(code for name, code in opmap.items() if "CALL" in name
 _RESUME: Final = opmap["RESUME"]
 _AFTER_AWAIT: Final = 2
 """The bit of RESUME's argument for ``await`` and ``yield from``, after which there is no switch."""
+_C_LOOPS: Final = frozenset({"iter", "map", "next", "starmap"})
+"""These can call a replaced function several times within one atomic call."""
 _NEAR_FRAMES: Final = 8
 _WRAPPER_FRAMES: Final = 4
 _REAL_CALLS: Final = frozenset({"flush", "fstat", "lseek", "lstat", "pread", "read", "seek"})
@@ -147,7 +149,9 @@ def _can_switch(frame: Any, event: str) -> bool:
     if state.thread is None or not state.can_switch or state.unpreemptible:
         return False
     if _function_of(frame).is_guest:
-        frame = frame.f_back
+        is_system_call, frame = _replacements[id(frame.f_code)], frame.f_back
+        if not is_system_call and not _C_LOOPS.isdisjoint(frame.f_code.co_names):
+            return False
         if _instruction(frame)[0] not in _CALLS:  # such as the start of a with block
             return False
     elif event == "call":

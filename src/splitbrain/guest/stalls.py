@@ -53,7 +53,7 @@ class Site:
     """A line at which a thread can be stalled.
 
     Attributes:
-        name: ``FILE:FUNCTION+LINES``, which stays the same if other functions are edited.
+        name: ``FILE:FUNCTION+LINES``, which does not count comments and blank lines.
         origin: ``user``, ``library`` or ``standard``.
         countdown: the number of visits until the next stall is due.
         visits: the number of visits, including those of the countdown.
@@ -116,7 +116,8 @@ def _is_selected(name: str) -> bool:
 
 def site_at(file: str, code: CodeType, line: int, origin: str, is_system_call: bool) -> Site:
     function = code.co_qualname.replace(".<locals>", "")
-    name = f"{file}:{function}+{line - code.co_firstlineno}".replace(",", "_")
+    offset = len({it for _, _, it in code.co_lines() if it is not None and it < line})
+    name = f"{file}:{function}+{offset}".replace(",", "_")
     gap = _GAPS["user" if is_system_call else origin]
     if name not in _sites:
         _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, origin)

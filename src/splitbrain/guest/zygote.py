@@ -111,6 +111,19 @@ def _install() -> None:
     scheduler.state.swap_loop = swap_loop
 
 
+def _protect_loggers() -> None:
+    """Keep ``dictConfig`` from disabling loggers that a real process may not have created yet."""
+    import logging.config
+
+    early = frozenset(logging.root.manager.loggerDict)
+    handle = vars(logging.config)["_handle_existing_loggers"]
+
+    def handle_later_loggers(existing: list[str], *arguments: Any) -> None:
+        handle([name for name in existing if name not in early], *arguments)
+
+    vars(logging.config)["_handle_existing_loggers"] = handle_later_loggers
+
+
 def _on_start(settings: dict[str, Any]) -> None:
     seed = settings["seed"]
     scheduler.seed(seed)
@@ -193,6 +206,8 @@ def main(paths_added: int) -> NoReturn:
         _preload(preloads, requests)
     except BaseException:  # noqa: BLE001 - reported to the simulator
         _fail(errors_fd)
+    if scheduler.state.version > 1:
+        _protect_loggers()
     channel.effects.clear()
     _signal.signal(_signal.SIGCHLD, _signal.SIG_IGN)  # the kernel reaps the children
     gc.collect()

@@ -50,10 +50,12 @@ def race_lines(spec: TestSpec, events: Sequence[Event], end_ns: int) -> list[tup
                 ("hint", "if this is a race between threads, splitbrain shrink names its lines")
             ]
         return []
+    if len(_selected_sites(spec)) > _SITES_MAX:
+        return [("hint", "to find the lines of this race, shrink the run with more --minutes")]
     by_site: dict[str, Event] = {}
     for stall in stalls:
         by_site.setdefault(stall["site"], stall)
-    return [("race", _stall_text(stall)) for stall in list(by_site.values())[:_SITES_MAX]]
+    return [("race", _stall_text(stall)) for stall in by_site.values()]
 
 
 def _stall_text(stall: Event) -> str:

@@ -168,6 +168,10 @@ def verdict_text(
         lines += _traceback_lines(anomalies[:2], history)
         if spec is None:  # a run has a report that lists every key
             lines += _other_keys_lines(result, anomalies)
+        if " logged a failure at " in anomalies[0].explanation:
+            lines.append(
+                ("hint", "if this line is harmless, exempt it with the option expected-log")
+            )
         lines += _undecided_lines(result)
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:
@@ -696,6 +700,7 @@ def _played_lines(result: Result) -> list[Line]:
         if not result.summary.startswith(f"the {name} sequence "):
             names_by_problem.setdefault(problem, []).append(name)
     problems = [f"{', '.join(names)}: {why}" for why, names in names_by_problem.items()]
+    problems += [f"the sequences sent no {f} operation" for f in stats.get("never_sent", ())]
     wrap = partial(textwrap.wrap, width=HEADLINE_MAX, break_on_hyphens=False)
     return [
         *_labeled("played", wrap(played)),

@@ -264,6 +264,8 @@ class Search:
         if not {"all", "event-loop"}.isdisjoint(PythonOptions.of(self.spec).sim_stalls):
             sites += ("event-loop",)
         recent = sites[:_RECENT_SITES]
+        if any(keeps((site,)) for site in recent):  # most races need only one
+            return
         minimize(recent if recent and keeps(recent) else sites, keeps, min_count=1)
 
     def use_script(self, *, retry_s: float = 0.0) -> bool:

@@ -74,7 +74,11 @@ def test_verdict(store, on):
 @pytest.mark.parametrize(
     ("store", "verdict", "text"),
     [
-        ("PartlyRelative", "unknown", "wrote ./slots, and read that data after a power loss"),
+        (
+            "PartlyRelative",
+            "unknown",
+            "wrote ./slots, and reopened that data after a power loss",
+        ),
         ("WithSideFiles", "valid", "wrote ./requests.log, ./settings, ./store.pid outside"),
     ],
 )

@@ -9,7 +9,7 @@ from tests.substrates.sim.python.programs import run_program
 
 # Each function increments a counter, and the program prints those that lost an increment.
 COUNTERS = """
-import collections, os, sys, threading, time
+import collections, itertools, operator, sys, threading, time
 
 sys.setswitchinterval(1e-6)
 lock, local = threading.Lock(), threading.local()
@@ -35,6 +35,8 @@ def safe_first_iteration(box):
     while (old := box[0]) >= 0:
         box[0] = old + 1
         break
+def safe_c_loop(box): next(box.setdefault(1, map(box.__setitem__, itertools.repeat(0), map(
+    operator.itemgetter(0), zip(itertools.count(1), iter(time.time, None))))))
 def safe_lock(box):
     with lock:
         box[0] = abs(box[0]) + 1
@@ -43,6 +45,7 @@ def racy_c_call(box): box[0] = box.get(0) + 1
 def racy_c_type(box): box[0] = dict(box)[0] + 1
 def racy_entry(box):
     old = box[0]
+    # The name of a site does not count this line.
     nothing()
     box[0] = old + 1
 def racy_for(box):

@@ -226,3 +226,14 @@ def test_command_lines(argv, expected):
             python_entry(program)
     else:
         assert python_entry(program) == expected
+
+
+def test_configuring_logging_does_not_silence_a_module_that_is_imported_later():
+    program = """
+    import logging.config
+    own = logging.getLogger("own")
+    logging.config.dictConfig({"version": 1})
+    import asyncio
+    print(own.disabled, logging.getLogger("asyncio").disabled)
+    """
+    assert run_program(program) == ["True False"]

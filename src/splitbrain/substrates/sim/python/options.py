@@ -22,7 +22,7 @@ class PythonOptions(Options, owner="sim"):
         ("all",),
         "Where the threads of a simulated Python program may be stalled, so that races occur: "
         "'all', 'none', or comma-separated sites. A site is 'event-loop', or a line such as "
-        "store.py:Store.put+3, which is 3 lines below the start of that function.",
+        "store.py:Store.put+3, which is the third line of code in that function.",
     )
     sim_hash_seed: int = option(
         0,
@@ -56,7 +56,7 @@ def stall_selection(options: PythonOptions) -> tuple[str, ...]:
     if names in (("all",), ("none",)):
         return names
     for name in names:
-        if not re.fullmatch(r"event-loop|.+:.+\+-?\d+", name):
+        if not re.fullmatch(r"event-loop|.+:.+\+\d+", name):
             raise RequestError(
                 f"invalid site {name!r} in option sim-stalls: expected 'event-loop' or "
                 "FILE:FUNCTION+LINES, such as store.py:Store.put+3"
