@@ -36,7 +36,9 @@ def is_cause(summary: str) -> bool:
 
 def recovered_text(names: list[str]) -> str:
     files = _listed(names)
-    return f"{MISSED_DATA}: the program wrote {files}, and reopened that data after a power loss"
+    return (
+        f"{MISSED_DATA}: the program wrote {files}, and reopened that data after a power loss"
+    )
 
 
 def written_text(names: list[str]) -> str:

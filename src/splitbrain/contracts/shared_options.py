@@ -139,6 +139,15 @@ class ConsistencyOptions(Options, owner="consistency"):
     )
 
 
+class StallOptions(Options, owner="sim"):
+    sim_stalls: tuple[str, ...] = option(
+        ("all",),
+        "Where the threads of a simulated Python program may be stalled, so that races occur: "
+        "'all', 'none', or comma-separated sites. A site is 'event-loop', or a line such as "
+        "store.py:Store.put+3, which is the third line of code in that function.",
+    )
+
+
 class TestbedOptions(Options, owner="substrates"):
     """Permanent properties of the links and disks of a testbed."""
 

@@ -67,9 +67,12 @@ class _Function:
             type(owner) is type(io.RawIOBase) and io.RawIOBase in getattr(owner, "__mro__", ())
         )
 
-    def add_site(self, frame: FrameType, is_system_call: bool) -> Site:
+    def add_site(self, frame: FrameType, callee: CodeType) -> Site:
+        is_file_call = (
+            bool(_replacements.get(id(callee))) and callee.co_filename != sockets.__file__
+        )
         line = frame.f_lineno or self.code.co_firstlineno
-        site = stalls.site_at(self.label, self.code, line, self.origin, is_system_call)
+        site = stalls.site_at(self.label, self.code, line, self.origin, is_file_call)
         self.sites[frame.f_lasti] = site
         return site
 
@@ -109,9 +112,7 @@ def _on_event(frame: Any, event: str, callee: Any) -> None:
             frame, function = back, caller
     elif event == "c_exception":
         return
-    site = function.sites.get(frame.f_lasti) or function.add_site(
-        frame, _replacements.get(id(top.f_code), False)
-    )
+    site = function.sites.get(frame.f_lasti) or function.add_site(frame, top.f_code)
     if stalls.stalled and site.is_described:
         stalls.note_visit(site)
     site.countdown -= 1

@@ -24,6 +24,7 @@ ALL: Final = "all"
 NONE: Final = "none"
 EVENT_LOOP: Final = "event-loop"
 """The site at which a thread wakes from ``select``, ``poll`` or ``epoll``."""
+_FILE_GAP: Final = 3.0
 _SELECTED_GAP: Final = 1.0
 _GAPS: Final = {"user": 2.0, "library": 4.0, "standard": 60.0}
 """The mean number of visits until a site's first stall, for each kind of code."""
@@ -61,6 +62,7 @@ class Site:
     """
 
     __slots__ = (
+        "backoff",
         "code",
         "countdown",
         "gap",
@@ -77,6 +79,7 @@ class Site:
         self.seed = zlib.crc32(name.encode(errors="replace"))
         self.is_described = origin != "standard" or name in _plan.selection
         self.gap = _SELECTED_GAP if name in _plan.selection else _GAPS[origin] * _plan.sparsity
+        self.backoff = _BACKOFF
         self.visits = self.countdown = 0
 
     def draw(self, purpose: int) -> float:
@@ -114,17 +117,16 @@ def _is_selected(name: str) -> bool:
     return ALL in _plan.selection or name in _plan.selection
 
 
-def site_at(file: str, code: CodeType, line: int, origin: str, is_system_call: bool) -> Site:
+def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: bool) -> Site:
     function = code.co_qualname.replace(".<locals>", "")
     offset = len({it for _, _, it in code.co_lines() if it is not None and it < line})
     name = f"{file}:{function}+{offset}".replace(",", "_")
-    gap = _GAPS["user" if is_system_call else origin]
     if name not in _sites:
         _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, origin)
         _advance(_sites[name])
     site = _sites[name]
-    if gap * _plan.sparsity < site.gap:
-        site.gap = gap * _plan.sparsity
+    if is_file_call and site.backoff:  # it releases the GIL, so a switch is likely
+        site.gap, site.backoff = _FILE_GAP, 0.0
         site.visits -= site.countdown
         _advance(site)
     return site
@@ -133,7 +135,7 @@ def site_at(file: str, code: CodeType, line: int, origin: str, is_system_call: b
 def _advance(site: Site, factor: float = 1.0) -> None:
     """Draw the number of visits until the site is due again."""
     site.countdown = 1 + int(
-        -log1p(-site.draw(0)) * factor * site.gap * (1 + site.visits) ** _BACKOFF
+        -log1p(-site.draw(0)) * factor * site.gap * (1 + site.visits) ** site.backoff
     )
     site.visits += site.countdown
     _plan.work += site.countdown

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.contracts.option import split_list
+from splitbrain.contracts.shared_options import StallOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.text import and_list
 
 Event = Mapping[str, Any]
 
 _SITES_MAX: Final = 3
-_OPTION: Final = "sim-stalls"
 
 
 def stalls_before(events: Iterable[Event], end_ns: int) -> list[Event]:
@@ -38,7 +37,7 @@ def stalls_before(events: Iterable[Event], end_ns: int) -> list[Event]:
 
 
 def _selected_sites(spec: TestSpec) -> list[str]:
-    return [site for site in split_list(str(spec.options.get(_OPTION, ""))) if ":" in site]
+    return [site for site in StallOptions.of(spec).sim_stalls if ":" in site]
 
 
 def race_lines(spec: TestSpec, events: Sequence[Event], end_ns: int) -> list[tuple[str, str]]:
@@ -72,7 +71,7 @@ def _stall_text(stall: Event) -> str:
 def unused_site_lines(spec: TestSpec, events: Sequence[Event]) -> list[tuple[str, str]]:
     """Name the selected sites at which no thread was stalled, as after an edit of the program."""
     return [
-        ("skipped", f"no thread was stalled at {site}, which the option {_OPTION} selects")
+        ("skipped", f"no thread was stalled at {site}, which the option sim-stalls selects")
         for site in _selected_sites(spec)
         if not any(event.get("site") == site for event in events)
     ]

@@ -264,7 +264,7 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
         from splitbrain.checkers.isolation.levels import level_of, with_canonical_name
 
         level = (
-            with_canonical_name(system.level(spec))
+            (promised := system.level(spec)) and with_canonical_name(promised)
             if given.level is None
             else level_of(given.level)
         )

@@ -4,6 +4,7 @@ Run as a script, this file is the server.
 """
 
 import asyncio
+import contextlib
 import json
 import logging
 import socket
@@ -18,15 +19,15 @@ class Handler(socketserver.StreamRequestHandler):
     """Serves lines of JSON. A transaction holds one global lock, unless the server is broken."""
 
     data, queues, holders, changes = {}, defaultdict(deque), {}, []
-    transaction = threading.Lock()
+    transaction, statement = threading.Lock(), threading.Lock()
     is_broken = "broken" in sys.argv
 
     def handle(self):
         for line in self.rfile:
             name, *arguments = json.loads(line)
-            self.wfile.write(
-                json.dumps(getattr(self, f"do_{name}")(*arguments)).encode() + b"\n"
-            )
+            with contextlib.nullcontext() if name == "begin" else self.statement:
+                result = getattr(self, f"do_{name}")(*arguments)
+            self.wfile.write(json.dumps(result).encode() + b"\n")
 
     def do_begin(self):
         return self.is_broken or self.transaction.acquire()

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.processes
 
 PLUGIN = Path(__file__).with_name("plugin.py")
 CALM = "--time-limit 0.5 --rate 100 -o strict-nodes=true"
-BUSY = "--time-limit 1 --rate 1000 -o keys=1 --concurrency 10"
+BUSY = "--time-limit 3 --rate 300 -o burst-size=6 -o keys=1 --concurrency 10"
 POWER = "--time-limit 1.2 --rate 100 --nemesis power --nemesis-interval 0.6 -o keys=20"
 VALID, INVALID, UNKNOWN = 0, 1, 3
 LOSS = " on key "

@@ -24,7 +24,7 @@ def tree(top):
     return {str(it.relative_to(top)): it.is_dir() or it.read_bytes() for it in paths}
 
 
-def after(fault, source):
+def after(fault, source, **settings):
     """Return the files that a fault leaves, once the program has printed "ready"."""
 
     async def test(testbed):
@@ -36,7 +36,7 @@ def after(fault, source):
         assert not testbed.crashes()
         return tree(node.files.path)
 
-    return simulate(test, power=True)
+    return simulate(test, power=True, **settings)
 
 
 def perform():
@@ -225,7 +225,7 @@ def test_fsync_does_not_cover_what_another_thread_writes_meanwhile():
     print("ready")
     time.sleep(100)
     """
-    assert after("power", source) == {"log": b"before"}
+    assert after("power", source, options={"sim-stalls": "none"}) == {"log": b"before"}
 
 
 def test_synced_changes_by_c_code_survive_a_power_loss():

@@ -4,25 +4,20 @@ from __future__ import annotations
 
 import re
 
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import option
+from splitbrain.contracts.shared_options import StallOptions
 from splitbrain.errors import RequestError
 
 LATEST_VERSION = 2
 
 
-class PythonOptions(Options, owner="sim"):
+class PythonOptions(StallOptions, owner="sim"):
     sim_version: int = option(
         1,
         "Version of the rules by which Python programs are simulated. A stored run or a script of "
         "operations without this option uses version 1, so that it repeats exactly. Every other "
         "run records the latest version.",
         between=(1, LATEST_VERSION),
-    )
-    sim_stalls: tuple[str, ...] = option(
-        ("all",),
-        "Where the threads of a simulated Python program may be stalled, so that races occur: "
-        "'all', 'none', or comma-separated sites. A site is 'event-loop', or a line such as "
-        "store.py:Store.put+3, which is the third line of code in that function.",
     )
     sim_hash_seed: int = option(
         0,
