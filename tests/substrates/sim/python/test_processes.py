@@ -34,7 +34,8 @@ def draws(seed):
             await start(node, DRAWS)
         return [await finish(node) for node in testbed.nodes.values()]
 
-    return simulate(test, nodes=("n1", "n2"), seed=seed)
+    # A stall between two starts would give the timers different deadlines, which fix their order.
+    return simulate(test, nodes=("n1", "n2"), seed=seed, options={"sim-stalls": "none"})
 
 
 def test_randomness_and_thread_order_repeat_but_differ_between_nodes_and_seeds():
