@@ -133,6 +133,12 @@ def test_sequences_stay_within_a_minority(monkeypatch, script):
 def test_mistakes_are_rejected(script):
     with pytest.raises(HarnessError, match="must list it in needs or uses"):
         script("await play.inject('pause', 'n1')")
+    with pytest.raises(HarnessError, match=r"calls play\.writes without await"):
+        script("await play.crash('n1')", "play.writes(3)")
+    with pytest.raises(
+        HarnessError, match="passes shap to partition, whose parameter is shape"
+    ):
+        script("await play.inject('partition', shap='halves')")
     with pytest.raises(Unsupported, match="not in --nemesis"):
         play("blackout", nemesis="partition")
     with pytest.raises(RequestError, match="cannot be used with --sequence"):

@@ -152,7 +152,7 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``.
         size: the largest tolerated magnitude, such as a rate of 0.1 for clock drift. None means no
-            limit.
+            limit. Only random clock drift adapts to it. Sequences omit any fault that has a size.
     """
 
     nodes: str = "any"

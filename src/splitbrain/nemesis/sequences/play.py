@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import difflib
 import itertools
 import re
 from collections import Counter
@@ -35,6 +36,8 @@ _FAILOVER_T: Final = 3.0
 _BURST_FACTOR: Final = 6
 _ARM_S: Final = 0.02
 """The time that a disk gets to set its traps."""
+_MISSPELLING: Final = 0.76
+"""The similarity of ``delta`` and ``delta_ms`` exceeds this, but not that of ``delay_ms``."""
 _CRASH_TEXTS: Final = {"power": "cut the power of", "kill": "killed"}
 
 
@@ -391,6 +394,14 @@ class Play:
     def launch(self, fault: str, *nodes: Nodes, **parameters: Any) -> Started:
         """Begin like ``inject``, but return at once, so that other faults can interrupt this one."""
         injection = self._faults.draw(self._choose(fault))
+        # Faults do not declare their optional parameters, so only a near miss is certainly wrong.
+        known = {
+            *injection.parameters,
+            *self._faults.injectors[injection.fault].parameter_ranges,
+        }
+        for name in sorted(parameters.keys() - known):
+            for meant in difflib.get_close_matches(name, sorted(known), 1, _MISSPELLING):
+                raise self._mistake(f"passes {name} to {fault}, whose parameter is {meant}")
         injection.parameters |= parameters
         if names := self._names(nodes):
             injection.targets = names

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.contracts.director import Controls, Load
+from splitbrain.errors import HarnessError
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.clients import Clients
 from splitbrain.nemesis.sequences.definition import Abandoned, FaultSequence
@@ -111,7 +115,8 @@ class Player:
         record(variant=variant, omitted=omitted)
         problem = ""
         try:
-            await sequence(play)
+            with _every_step_awaited(play, name):
+                await sequence(play)
         except Abandoned as reason:
             problem = str(reason)
         await play.heal()
@@ -161,3 +166,24 @@ class Player:
 
     def _status(self, node: str) -> str:
         return self._run.testbed.node(node).state().status
+
+
+@contextmanager
+def _every_step_awaited(play: Play, sequence: str) -> Iterator[None]:
+    """Reject a play that called a step without ``await``, and therefore skipped it."""
+    steps: list[Coroutine[Any, Any, Any]] = []
+
+    def call(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+        steps.append(method(*arguments, **keywords))
+        return steps[-1]
+
+    for name, method in inspect.getmembers(play, inspect.iscoroutinefunction):
+        setattr(play, name, partial(call, method))
+    yield
+    skipped = [it for it in steps if inspect.getcoroutinestate(it) == inspect.CORO_CREATED]
+    for step in skipped:
+        step.close()
+    if skipped:
+        raise HarnessError(
+            f"the sequence {sequence} calls play.{skipped[0].__name__} without await"
+        )
