@@ -117,7 +117,9 @@ def test_recorded_schedule_strikes_at_the_same_events(system, nemesis, options):
     assert first.verdict == "valid", first.result.summary
     assert any("#" in strike["at"] for strike in strikes(first))
     second = run(system, faults=first.faults, **settings)
-    assert strikes(second) == strikes(first)
+    assert strikes(second) == [  # a timer may be rounded up by 1 ns
+        {**it, "struck_ns": pytest.approx(it["struck_ns"], abs=5)} for it in strikes(first)
+    ]
     assert client_history(second)[:300] == client_history(first)[:300]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
@@ -171,7 +171,7 @@ class Player:
 @contextmanager
 def _every_step_awaited(play: Play, sequence: str) -> Iterator[None]:
     """Reject a play that called a step without ``await``, and therefore skipped it."""
-    steps: list[Coroutine[Any, Any, Any]] = []
+    steps: list[Any] = []
 
     def call(method: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         steps.append(method(*arguments, **keywords))

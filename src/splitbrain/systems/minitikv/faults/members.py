@@ -78,7 +78,7 @@ class ChangeMembers(RegionFault):
 
     The voters are added and removed either one at a time, or all together through joint consensus.
     To confirm that the fault took effect, splitbrain checks that the region's leader reports
-    exactly the requested voters. The change is not undone afterward.
+    exactly the requested voters. The change is undone afterward only in a fault sequence.
     """
 
     name = "change-members"
@@ -154,6 +154,11 @@ class ChangeMembers(RegionFault):
             change, observe, rounds=_ROUNDS, round_t=_ROUND_T
         )
         injection.parameters["voters"] = sorted(new_voters)
+        if (
+            self.run.spec.sequences
+        ):  # later plays expect that any minority of the nodes may fail
+            new_voters = frozenset(nodes)
+            await self._repeat_until(change, observe, rounds=_ROUNDS, round_t=_ROUND_T)
         failure = f"region {number} did not reach the requested set of voters"
         return self._conclude(injection, region.leader, observation, failure)
 
