@@ -175,6 +175,9 @@ class _Tracked:
         self._session = session
         self._changed = changed
 
+    async def close(self) -> None:
+        await Prefixed(self._session, "").close()
+
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._session, name)
         if name not in _WRITE_METHODS:
