@@ -328,18 +328,20 @@ class _Analysis:
         )
 
     def _wrong_starts(self) -> Iterator[Anomaly]:
-        newest = -1
-        for invoke, end, start, messages in self._polls:
+        """Any other poll that had begun by a poll's end may have moved the consumer's offset."""
+        waiting = sorted(self._polls, key=lambda poll: -poll.invoke.index)
+        highest = [
+            (-1, -1)
+        ]  # the last offsets and the ends of the two polls that read furthest
+        for invoke, end, start, _ in self._polls:
+            while waiting and waiting[-1].invoke.index < end.index:
+                poll = waiting.pop()
+                last = max((offset for offset, _ in poll.messages), default=-1)
+                highest = sorted([*highest, (last, poll.end.index)])[-2:]
+            newest = max((last for last, index in highest if index != end.index), default=-1)
             if start is not None and start > newest + 1:
-                # Polls that had begun by then may also have moved the consumer's offset.
-                others = (p for p in self._polls if p.invoke.index < end.index < p.end.index)
-                if all(offset < start - 1 for poll in others for offset, _ in poll.messages):
-                    text = (
-                        f"resumed at offset {start}, although no consumer had read offset "
-                        f"{start - 1}"
-                    )
-                    yield self._anomaly("wrong-offset", (invoke, "started a poll"), (end, text))
-            newest = max([newest, *(offset for offset, _ in messages)])
+                text = f"resumed at offset {start}, although no consumer had read offset {start - 1}"
+                yield self._anomaly("wrong-offset", (invoke, "started a poll"), (end, text))
 
 
 def _observed(end: Op, message: Any, offset: int) -> str:
