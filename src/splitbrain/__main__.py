@@ -6,6 +6,7 @@ imports are therefore inside the ``try`` statement, so that a broken installatio
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import NoReturn
 
@@ -14,6 +15,10 @@ _CANNOT = 4
 
 def main() -> NoReturn:
     """Run the command line and exit the process."""
+    if sys.argv[1:2] == [
+        "check"
+    ]:  # numpy's threads would only spin; other commands start programs
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     try:
         from splitbrain.cli import main as command
 

@@ -33,6 +33,8 @@ _RECORD_DEPTH_MAX: Final = DEPTH_MAX + 20
 """The limit for splitbrain's own files, which nest user values a few levels deep."""
 
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'"[]{}'))
+_SQUARE: Final = bytes.maketrans(b"{}", b"[]")
+_USUAL_DEPTH: Final = 6
 _STEPS: Final = {**dict.fromkeys(b"[{", 1), **dict.fromkeys(b"]}", -1)}
 _TOML_TOKEN: Final = re.compile(
     r"""
@@ -58,10 +60,14 @@ def check_json_depth(text: bytes | str, limit: int = DEPTH_MAX) -> None:
     if len(text) <= limit:
         return
     data = text.encode(errors="replace") if isinstance(text, str) else bytes(text)
-    if data.count(b"[") + data.count(b"{") <= limit:
+    if b"\\" in data:
+        data = data.replace(b"\\\\", b"").replace(b'\\"', b"")
+    structure = data.translate(_SQUARE, _NOT_STRUCTURE)
+    outer = brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
+    for _ in range(_USUAL_DEPTH):  # each pass removes at most one level
+        outer = outer.replace(b"[]", b"")
+    if len(outer) + _USUAL_DEPTH <= limit:
         return
-    structure = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
-    brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
     if max(accumulate(map(_STEPS.__getitem__, brackets)), default=0) > limit:
         raise NestedTooDeeply(limit)
 

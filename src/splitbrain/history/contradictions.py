@@ -141,8 +141,7 @@ def _reject_mixed_types(history: History, *, transactions: bool) -> None:
         return
     types = set(map(type, map(attrgetter("value"), history)))
     if list in types:
-        lists = (op.value for op in history if type(op.value) is list)
-        types.update(*(map(type, value) for value in lists))
+        types |= {type(item) for op in history if type(op.value) is list for item in op.value}
     if _TYPE_NAMES.keys() <= types:
         _reject_number_as_text(
             history, "value", lambda op: op.value if type(op.value) is list else (op.value,)

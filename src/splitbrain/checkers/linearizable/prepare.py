@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from heapq import heappop, heappush
 from itertools import accumulate, pairwise
+from operator import gt
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -202,10 +203,8 @@ def is_linearization(calls: Calls, order: Sequence[int], model: Model) -> bool:
     if is_incomplete or len(placed) != len(order):
         return False
     ordered_calls = [calls[number] for number in order]
-    first_to_end = soonest_ends(ordered_calls)
-    if any(
-        call.begin > other.end for call, other in zip(ordered_calls, first_to_end, strict=True)
-    ):
+    last_begins = accumulate([call.begin for call in ordered_calls], max)
+    if any(map(gt, last_begins, [call.end for call in ordered_calls])):
         return False
     steps = list(drain_steps(calls))
     position = {number: i for i, number in enumerate(order)} if steps else {}
