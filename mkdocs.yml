@@ -26,6 +26,7 @@ nav:
           - guides/faults.md
           - guides/schedules.md
           - guides/triggers.md
+          - guides/long-runs.md
           - guides/containers.md
           - guides/ssh.md
       - Faults:

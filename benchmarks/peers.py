@@ -82,6 +82,9 @@ CASES = {
     "cas-register, 5 values, 10 clients, 10,000 operations": Case(
         operations=10_000, clients=10, functions=CAS, values=5
     ),
+    "cas-register, 5 values, 5 clients, 100,000 operations": Case(
+        operations=100_000, clients=5, functions=CAS, values=5
+    ),
     "cas-register, 5 values, 30 clients, 1,000 operations": Case(
         operations=1_000, functions=CAS, values=5
     ),

@@ -4,10 +4,9 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from click.testing import CliRunner
 
+import splitbrain as sb
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
@@ -50,20 +49,56 @@ def test_another_process_reads_the_history_as_it_grows(tmp_path):
     with JsonlWriter(tmp_path / "history.jsonl") as writer:
         stopper = StopOnAnomaly(test, tmp_path, lambda _state, text: pytest.fail(text))
         for index, (process, kind, f, value) in enumerate(steps):
-            assert not stopper(None)
+            assert not stopper(SimpleNamespace(has_anomaly=False))
             writer.write(Op(index=index, process=process, type=kind, f=f, key="x", value=value))
             writer.flush()
         deadline = time.monotonic() + 60
-        while not (reason := stopper(None)) and time.monotonic() < deadline:
+        while (
+            not (reason := stopper(SimpleNamespace(has_anomaly=False)))
+            and time.monotonic() < deadline
+        ):
             time.sleep(0.05)
     stopper.close()
     assert reason == 'stopped by --stop-on-anomaly: key "x" is not linearizable'
 
 
-@pytest.mark.parametrize("workload", ["bank", "set"])
-def test_workloads_without_registers_are_rejected(workload, tmp_path):
-    args = ["run", workload, "--on", "sim", "--stop-on-anomaly", "--results-dir", str(tmp_path)]
-    result = CliRunner().invoke(main, args)
-    assert result.exit_code == 2
-    assert f"{workload} workload can be checked only after the run" in result.stderr
-    assert not list(tmp_path.iterdir())
+STOPPING = {
+    "on": "sim",
+    "nodes": 3,
+    "nemesis": "partition,kill",
+    "nemesis_interval": 1.0,
+    "seed": 2,
+    "stop_on_anomaly": True,
+}
+
+
+def test_other_workloads_end_their_main_phase_and_still_read_everything(tmp_path):
+    result = sb.run(
+        "append", level="serializable", time_limit=120, results_dir=tmp_path, **STOPPING
+    )
+    assert result.invalid
+    assert result.seconds < 100
+    assert result.result.checkers["final-reads"].verdict == "valid"
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    "workload",
+    [
+        "append",
+        "wr",
+        "bank",
+        "set",
+        "txn-set",
+        "queue",
+        "lock",
+        "long-fork",
+        "write-skew",
+        "monotonic",
+        "mix",
+        "snapshot-reads",
+    ],
+)
+def test_unfinished_history_of_a_correct_system_does_not_stop_the_run(workload, tmp_path):
+    result = sb.run(workload, time_limit=8, results_dir=tmp_path, **STOPPING)
+    assert result.valid, str(result)

@@ -42,6 +42,7 @@ import numpy.typing as npt
 from splitbrain.checkers.bands import Band, fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID, Result
+from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
 
@@ -51,8 +52,7 @@ FAULTS_MAX: Final = 200
 _SECOND_NS: Final = 1_000_000_000
 Ints = npt.NDArray[np.int64]
 
-Call = tuple[int, int]
-"""The invocation and completion times of a successful operation, as positions on ``_Axis``."""
+_NO_CALLS: Final[Ints] = np.empty(0, np.int64)
 
 
 class AvailabilityChecker:
@@ -60,15 +60,9 @@ class AvailabilityChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         axis = _Axis(history)
-        attempts: Counter[str] = Counter()
-        calls: dict[str, list[Call]] = {}
-        for invoke, end in history.invocations():
-            node = invoke.node or ""
-            attempts[node] += 1
-            if end is not None and end.type == "ok":
-                call = (axis.position(invoke.time_ns), axis.position(end.time_ns))
-                calls.setdefault(node, []).append(call)
-        successes = _Successes([call for node_calls in calls.values() for call in node_calls])
+        attempts, succeeded, times = _operations_by_node(history)
+        calls = {node: axis.positions(np.asarray(it, np.int64)) for node, it in times.items()}
+        successes = _Successes(np.concatenate([_NO_CALLS, *calls.values()]))
         faults, recoveries, unrecovered = _faults(fault_bands(history), successes, axis)
         stats = {
             **successes.figures(axis),
@@ -79,10 +73,9 @@ class AvailabilityChecker:
             "nodes": {},
         }
         for node in sorted(filter(None, attempts)):
-            successful_calls = calls.get(node, [])
-            row = _Successes(successful_calls).figures(axis) | {
+            row = _Successes(calls.get(node, _NO_CALLS)).figures(axis) | {
                 "asked": attempts[node],
-                "ok": len(successful_calls),
+                "ok": succeeded[node],
             }
             del row["outage_at_s"]
             stats["nodes"][node] = row
@@ -96,6 +89,24 @@ class AvailabilityChecker:
         if recoveries:
             parts.append(f"the slowest recovery after a heal took {stats['recovery_s']:g} s")
         return Result(verdict=VALID, summary="; ".join(parts), stats=stats)
+
+
+def _operations_by_node(
+    history: History,
+) -> tuple[Counter[str], Counter[str], Mapping[str, Sequence[int]]]:
+    """Count all operations and the successful ones, and list the begins and ends of the latter."""
+    attempts, succeeded = Counter[str](), Counter[str]()
+    if overview := overview_of(history):
+        for category, count in overview.counts.items():
+            attempts[category.node or ""] += count
+            succeeded[category.node or ""] += count * (category.outcome == "ok")
+        return attempts, succeeded, {node or "": it for node, it in overview.successes.items()}
+    times: dict[str, list[int]] = {}
+    for invoke, end in history.invocations():
+        attempts[invoke.node or ""] += 1
+        if end is not None and end.type == "ok":
+            times.setdefault(invoke.node or "", []).extend((invoke.time_ns, end.time_ns))
+    return attempts, Counter({node: len(it) // 2 for node, it in times.items()}), times
 
 
 class _Axis:
@@ -119,12 +130,15 @@ class _Axis:
     def position(self, time_ns: int) -> int:
         return time_ns if time_ns <= self.heal else max(self.heal, time_ns - self._cut)
 
+    def positions(self, times_ns: Ints) -> Ints:
+        return np.minimum(times_ns, np.maximum(self.heal, times_ns - self._cut))
+
 
 class _Successes:
     """The successful operations, positioned on the time axis."""
 
-    def __init__(self, calls: Sequence[Call]) -> None:
-        spans: Ints = np.array(calls, dtype=np.int64).reshape(-1, 2)
+    def __init__(self, begins_and_ends: Ints) -> None:
+        spans = begins_and_ends.reshape(-1, 2)
         spans = spans[np.argsort(spans[:, 0], kind="stable")]
         self.begins = spans[:, 0]
         self.ends = np.sort(spans[:, 1])

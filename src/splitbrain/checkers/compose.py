@@ -17,7 +17,7 @@ Both are raised unless another checker found the history invalid.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -40,6 +40,7 @@ from splitbrain.checkers.verdict import (
     worst,
 )
 from splitbrain.errors import HarnessError, RequestError, describe_origin, mistake_in
+from splitbrain.history.excerpt import Excerpt
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op, unwritable
 
@@ -49,25 +50,25 @@ TRACEBACK_MAX = 4000
 class Composed:
     """Runs several checkers within one budget.
 
-    Checkers whose ``greedy`` attribute is true can use up any budget, so they run last and share
-    what is left.
+    Checkers whose ``greedy`` attribute is true can use up any budget, so they run after the others
+    and share what is left. Only those named in ``last``, such as statistics, come later.
     """
 
-    def __init__(self, checkers: Mapping[str, Checker]) -> None:
-        self.checkers = dict(checkers)
+    def __init__(self, checkers: Mapping[str, Checker], *, last: Sequence[str] = ()) -> None:
+        self.checkers, self._last = dict(checkers), last
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         results: dict[str, Result] = {}
         greedy = [
             name for name, checker in self.checkers.items() if getattr(checker, "greedy", False)
         ]
-        others = [name for name in self.checkers if name not in greedy]
+        others = [name for name in self.checkers if name not in (*greedy, *self._last)]
         request_errors: list[RequestError] = []
         contract_errors: list[str] = []
-        for number, name in enumerate([*others, *greedy], start=-len(others)):
+        for number, name in enumerate([*others, *greedy, *self._last], start=-len(others)):
             checker = self.checkers[name]
             part_budget = budget
-            if number >= 0:
+            if name in greedy:
                 part_budget = budget.part(budget.remaining_s() / (len(greedy) - number))
             try:
                 results[name] = _check_safely(name, checker, history, options, part_budget)
@@ -169,20 +170,20 @@ class Only:
     def __init__(self, checker: Checker, *functions: str) -> None:
         self.inner = checker
         self.greedy = getattr(checker, "greedy", False)
-        self._functions = frozenset(functions)
+        self.functions = frozenset(functions)
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         return self.inner.check(history.filter(self._includes), options, budget)
 
     def _includes(self, op: Op) -> bool:
-        return op.process == NEMESIS or op.f in self._functions
+        return op.process == NEMESIS or op.f in self.functions
 
 
 class Except(Only):
     """Hides the client events of the given functions from a checker."""
 
     def _includes(self, op: Op) -> bool:
-        return op.process == NEMESIS or op.f not in self._functions
+        return op.process == NEMESIS or op.f not in self.functions
 
 
 # --- validating results -----------------------------------------------------------------------
@@ -221,7 +222,7 @@ def _problems(result: Result, history: History) -> Iterator[str]:
             yield f"anomaly {number} is a {type(anomaly).__name__}, not an Anomaly"
             continue
         if indexes is None:
-            is_whole = history.whole is history
+            is_whole = history.whole is history and not isinstance(history, Excerpt)
             indexes = range(len(history)) if is_whole else {op.index for op in history}
         yield from _anomaly_problems(number, anomaly, indexes)
     if not isinstance(result.observations, tuple | list) or not all(

@@ -233,6 +233,7 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
         final_ext: the ``ext`` that marks final reads.  If None, all reads after the last write
             count.
         name_key: formats a key for messages, such as "key 3".
+        has_rounds: whether a read with ``final_ext`` in the main phase retires its keys.
     """
 
     data_type: DataType
@@ -241,6 +242,7 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     every_node: bool = False
     final_ext: Mapping[str, Any] | None = None
     name_key: Callable[[Any], str] = "key {}".format
+    has_rounds: bool = False
 
 
 class FinalRead(msgspec.Struct, frozen=True):
@@ -409,10 +411,12 @@ class DurabilityChecker:
     """Every acknowledged write must be in the final reads."""
 
     def __init__(self, durability: Durability) -> None:
-        self._durability = durability
+        self.durability = durability
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        ledger = _ledger_of(history, self._durability)
+        return self.decide(ledger_of(history, self.durability))
+
+    def decide(self, ledger: Ledger) -> Result:
         missing = list(_missing_writes(ledger))
         lost = [entry for entry in missing if entry.status == "lost"]
         undecided = sum(entry.status == "undecided" for entry in missing)
@@ -430,10 +434,10 @@ class DurabilityChecker:
             text = (
                 f"the final reads are missing {undecided:,} of {acknowledged:,} acknowledged writes; "
                 "the replicas may only be lagging, because not every node was read for "
-                f"{self._durability.catch_up_s:g} s"
+                f"{self.durability.catch_up_s:g} s"
             )
             return unknown("unread", text, stats=stats)
-        example = f" (such as {self._durability.name_key(unread[0])})" if unread else ""
+        example = f" (such as {self.durability.name_key(unread[0])})" if unread else ""
         observed = [
             all_of(
                 "keys",
@@ -465,7 +469,7 @@ class WithoutLaggingNodes:
         self._durability = durability
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        ledger = _ledger_of(history, self._durability)
+        ledger = ledger_of(history, self._durability)
         lagging = set()
         if {entry.status for entry in _missing_writes(ledger)} == {"lagging"}:
             lagging = {
@@ -485,17 +489,27 @@ class WithoutLaggingNodes:
 
 def _node_observations(ledger: Ledger, lagging: Collection[str]) -> Iterator[Observation]:
     nodes = set(ledger.nodes)
+    unread = len(nodes - nodes.intersection(*ledger.reads.values()))
+    return node_observations(
+        len(nodes), lagging, unread if ledger.durability.every_node else None
+    )
+
+
+def node_observations(
+    nodes: int, lagging: Collection[str], unread: int | None
+) -> Iterator[Observation]:
+    """Count the lagging nodes and, if every node had to be read, the unread ones."""
     problem = (
         f"never returned some acknowledged writes (still lagging: {', '.join(sorted(lagging))})"
     )
-    yield all_of("nodes", len(nodes), len(lagging), problem)
-    if ledger.durability.every_node:
-        unread = nodes - nodes.intersection(*ledger.reads.values())
-        problem = "did not serve a final read of every key"
-        yield all_of("nodes with clients", len(nodes), len(unread), problem)
+    yield all_of("nodes", nodes, len(lagging), problem)
+    if unread is not None:
+        yield all_of(
+            "nodes with clients", nodes, unread, "did not serve a final read of every key"
+        )
 
 
-def _ledger_of(history: History, durability: Durability) -> Ledger:
+def ledger_of(history: History, durability: Durability) -> Ledger:
     ledger = Ledger(durability)
     for op in history:
         ledger.observe(op)

@@ -52,6 +52,7 @@ from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unserved import Unserved, most_frequent_error, unserved_workers
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
+from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -60,6 +61,8 @@ OVERDUE: Final = "timeout: no answer within the harness's own limit"
 
 BUFFERED: Final = "buffered"
 """Marks, in ``ext``, an operation whose result the server may have sent before it was invoked."""
+
+_ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
 _CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
 """The faults that test whether written data survives, with their names in messages."""
@@ -197,7 +200,8 @@ class Earned:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
                 summary += f" (scheduled faults skipped: {sum(expect.left_out.values())})"
-            return Result(verdict=VALID, summary=summary, stats=stats)
+            assumed = (_ESTIMATED,) if overview_of(history) else ()
+            return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
         reason, summary = problems[0]
         stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
         return Result(verdict=UNKNOWN, summary=summary, reason=reason, stats=stats)
@@ -223,24 +227,26 @@ class Earned:
         # A sequence's clients mostly work while it waits for a node, at the start or after a fault.
         # Their errors therefore count only once that node has responded.
         responsive: set[tuple[int, str | None]] = set()
+        overview = overview_of(history)
         for op, completion in history.invocations():
+            weight = overview.weight * (op.index in overview.sampled) if overview else 1
             until_ns = end_ns if completion is None else completion.time_ns
             if not inside(spans, op.time_ns, until_ns):
                 outcome = "info" if completion is None else completion.type
                 code = "" if completion is None else (completion.error or "").split(":", 1)[0]
                 if code == "no-dump":  # most clients cannot dump a node, and send no request
                     continue
-                attempted += 1
+                attempted += weight
                 period = bisect(spans, (op.time_ns, 0)), op.node
                 is_awaited = self._expectation.sequences and period not in responsive
                 if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
-                    answered += 1
+                    answered += weight
                     responsive.add(period)
                 elif is_awaited or inside(restarts, op.time_ns, until_ns):
-                    attempted -= 1
+                    attempted -= weight
                 elif completion is not None:
                     unanswered.append(completion)
-                ok_outside += outcome == "ok" and op.time_ns <= main_end_ns
+                ok_outside += weight * (outcome == "ok" and op.time_ns <= main_end_ns)
         banded_ns = sum(
             max(0, min(end, main_end_ns) - max(begin, main_begin_ns)) for begin, end in spans
         )
@@ -265,6 +271,8 @@ class Earned:
             yield "unfinished", f"the run was aborted by an error: {end['error']}"
         elif end.get("interrupted"):
             yield "unfinished", "the run was interrupted"
+        elif end.get("cut_short"):
+            yield "unfinished", "--stop-on-anomaly ended the run early, at a suspected anomaly"
         elif end.get("crashed"):
             yield "unfinished", "the run ended early, because a node crashed"
         answers = self._expectation.answers if self._expectation.is_scripted else ()
@@ -635,7 +643,7 @@ def _proven_pauses(history: History) -> Iterator[Pause]:
             stopped_nodes = {
                 str(p.get("target")) for p in proofs_of(value) if p.get("effective")
             }
-            end = len(history) if next_op is None else next_op.index
+            end = history[-1].index + 1 if next_op is None else next_op.index
             if stopped_nodes:
                 yield Pause(
                     str(value.get("id", "")), frozenset(stopped_nodes), op.index, end, []

@@ -15,6 +15,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, show
 from splitbrain.checkers.verdict import VALID, Observation, Result
+from splitbrain.history.excerpt import Operation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -37,11 +38,13 @@ class LastAccesses:
         read: the index of that read's invocation, by key and node.
     """
 
-    def __init__(self, history: History, *, transactions: bool = False) -> None:
+    def __init__(
+        self, history: History | list[Operation], *, transactions: bool = False
+    ) -> None:
         self.written: dict[Any, int] = {}
         self.read: dict[Any, dict[str | None, int]] = {}
         self.reads = 0
-        for invoke, end in history.invocations():
+        for invoke, end in history if isinstance(history, list) else history.invocations():
             if end is None or end.type != "ok" or invoke.f in _NO_WRITES:
                 continue
             if transactions or invoke.f == "txn":
@@ -65,7 +68,9 @@ class LastAccesses:
         key = key if type(key) is int else freeze(key)
         if is_read:
             self.reads += 1
-            self.read.setdefault(key, {})[invoke.node] = invoke.index
+            reads = self.read.get(key) or self.read.setdefault(key, {})
+            if reads.get(invoke.node, -1) < invoke.index:
+                reads[invoke.node] = invoke.index
         elif self.written.get(key, -1) < end.index:
             self.written[key] = end.index
 
@@ -89,9 +94,13 @@ def _steps(value: Any) -> Iterable[Any]:
 def keys_read(is_read: Mapping[Any, object], reason: str | None = None) -> Observation:
     """Return the observation of the written keys, given whether each had a final read."""
     unread = [key for key, read in is_read.items() if not read]
-    example = f" (such as key {show(unread[0])})" if unread and unread[0] is not None else ""
+    return unread_keys(len(is_read), len(unread), next(iter(unread), None), reason)
+
+
+def unread_keys(written: int, unread: int, first: Any, reason: str | None) -> Observation:
+    example = "" if first is None else f" (such as key {show(first)})"
     problem = f"had no final read{example}, so a lost write could go unnoticed"
-    return all_of("written keys", len(is_read), len(unread), problem, reason)
+    return all_of("written keys", written, unread, problem, reason)
 
 
 def with_keys_read(result: Result, history: History) -> Result:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID, Result
+from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
 
 COMPLETIONS = ("ok", "fail", "info")
@@ -23,13 +25,13 @@ class StatsChecker:
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         by_f: dict[str, dict[str, int]] = {}
         errors: dict[str, int] = {}
-        for invoke, completion in history.invocations():
-            counts = by_f.setdefault(invoke.f, dict.fromkeys(("invoke", *COMPLETIONS), 0))
-            counts["invoke"] += 1
-            counts["info" if completion is None else completion.type] += 1
-            if completion is not None and completion.error:
-                code = completion.error.partition(":")[0]
-                errors[code] = errors.get(code, 0) + 1
+        for (f, outcome, error), number in _counts(history):
+            counts = by_f.setdefault(f, dict.fromkeys(("invoke", *COMPLETIONS), 0))
+            counts["invoke"] += number
+            counts[outcome] += number
+            if error:
+                code = error.partition(":")[0]
+                errors[code] = errors.get(code, 0) + number
         total = {
             end: sum(counts[end] for counts in by_f.values())
             for end in ("invoke", *COMPLETIONS)
@@ -44,6 +46,16 @@ class StatsChecker:
                 "errors": dict(sorted(errors.items())),
             },
         )
+
+
+def _counts(history: History) -> Iterable[tuple[tuple[str, str, str | None], int]]:
+    """Count the operations by function, outcome and error."""
+    if overview := overview_of(history):
+        return (((it.f, it.outcome, it.error), n) for it, n in overview.counts.items())
+    return Counter(
+        (invoke.f, "info", None) if end is None else (invoke.f, end.type, end.error)
+        for invoke, end in history.invocations()
+    ).items()
 
 
 CHECKERS = {"stats": StatsChecker}

@@ -31,6 +31,7 @@ from typing import Any, Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import because, counted, step
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, CheckSettings, Result
+from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -65,6 +66,11 @@ class UnhandledChecker:
             }
             for name, ops in groups.items()
         ]
+        if overview := overview_of(history):
+            for row in rows:
+                counts = overview.counts.items()
+                total = sum(n for it, n in counts if error_class(it.error) == row["class"])
+                row["count"] = max(row["count"], total)
         rows.sort(key=lambda group: (-group["count"], group["class"]))
         mistakes = sum(group["count"] for group in rows if group["harness"])
         stats = {"unhandled": rows, "harness_problems": mistakes}

@@ -191,6 +191,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
     engine: str = "auto"
     order: str | None = None
     witness: bool = False
+    final_states: bool = False
     key_seconds: float = math.inf
     linearizable: bool = False
     converge_seconds: float = 0.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -10,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from splitbrain.commands import completers
-from splitbrain.contracts.settings import SETTINGS, Setting, size_bytes
+from splitbrain.contracts.settings import SETTINGS, Seconds, Setting, duration_s, size_bytes
+from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention
@@ -61,6 +63,20 @@ _COMPLETERS: Mapping[str, Any] = {
 }
 
 
+class _Duration(click.types.FloatParamType):
+    """A number of seconds, or a duration with units."""
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Any:
+        with contextlib.suppress(ValueError):
+            return float(value)
+        try:
+            return duration_s(value)
+        except RequestError as error:
+            self.fail(str(error), param, ctx)
+
+
 def shown_default(setting: Setting) -> Any:
     """Return a setting's default as the help shows it, with 60 instead of 60.0."""
     default = setting.default
@@ -81,7 +97,7 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
 
     return click.option(
         *names,
-        type=kind if kind in (int, float) else str,
+        type=_Duration() if setting.type == Seconds else kind if kind in (int, float) else str,
         multiple=setting.default in ((), {}),
         default=shown_default(setting) or None,
         show_default=bool(setting.default),

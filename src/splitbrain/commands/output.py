@@ -243,6 +243,10 @@ def progress_text(state: Progress, rate: float) -> str:
     """
     text = f"{state.time_s:5.1f} s {state.phase:5} {rate:4.0f} op/s"
     text += f"  ok {state.ok}  fail {state.fail}  info {state.info}"
+    if state.checked_s is not None:
+        text += (
+            "  anomaly found" if state.has_anomaly else f"  checked to {state.checked_s:.0f} s"
+        )
     if state.step:
         text += f"  {visible(state.step)}"
     elif state.faults:

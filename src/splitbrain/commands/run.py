@@ -106,6 +106,8 @@ def command(
     If WORKLOAD is the path of a run directory, such as store/latest, that run's test is run again
     with the same settings, seed and plugins.
     """
+    from splitbrain.runner.capacity import capacity_warnings
+    from splitbrain.runner.catalog import Parts
     from splitbrain.runner.request import Request
 
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
@@ -120,6 +122,11 @@ def command(
     if omitted and "all" in settings["sequences"]:
         note = f"these sequences do not apply (name one to see why): {', '.join(omitted)}"
         click.echo(f"note    {note}", err=as_json or dry_run)
+    parts = Parts(
+        spec=test.spec, workload=test.workload, system=test.system, catalog=request.catalog
+    )
+    for warning in capacity_warnings(parts, store):
+        click.echo(f"warning {warning}", err=True)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return

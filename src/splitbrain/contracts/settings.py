@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any, Literal, get_args
 
 import msgspec
@@ -188,8 +189,8 @@ _ROWS = (
     Setting(
         "time_limit",
         Seconds,
-        "How long each run performs operations and injects faults, in seconds. Must be "
-        "greater than 0.",
+        "How long each run performs operations and injects faults, in seconds or as a "
+        "duration such as 30m or 8h. Must be greater than 0.",
         _SPEC.time_limit_s,
         metavar="SECONDS",
         field="time_limit_s",
@@ -268,7 +269,7 @@ _ROWS = (
     Setting(
         "stop_on_anomaly",
         bool,
-        "Check register histories during the run, and stop at the first violation.",
+        "Check the history during the run, and stop at the first violation.",
         False,
         scope="run",
     ),
@@ -346,6 +347,9 @@ def convert(value: Any, type_: Any) -> Any:
     Raises:
         ValueError: the value does not match the type. The message is suitable for users.
     """
+    if type_ == Seconds and isinstance(value, str) and value[-1:].isalpha():
+        with suppress(RequestError):
+            value = duration_s(value)
     try:
         return msgspec.convert(value, type_)
     except msgspec.ValidationError as error:

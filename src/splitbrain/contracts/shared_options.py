@@ -88,7 +88,9 @@ class RunOptions(Options, owner="run"):
         "A regular expression for log lines that look like a panic or a failed assertion, but "
         "are expected.",
     )
-    check_seconds: float = option(60, "Time limit for the checkers, in seconds.")
+    check_seconds: float = option(
+        60, "Time limit for the checkers, in seconds. It grows with the size of a long history."
+    )
     trigger_seconds: float = option(
         10,
         "Seconds of CPU time to spend, after a simulation finds an anomaly, on identifying "

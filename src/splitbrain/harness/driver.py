@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import MARKED
-from splitbrain.checkers.durability import Ledger
+from splitbrain.checkers.durability import Durability, Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.invariants import BROKEN
@@ -83,6 +83,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         crashes: the number of nodes that exited on their own.
         interrupted: whether the main phase was stopped early.
         step: the current fault sequence and its latest step, or "".
+        checked_s: the time up to which a long history has been checked, if that has begun.
+        has_anomaly: whether that check has found one.
     """
 
     time_s: float
@@ -95,6 +97,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     crashes: int
     interrupted: bool = False
     step: str = ""
+    checked_s: float | None = None
+    has_anomaly: bool = False
 
 
 async def drive(
@@ -103,6 +107,7 @@ async def drive(
     recorder: Recorder,
     *,
     stop: asyncio.Event | None = None,
+    cut_short: asyncio.Event | None = None,
     progress: Callable[[Progress], None] | None = None,
     read_marks: Callable[[], Mapping[str, str]] | None = None,
 ) -> Progress:
@@ -110,7 +115,7 @@ async def drive(
 
     Setting ``stop`` ends the main phase early. Faults are healed, everything is closed, and the
     final state is ``interrupted``. Canceling the task also cleans up, but skips the remaining
-    phases.
+    phases. ``cut_short`` also ends the main phase early, but the final reads still take place.
 
     ``progress`` and ``read_marks`` are called about five times per second. ``read_marks`` returns
     the external faults that the user has marked as active, as a mapping from mark name to fault
@@ -127,7 +132,7 @@ async def drive(
     try:
         await setup.open(stop)
         driver = _Driver(setup, recorder, progress, read_marks)
-        await driver.phases(stop)
+        await driver.phases(stop, cut_short)
     except Interrupted:
         pass
     except BaseException as exc:  # noqa: BLE001  # re-raised after cleanup
@@ -186,7 +191,7 @@ class _Driver:
         self._op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
         self._is_stopped = False
         """Whether the run ends early, because it was interrupted or a crash has decided it."""
-        self._is_interrupted = self._is_decided = False
+        self._is_interrupted = self._is_decided = self._is_cut_short = False
         self._nemesis_events: list[Op] = []
         self._recorder = recorder
         self._spec = setup.test.spec
@@ -213,7 +218,7 @@ class _Driver:
         )
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
-        self._ledger = None if workload.durability is None else Ledger(workload.durability)
+        self._ledger = None if workload.durability is None else _ledger_for(workload.durability)
         self._workers: dict[int, Worker] = {}
         self._concurrent_ops: dict[int, Op] = {}
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
@@ -246,7 +251,7 @@ class _Driver:
 
     # --- the phases ---------------------------------------------------------------------------
 
-    async def phases(self, stop: asyncio.Event | None) -> None:
+    async def phases(self, stop: asyncio.Event | None, cut_short: asyncio.Event | None) -> None:
         """Create the workers, and run the main, heal and final phases."""
         setup = self.setup
         self._workers.update(await setup.make_workers(self._finished, self._fail))
@@ -254,7 +259,7 @@ class _Driver:
         self._nemesis_functions = setup.nemesis.functions
         for worker in self._workers.values():
             worker.start()
-        self._watcher = self._loop.create_task(self._watch(), name="watch")
+        self._watcher = self._loop.create_task(self._watch(cut_short), name="watch")
         if stop is not None:
             self._stopper = self._loop.create_task(self._await_stop(stop))
         restarts = None
@@ -459,7 +464,11 @@ class _Driver:
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
-        stops = {"interrupted": self._is_interrupted, "crashed": self._is_decided}
+        stops = {
+            "interrupted": self._is_interrupted,
+            "crashed": self._is_decided,
+            "cut_short": self._is_cut_short,
+        }
         value |= {name: True for name, applies in stops.items() if applies}
         if failure is not None:
             value["error"] = one_line(failure)
@@ -654,6 +663,14 @@ class _Driver:
             self._director.cancel()
         self._wake()
 
+    def _end_main_phase(self) -> None:
+        self._is_cut_short = True
+        if self._director is not None:
+            self._director.cancel()
+        if isinstance(campaign := self._interpreter.generator, Campaign):
+            self._interpreter.begin(msgspec.structs.replace(campaign, end_ns=0))
+        self._wake()
+
     def _fail(self, exc: BaseException) -> None:
         """Abort the test with an error. Workers and ``_watch`` call this."""
         self._failure = self._failure or exc
@@ -661,7 +678,7 @@ class _Driver:
 
     # --- monitoring ---------------------------------------------------------------------------
 
-    async def _watch(self) -> None:
+    async def _watch(self, cut_short: asyncio.Event | None) -> None:
         """Periodically check for crashes and overdue operations, and report progress."""
         try:
             while True:
@@ -678,6 +695,8 @@ class _Driver:
                 self._recorder.flush()
                 if self._progress is not None:
                     self._progress(self.progress())
+                if cut_short is not None and cut_short.is_set() and self._phase == "main":
+                    self._end_main_phase()
         except Exception as exc:  # noqa: BLE001  # aborts the test
             self._fail(exc)
 
@@ -806,6 +825,14 @@ class _Driver:
     def _record_event(self, f: str, value: Any) -> None:
         op = Op(process=NEMESIS, type="info", f=f, value=value)
         self._interpreter.record_event(op, self._now())
+
+
+def _ledger_for(durability: Durability) -> Ledger:
+    if not durability.has_rounds:
+        return Ledger(durability)
+    from splitbrain.harness.round_ledger import RoundLedger  # loads SQLite
+
+    return RoundLedger(durability)
 
 
 def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> ScheduledFault:

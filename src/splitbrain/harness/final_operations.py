@@ -15,6 +15,8 @@ from splitbrain.history.op import Op
 
 _QUICK_FAILURES_MAX: Final = 20
 """After this many failures in a row, the operations are paced."""
+_REQUESTS_MAX: Final = 20_000
+"""After this many new requests, those that succeeded are only counted."""
 
 
 class FinalProgress:
@@ -39,6 +41,7 @@ class FinalProgress:
         self._succeeded: dict[Any, int] = {}
         """For each attempted request, a bit for each worker that has succeeded with it."""
         self._results: set[Any] = set()
+        self._forgotten, self._forget_at = 0, _REQUESTS_MAX
         self._progress_ns = -1
         self._is_advancing = False
         self._pause_ns, self._invoked_ns, self._failures = pause_ns, 0, 0
@@ -55,6 +58,8 @@ class FinalProgress:
             request = self._requests[thread] = freeze([event.f, event.key, event.value])
             self._succeeded.setdefault(request, 0)
             self._invoked_ns = event.time_ns
+            if len(self._succeeded) > self._forget_at:
+                self._forget_successes()
         elif (request := self._requests.pop(thread, None)) is not None:
             code = (event.error or "").partition(":")[0]
             workers = self._succeeded[request]
@@ -71,6 +76,13 @@ class FinalProgress:
             if self._is_advancing:
                 self._progress_ns, self._limit = event.time_ns, self._limit - 1
 
+    def _forget_successes(self) -> None:
+        for request in self._succeeded.keys() - self._requests.values():
+            if self._succeeded[request]:
+                del self._succeeded[request]
+                self._forgotten += 1
+        self._forget_at = 2 * len(self._succeeded) + _REQUESTS_MAX
+
     def continues(self, begin_ns: int, end_ns: int) -> bool:
         """Whether operations remain, and were still making progress late in the given period."""
         since_ns = begin_ns if self._is_advancing else (begin_ns + end_ns) // 2
@@ -82,7 +94,11 @@ class FinalProgress:
         if self.is_exhausted and not failed:
             return {}
         stopped = not self.is_exhausted
-        return {"attempted": len(self._succeeded), "failed": failed, "stopped": stopped}
+        return {
+            "attempted": len(self._succeeded) + self._forgotten,
+            "failed": failed,
+            "stopped": stopped,
+        }
 
 
 class Tracked(Wrapper, frozen=True):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -227,6 +228,7 @@ def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> G
 # --- final reads of lagging replicas ----------------------------------------------------------
 
 
+_BATCH_READS: Final = 2_000
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _PROGRESS_LIMIT_S: Final = 600.0
@@ -251,22 +253,33 @@ def catch_up_rounds(
     end_ns = now_ns() + catch_up_ns + _PROGRESS_LIMIT_S * 1e9
     pause_s = 0.0
     while True:
-        reads: dict[str | None, list[Mapping[str, object]]] = {}
-        for node, op in ledger.reads_to_repeat():
-            if node in workers.values():
-                read = {"f": op.f, "key": op.key, "value": op.value, "ext": op.ext}
-                reads.setdefault(node, []).append(read)
-        if not reads:
-            return
         began_ns = now_ns()
-        generators = [
-            on_threads({thread for thread in workers if workers[thread] == node}, node_reads)
-            for node, node_reads in reads.items()
-        ]
-        yield pause_s, any_of(*generators)
+        needed = (it for it in ledger.reads_to_repeat() if it[0] in workers.values())
+        size = _BATCH_READS if ledger.durability.has_rounds else None
+        if not (batch := list(islice(needed, size))):
+            return
+        yield pause_s, _on_their_nodes(batch, workers)
+        while batch := list(islice(needed, size)):
+            yield 0.0, _on_their_nodes(batch, workers)
         if began_ns - ledger.progress_ns >= catch_up_ns or began_ns >= end_ns:
             return
         pause_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S)
+
+
+def _on_their_nodes(
+    reads: Sequence[tuple[str | None, Op]], workers: Mapping[int, str]
+) -> Generator:
+    by_node: dict[str | None, list[Mapping[str, object]]] = {}
+    for node, op in reads:
+        by_node.setdefault(node, []).append(
+            {"f": op.f, "key": op.key, "value": op.value, "ext": op.ext}
+        )
+    return any_of(
+        *(
+            on_threads({thread for thread in workers if workers[thread] == node}, node_reads)
+            for node, node_reads in by_node.items()
+        )
+    )
 
 
 # --- scripted operations ----------------------------------------------------------------------

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import count, islice
 from pathlib import Path
 from typing import Any, Final, TextIO
 
@@ -110,6 +110,23 @@ def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
     )
 
 
+def gather_edn_blocks(path: str | os.PathLike[str]) -> Iterator[FileEvents]:
+    """Read a file a few thousand events at a time. A process without a number stays negative.
+
+    Raises:
+        EdnError, UnicodeDecodeError: the file is malformed.
+    """
+    lines: list[int] = []
+    indexes: list[int] = []
+    with open_text(path) as file:
+        ops = _ops(Reader(file), lines, indexes, ProcessNames())
+        while block := list(islice(ops, _BATCH)):
+            yield FileEvents(
+                path=path, ops=block, line_at=lines[:].__getitem__, indexes=indexes[:]
+            )
+            del lines[:], indexes[:]
+
+
 def _ops(
     reader: Reader, lines: list[int], indexes: list[int], names: ProcessNames
 ) -> Iterator[Op]:
@@ -127,8 +144,9 @@ def _ops(
     if token in (("open", "["), ("open", "(")):
         closer = ("close", "]" if token == ("open", "[") else ")")
         token = reader.significant()
+    positions = count()
     while token is not None and token != closer:
-        index, line = len(lines), reader.line
+        index, line = next(positions), reader.line
         lines.append(line)
         text = reader.ahead(LINE) if token == ("open", "{") else None
         op = None if text is None else quick_op(text, index)

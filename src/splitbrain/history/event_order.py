@@ -42,13 +42,17 @@ def order_events(source: FileEvents) -> OrderedEvents:
 
 
 def _are_in_order(source: FileEvents) -> bool:
-    """Return whether any indexes and times are consistent only with the file order."""
     if not source.ops:
         return True
     times = list(map(attrgetter("time_ns"), source.ops))
     indexes = source.indexes
     if indexes is None:
         indexes = list(map(attrgetter("index"), source.ops))
+    return is_file_order(indexes, times)
+
+
+def is_file_order(indexes: Sequence[int], times: Sequence[int]) -> bool:
+    """Return whether any indexes and times are consistent only with the file order."""
     untimed = times.count(-1) == len(times)
     if _ascend(indexes, lt):
         return untimed or _ascend(times, le)

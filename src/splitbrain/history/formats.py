@@ -20,7 +20,7 @@ from splitbrain.history.event_order import order_events
 from splitbrain.history.file_events import FileEvents, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
-from splitbrain.history.independent import detect_tuples, split_tuples
+from splitbrain.history.independent import DETECTED, detect_tuples, split_tuples
 from splitbrain.history.jepsen_store import with_poll_results
 from splitbrain.history.jepsen_text import (
     COMMENT,
@@ -85,6 +85,11 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
         """The events in time order, if that differs from their index order."""
         other_orders = () if self.settled.clocks_set_back else self.settled.orders[1:]
         return other_orders[0].history if other_orders else None
+
+
+def implied_options(format_: str) -> Mapping[str, Any]:
+    """Return the model options that a format implies, as in ``Recorded``."""
+    return _FORMAT_TABLE[format_][2]
 
 
 def detect_format(path: str | os.PathLike[str]) -> str:
@@ -192,10 +197,7 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
     if independent is None:
         if not detect_tuples(source):
             return source
-        note = (
-            f"{path}: each value is treated as a [key value] pair, because the invocations of "
-            "reads in this file contain a key. Use --no-independent to turn this off"
-        )
+        note = f"{path}: {DETECTED}"
         source = msgspec.structs.replace(source, notes=(*source.notes, note))
     return split_tuples(source, recognised=independent is None)
 

@@ -98,12 +98,13 @@ class History(Sequence[Op]):
             still open, or an index differs from its position. This is a ValueError.
     """
 
-    __slots__ = ("_ops", "_partner", "_whole")
+    __slots__ = ("_by_index", "_ops", "_partner", "_whole")
 
     def __init__(self, ops: Iterable[Op] = ()) -> None:
         self._ops: tuple[Op, ...] = _numbered(tuple(ops))
-        self._partner: array[int] = _pair(self._ops)
-        self._whole: History = self
+        self._by_index: Sequence[Op] | Mapping[int, Op] = self._ops
+        self._partner: Sequence[int] | Mapping[int, int] = pair_events(self._ops)
+        self._whole: History | None = None  # not a cycle, so that memory is freed at once
 
     # --- the Sequence protocol --------------------------------------------------------------
 
@@ -130,7 +131,7 @@ class History(Sequence[Op]):
         return hash((len(self._ops), *ends))
 
     def __repr__(self) -> str:
-        kind = "History" if self._whole is self else "view of a History"
+        kind = "History" if self._whole is None else "view of a History"
         return f"<{kind}: {len(self._ops)} events>"
 
     # --- lookups by index, in the whole history ---------------------------------------------
@@ -138,12 +139,12 @@ class History(Sequence[Op]):
     @property
     def whole(self) -> History:
         """The whole history underlying this view, or the history itself if it is not a view."""
-        return self._whole
+        return self if self._whole is None else self._whole
 
     def at(self, index: int) -> Op:
         if index < 0:
             raise IndexError(f"the history has no event with index {index}")
-        return self._whole._ops[index]
+        return self._by_index[index]
 
     def completion(self, index: int) -> int | None:
         """Return the index of the completion for the invocation at ``index``, or None if it is open."""
@@ -156,7 +157,7 @@ class History(Sequence[Op]):
 
     def invocations(self) -> Iterator[tuple[Op, Op | None]]:
         """Yield each client invocation with its completion (None if it is open), in order."""
-        all_ops, partner = self._whole._ops, self._partner
+        all_ops, partner = self._by_index, self._partner
         for op in self._ops:
             if op.type == "invoke":
                 completion = partner[op.index]
@@ -167,7 +168,7 @@ class History(Sequence[Op]):
     def with_ops(self, changed: Mapping[int, Op]) -> History:
         """Return a copy of this whole history with ops replaced by index, keeping the pairing."""
         history = self._view(tuple([changed.get(op.index, op) for op in self._ops]))
-        history._whole = history
+        history._whole, history._by_index = None, history._ops
         return history
 
     def reordered(self, places: Ints) -> History:
@@ -188,7 +189,7 @@ class History(Sequence[Op]):
         history._partner = array(
             "q", np.where(partner < 0, -1, new_position[partner]).tobytes()
         )
-        history._whole = history
+        history._whole, history._by_index = None, history._ops
         return history
 
     def filter(self, keep: Callable[[Op], bool]) -> History:
@@ -207,7 +208,7 @@ class History(Sequence[Op]):
         """
         groups: dict[Any, list[Op]] = {}
         views: dict[Any, History] = {}
-        all_ops, partner = self._whole._ops, self._partner
+        all_ops, partner = self._by_index, self._partner
         for op in self._ops:
             if op.process == NEMESIS:
                 continue
@@ -251,9 +252,9 @@ class History(Sequence[Op]):
 
     def _view(self, ops: tuple[Op, ...]) -> History:
         view = object.__new__(History)
-        view._ops = ops
+        view._ops, view._by_index = ops, self._by_index
         view._partner = self._partner
-        view._whole = self._whole
+        view._whole = self.whole
         return view
 
 
@@ -318,7 +319,8 @@ def _numbered(ops: tuple[Op, ...]) -> tuple[Op, ...]:
     return tuple(numbered) if mismatches else ops
 
 
-def _pair(ops: tuple[Op, ...]) -> array[int]:
+def pair_events(ops: tuple[Op, ...]) -> array[int]:
+    """Return the position of each event's invocation or completion, or -1 if it has none."""
     partner = array("q", [-1]) * len(ops)
     open_by_process: dict[int, int] = {}
     open_by_fault: dict[tuple[str, Any], int] = {}

@@ -24,6 +24,11 @@ from splitbrain.history.edn_ops import split_key, value_text
 from splitbrain.history.file_events import FileEvents
 from splitbrain.history.op import NEMESIS, Op
 
+DETECTED: Final = (
+    "each value is treated as a [key value] pair, because the invocations of reads in this file "
+    "contain a key. Use --no-independent to turn this off"
+)
+
 _READS: Final = frozenset({"read", "get"})
 _KEYED_FUNCTIONS: Final = _READS | {"write", "put", "cas", "append", "delete", "add", "txn"}
 """Functions for which either all values or none must be tuples."""

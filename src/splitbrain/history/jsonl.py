@@ -218,18 +218,41 @@ def _read_blocks(
         MsgspecError, UnicodeDecodeError: the file is not in splitbrain's own format.
     """
     ops: list[Op] = []
-    strings: dict[str, str] = {}
-    lines = torn_bytes = 0
-    for block in _blocks(file):
-        torn_bytes = 0 if block.endswith(b"\n") else _torn_length(block)
-        if not torn_bytes:
-            ops += _ops_of_lines(block, strings)
-            lines += block.count(b"\n")
-    notes = _torn_line_notes(path, lines + 1, torn_bytes)
+    notes: tuple[str, ...] = ()
+    for block in _event_blocks(file, path):
+        ops += block.ops
+        notes += block.notes
     if ops and ops[0].time_ns == -1:
         file.seek(0)
         notes += _set_renamed_times(ops, _blocks(file))
     return ops, notes
+
+
+def gather_blocks(path: str | os.PathLike[str]) -> Iterator[FileEvents]:
+    """Read a file a few megabytes at a time.
+
+    Raises:
+        MsgspecError, UnicodeDecodeError: the file is not in splitbrain's own format.
+    """
+    with Path(path).open("rb", buffering=0) as file:
+        first_line = next(_blocks(file), b"").lstrip().partition(b"\n")[0]
+        first = msgspec.json.decode(first_line, type=dict[str, Any])
+        if first.keys().isdisjoint(("time", "time_ns")) and find_time_field(first):
+            raise msgspec.DecodeError("the times are not in the field time or time_ns")
+        file.seek(0)
+        yield from _event_blocks(file, path)
+
+
+def _event_blocks(
+    file: BinaryIO | io.FileIO, path: str | os.PathLike[str]
+) -> Iterator[FileEvents]:
+    lines = 0
+    for block in _blocks(file):
+        torn_bytes = 0 if block.endswith(b"\n") else _torn_length(block)
+        ops = [] if torn_bytes else _ops_of_lines(block)
+        notes = _torn_line_notes(path, lines + 1, torn_bytes)
+        yield FileEvents(path=path, ops=ops, line_at=lambda _: None, notes=notes)
+        lines += block.count(b"\n")
 
 
 def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
@@ -308,10 +331,10 @@ def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
         name = find_time_field(events[0])
         if name is not None:
             notes = set_times(ops, name, [event.get(name) for event in events])
-    return _with_shared_strings(ops, {}), notes
+    return _with_shared_strings(ops), notes
 
 
-def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
+def _ops_of_lines(lines: bytes) -> list[Op]:
     check_json_depth(lines, _DEPTH_MAX)
     ops = _DECODER.decode_lines(lines)
     try:
@@ -320,7 +343,7 @@ def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
         _add_extra_fields(ops, msgspec.json.Decoder().decode_lines(lines))
     if ops and ops[0].time_ns == -1 and b'"time"' in lines:
         _set_times(ops, _TIME_DECODER.decode_lines(lines))
-    return _with_shared_strings(ops, strings)
+    return _with_shared_strings(ops)
 
 
 def _add_extra_fields(ops: list[Op], events: list[dict[str, Any]]) -> None:
@@ -339,9 +362,9 @@ def _set_times(ops: list[Op], times: list[_TimeField]) -> None:
             set_field(op, "time_ns", event.time)
 
 
-def _with_shared_strings(ops: list[Op], strings: dict[str, str]) -> list[Op]:
+def _with_shared_strings(ops: list[Op]) -> list[Op]:
     """Intern the functions, keys and nodes of the ops, which halves their memory use."""
-    intern, set_field = strings.setdefault, msgspec.structs.force_setattr
+    intern, set_field = dict[str, str]().setdefault, msgspec.structs.force_setattr
     for op in ops:
         set_field(op, "f", intern(op.f, op.f))
         key, node = op.key, op.node

@@ -19,8 +19,8 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, count, islice
 from pathlib import Path
 from typing import Any, Final, TextIO
 
@@ -33,10 +33,12 @@ from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
 from splitbrain.history.edn import write_lines
 from splitbrain.history.edn_ops import MARK
-from splitbrain.history.history import History, freeze
+from splitbrain.history.excerpt import Unsplittable
+from splitbrain.history.history import freeze
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.history.streaming import Blocks, is_long
 from splitbrain.results.runs import is_run, read_spec
 
 FORMATS: Final = ("edn", "jsonl")
@@ -91,7 +93,10 @@ def export(
     """
     if format not in FORMATS:
         raise UnknownName("format", format, FORMATS)
-    recorded = formats.read(*_source(path, source), independent=independent)
+    file, source = _source(path, source)
+    if is_run(file.parent) and path.is_dir() and is_long(file) and not independent:
+        return _export_long_run(file, to, format, key, whole=whole)
+    recorded = formats.read(file, source, independent=independent)
     ops: Sequence[Op] = recorded.history
     notes = recorded.notes
     if key is not None:
@@ -102,13 +107,45 @@ def export(
         )
     elif format == "edn":
         is_run_format = recorded.format == "jsonl" and not whole
-        ops = for_jepsen(recorded.history) if is_run_format else ops
+        ops = list(for_jepsen(recorded.history)) if is_run_format else ops
         notes += _edn_notes(ops, len(recorded.history) - len(ops))
-    if isinstance(to, Path):
-        _replace(to, ops, format)
-    else:
-        _write(to, ops, format)
+    _save(to, ops, format)
     return Exported(events=len(ops), notes=notes)
+
+
+def _export_long_run(
+    file: Path, to: Path | TextIO, format_: str, key: str | None, *, whole: bool
+) -> Exported:
+    """Export a run's history while reading it."""
+    blocks, written = Blocks(file), count()
+    ops: Iterable[Op] = chain.from_iterable(blocks)
+    notes: tuple[str, ...] = ()
+    try:
+        if key is not None:
+            names = _meanings(key)
+            own = [
+                op for op in for_jepsen(ops) if op.process == NEMESIS or freeze(op.key) in names
+            ]
+            if all(op.process == NEMESIS for op in own):
+                raise RequestError(f"--key {key}: the history has no such key")
+            ops, notes = (
+                of_key(own, key, plain=format_ == "edn"),
+                (f"only key {key} was exported",),
+            )
+        elif format_ == "edn" and not whole:
+            ops = for_jepsen(ops)
+            notes = ("omitted the internal events of the harness; use --all to include them",)
+        _save(to, (op for op, _ in zip(ops, written, strict=False)), format_)
+    except Unsplittable as reason:
+        raise RequestError(f"{file}: cannot export this history, because {reason}") from reason
+    return Exported(events=next(written), notes=blocks.notes + notes)
+
+
+def _save(to: Path | TextIO, ops: Iterable[Op], format_: str) -> None:
+    if isinstance(to, Path):
+        _replace(to, ops, format_)
+    else:
+        _write(to, ops, format_)
 
 
 def _edn_notes(ops: Iterable[Op], left_out: int) -> tuple[str, ...]:
@@ -159,24 +196,28 @@ def _replace(path: Path, ops: Iterable[Op], format_: str) -> None:
             _write(file, ops, format_)
         temporary_path.replace(path)
     except OSError as error:
+        raise HostError(f"cannot write {path}: {error.strerror}") from error
+    finally:
         with contextlib.suppress(OSError):
             temporary_path.unlink()
-        raise HostError(f"cannot write {path}: {error.strerror}") from error
 
 
 # --- conversion for Knossos and Elle --------------------------------------------------------------
 
 
-def for_jepsen(history: History) -> list[Op]:
+def for_jepsen(history: Iterable[Op]) -> Iterator[Op]:
     """Drop the harness's internal operations, and give each completion a key and a value."""
-    return [_with_invocation_value(op, history) for op in history if op.f not in HARNESS]
+    invocations: dict[int, Op] = {}
+    for op in history:
+        if op.type == "invoke":
+            invocations[op.process] = op
+        elif op.process in invocations:
+            op = _with_invocation_value(op, invocations.pop(op.process))
+        if op.f not in HARNESS:
+            yield op
 
 
-def _with_invocation_value(op: Op, history: History) -> Op:
-    invocation_index = history.invocation(op.index)
-    if op.process == NEMESIS or invocation_index is None:
-        return op
-    invocation = history.at(invocation_index)
+def _with_invocation_value(op: Op, invocation: Op) -> Op:
     value = op.value
     if op.type == "fail" or (value is None and op.f not in _READS):
         value = invocation.value
@@ -185,7 +226,7 @@ def _with_invocation_value(op: Op, history: History) -> Op:
     return msgspec.structs.replace(op, key=invocation.key, value=value)
 
 
-def of_key(history: History, key: str, *, plain: bool) -> list[Op]:
+def of_key(history: Sequence[Op], key: str, *, plain: bool) -> list[Op]:
     """Return the operations on one key, together with the nemesis operations.
 
     Args:
@@ -207,19 +248,24 @@ def of_key(history: History, key: str, *, plain: bool) -> list[Op]:
     return ops
 
 
-def _find_key(history: History, key: str) -> Any:
-    keys = {
-        freeze(op.key): None for op in history if op.key is not None and op.process != NEMESIS
-    }
+def _meanings(key: str) -> list[Any]:
+    """Return the keys that the value of ``--key`` can stand for, the likeliest first."""
     try:
         check_json_depth(key)
     except NestedTooDeeply as error:
         raise RequestError(f"--key: {error}") from None
     with contextlib.suppress(ValueError):
-        if (parsed := freeze(json.loads(key))) in keys:
-            return parsed
-    if key in keys:
-        return key
+        return [freeze(json.loads(key)), key]
+    return [key]
+
+
+def _find_key(history: Sequence[Op], key: str) -> Any:
+    keys = {
+        freeze(op.key): None for op in history if op.key is not None and op.process != NEMESIS
+    }
+    for meaning in _meanings(key):
+        if meaning in keys:
+            return meaning
     some_keys = ", ".join(str(key) for key in list(keys)[:_KEYS_SHOWN])
     ellipsis = " ..." if len(keys) > _KEYS_SHOWN else ""
     known_keys = (

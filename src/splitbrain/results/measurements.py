@@ -21,6 +21,7 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.bands import fault_bands, merge, phase_marks
+from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
 
 Ints = npt.NDArray[np.int64]
@@ -215,6 +216,28 @@ def figures_of(run: Measurements) -> dict[str, float]:
             figures["recovery-s"] = recovery / _SECOND_NS
     sorted_figures = {name: round(figures[name], 4) for name in FIGURES if name in figures}
     return sorted_figures | {GAUGE + name: value for name, value in sorted(run.gauges.items())}
+
+
+def run_figures(history: History, events: Iterable[Mapping[str, Any]]) -> dict[str, float]:
+    """Compute the figures of a run. An excerpt has none that need the time of every operation."""
+    overview = overview_of(history)
+    if overview is None:
+        return figures_of(measure(history, events))
+    run = measure(
+        history.filter(lambda op: op.type != "invoke" or op.index in overview.sampled), events
+    )
+    ok, failed, unknown = (
+        overview.count(phase="main", outcome=it) for it in ("ok", "fail", "info")
+    )
+    ends = np.concatenate([[0], *(times[1::2] for times in overview.successes.values())])
+    ends = np.clip(np.sort(ends) - phase_marks(history).get("main", 0), 0, run.length_ns)
+    figures = figures_of(msgspec.structs.replace(run, outages=(), request_counts=None))
+    return figures | {
+        "throughput": round(ok * _SECOND_NS / run.length_ns, 4),
+        "failed": failed,
+        "unknown": unknown,
+        "outage-s": round(int(np.diff(ends, append=run.length_ns).max()) / _SECOND_NS, 4),
+    }
 
 
 def _baseline(run: Measurements) -> float:

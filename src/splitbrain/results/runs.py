@@ -33,9 +33,10 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
 from splitbrain.env.nesting import NestedTooDeeply, decode_record, reject_deep_nesting
 from splitbrain.errors import HostError, MalformedFile, NewerStore
+from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
-from splitbrain.history.op import NEMESIS, Op
+from splitbrain.history.op import Op
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import describe_upgrade
 from splitbrain.results.verdict_text import verdict_text
@@ -130,7 +131,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def operations(self) -> int:
         """How many client operations were invoked."""
-        return sum(1 for op in self.history if op.type == "invoke" and op.process != NEMESIS)
+        return operation_count(self.history)
 
     @property
     def seconds(self) -> float:
@@ -276,12 +277,12 @@ def with_overview(result: Result, run: StoredRun) -> StoredResult:
 
     Both are computed from the whole history. Storing them keeps listing runs fast.
     """
-    from splitbrain.results.measurements import figures_of, measure  # loads numpy
+    from splitbrain.results.measurements import run_figures  # loads numpy
 
     figures: dict[str, float] = {}
     # Malformed events from a plugin must not prevent the verdict from being stored.
     with suppress(Exception):
-        figures = figures_of(measure(run.history, run.events))
+        figures = run_figures(run.history, run.events)
     text = verdict_text(result, run.history, run.spec, run.faults, run.events)
     return with_fields(
         result, sentence=text.sentence, details=text.details, server=run.server, figures=figures
@@ -362,8 +363,8 @@ def is_run(path: Path) -> bool:
     return (path / "spec.json").is_file()
 
 
-def read_run(path: Path) -> StoredRun:
-    """Read a run directory.
+def read_run(path: Path, excerpt: History | None = None) -> StoredRun:
+    """Read a run directory. An ``excerpt`` takes the place of its history.
 
     Raises:
         MalformedFile: one of its files is malformed.
@@ -372,7 +373,9 @@ def read_run(path: Path) -> StoredRun:
     spec = read_spec(path / "spec.json")
     notes: list[str] = []
     history_path = path / "history.jsonl"
-    if history_path.exists():
+    if excerpt is not None:
+        history = excerpt
+    elif history_path.exists():
         with reject_deep_nesting(history_path):
             history, history_notes = read_history(history_path)
         notes.extend(history_notes)

@@ -45,6 +45,7 @@ from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.history.excerpt import operation_count
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
 from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
@@ -277,8 +278,7 @@ def _totals(
             text += f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
         counts.append(text)
     if len(history):
-        invocations = sum(op.type == "invoke" and op.process != NEMESIS for op in history)
-        counts.append(plural(invocations, "operation"))
+        counts.append(plural(operation_count(history), "operation"))
     totals = " in ".join(counts)
     if spec is None:
         return totals

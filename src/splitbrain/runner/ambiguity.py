@@ -98,7 +98,11 @@ def check_recorded(
     strict_check = msgspec.structs.replace(
         model_check, given={**model_check.given, "nil_reads": "value"}
     )
-    strict_result = _check_all_orders(recorded.settled, strict_check).result
+    return with_nil_note(outcome, _check_all_orders(recorded.settled, strict_check).result)
+
+
+def with_nil_note(outcome: CheckedHistory, strict_result: Result) -> CheckedHistory:
+    """Add a note if the result with ``--nil-reads value`` has another verdict."""
     verdict = outcome.result.verdict
     if strict_result.verdict == verdict:
         return outcome

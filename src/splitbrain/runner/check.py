@@ -38,16 +38,17 @@ from splitbrain.errors import (
     RequestError,
     UnknownName,
 )
-from splitbrain.history import formats
+from splitbrain.history import formats, streaming
 from splitbrain.history.contradictions import Contradiction, find_contradictions
 from splitbrain.history.event_order import order_events
+from splitbrain.history.excerpt import Unsplittable, operation_count
 from splitbrain.history.file_events import FileEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.independent import detect_tuples, split_tuples
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
-from splitbrain.history.op import NEMESIS, Op
+from splitbrain.history.op import Op
 from splitbrain.history.text import plain_file
 from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, write_result
 from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
@@ -234,7 +235,18 @@ def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> 
     )
 
 
-def _unread_result(path: Path, history: Path, options: CheckOptions, resource: str) -> Checked:
+def _growth(file: str | os.PathLike[str]) -> float:
+    """Return the factor by which the default time limit grows for a long history."""
+    return Path(file).stat().st_size / streaming.LONG_BYTES if streaming.is_long(file) else 1.0
+
+
+def _whole_notes(path: Path, reason: Unsplittable) -> tuple[str, ...]:
+    return (f"{path}: this long history cannot be checked in parts, because {reason}",)
+
+
+def _unread_result(
+    path: Path, history: Path, options: CheckOptions, resource: str, notes: tuple[str, ...]
+) -> Checked:
     """Return the result for a history that could not be read within the budget."""
     size = history.stat().st_size / 1e6
     result = Result(
@@ -245,7 +257,12 @@ def _unread_result(path: Path, history: Path, options: CheckOptions, resource: s
     _write_report(History(), result, path, options)
     text = verdict_text(result)
     return Checked(
-        path=path, result=result, sentence=text.sentence, details=text.details, operations=0
+        path=path,
+        result=result,
+        sentence=text.sentence,
+        details=text.details,
+        operations=0,
+        notes=notes,
     )
 
 
@@ -262,7 +279,7 @@ def _write_report(
 # --- run directories ----------------------------------------------------------------------------
 
 
-def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
+def _history_of_run(path: Path, options: CheckOptions) -> Path:
     if options.independent or options.format not in ("auto", "jsonl"):
         given = "--independent" if options.independent else f"--format {options.format}"
         raise RequestError(
@@ -275,15 +292,30 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
             f"{path}: cannot check this run directory, because its history is compressed; "
             f"decompress {file}.gz, or check that file directly with --model or --txn"
         )
-    spec = read_spec(path / "spec.json")
+    return file
+
+
+def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
+    file, spec = _history_of_run(path, options), read_spec(path / "spec.json")
     default_s = _BUDGET_S if options.model is not None else RunOptions.of(spec).check_seconds
-    budget = _budget(options, began, default_s)
+    budget = _budget(options, began, default_s * _growth(file))
+    checked, whole_notes = None, tuple[str, ...]()
     try:
+        if options.model is None and streaming.is_long(file):
+            from splitbrain.runner.long_history import splitting_of
+
+            checkers = _run_checkers(path, spec, options, catalog)
+            try:
+                splitting = splitting_of(*checkers, options.budget_seconds)
+                checked = splitting.check(streaming.Blocks(file), budget)
+                budget = Budget()  # for the excerpt, even if the parts used up the time
+            except Unsplittable as reason:
+                whole_notes = _whole_notes(path, reason)
         with enforced(budget):
-            run = read_run(path)
+            run = read_run(path, checked.excerpt if checked else None)
     except BudgetExhausted as spent:
-        return _unread_result(path, file, options, str(spent))
-    notes = run.notes
+        return _unread_result(path, file, options, str(spent), whole_notes)
+    notes = (*run.notes, *(checked.notes if checked else whole_notes))
     if options.model is not None:
         try:
             result = make_model_check(options.model, {}, options, catalog, budget)(run.history)
@@ -292,7 +324,8 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         notes += _result_notes(result, _file_model(options.model, catalog))
     else:
         parts, checker_options = _run_checkers(path, run.spec, options, catalog)
-        result = evaluate_run(parts, run.history, budget, **checker_options)
+        decided = checked.results if checked else {}
+        result = evaluate_run(parts, run.history, budget, decided, **checker_options)
         result = complete_result(result, parts.spec, run.history, run.events, parts.system)
         if options.witness and not _checks_linearizability(parts):
             notes += (
@@ -430,10 +463,23 @@ def _check_file(
     """Check a history file. ``stated`` holds the model options found in the file's directory."""
     budget = _budget(options, began)
     independent = _independent(options, catalog)
+    notes: tuple[str, ...] = ()
     try:
         with contextlib.ExitStack() as stack:
             with enforced(budget):
                 file = stack.enter_context(plain_file(path))
+            if streaming.is_long(file):
+                from splitbrain.runner.long_history import check_long_file
+
+                budget = _budget(options, began, _BUDGET_S * _growth(file))
+                part_s = options.budget_seconds or _BUDGET_S
+                try:
+                    outcome = check_long_file(file, options, stated, catalog, budget, part_s)
+                    return _conclude(path, (), outcome, options, catalog)
+                except Unsplittable as reason:
+                    notes = _whole_notes(path, reason)
+                budget = _budget(options, began if options.budget_seconds else time.monotonic())
+            with enforced(budget):
                 recorded = formats.read(file, options.format, independent=independent)
             recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
             try:
@@ -441,8 +487,8 @@ def _check_file(
             except (BadOperation, NoTransactions, Contradiction) as error:
                 raise _located(error, file, recorded.format, independent) from error
     except BudgetExhausted as spent:
-        return _unread_result(path, path, options, str(spent))
-    return _conclude(path, recorded, outcome, options, catalog)
+        return _unread_result(path, path, options, str(spent), notes)
+    return _conclude(path, notes + recorded.notes, outcome, options, catalog)
 
 
 @rare_garbage_collection()
@@ -466,7 +512,7 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
         raise BadOperation(error.op, error.problem) from error
     except BudgetExhausted as spent:
         outcome = CheckedHistory(over_budget(spent), recorded.history)
-    return _conclude(_IN_MEMORY, recorded, outcome, options, catalog)
+    return _conclude(_IN_MEMORY, recorded.notes, outcome, options, catalog)
 
 
 def _json_copies(events: Iterable[Op]) -> list[Op]:
@@ -532,7 +578,7 @@ def _check_recorded_file(
 
 def _conclude(
     path: Path,
-    recorded: Recorded,
+    notes: tuple[str, ...],
     outcome: CheckedHistory,
     options: CheckOptions,
     catalog: Catalog,
@@ -547,8 +593,8 @@ def _conclude(
         result=result,
         sentence=text.sentence,
         details=text.details,
-        operations=sum(op.type == "invoke" and op.process != NEMESIS for op in history),
-        notes=(*recorded.notes, *outcome.notes, *result_notes),
+        operations=operation_count(history),
+        notes=(*notes, *outcome.notes, *result_notes),
     )
 
 

@@ -54,6 +54,8 @@ EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
 _GRACE_S = 1.0
 """Extra time for checkers that monitor the budget themselves to return a partial result."""
+_BUDGET_EVENTS = 400_000
+"""A run with more events gets proportionally more than ``check-seconds``."""
 _LAST_EVENTS = 100
 """The replica comparison occurs within this many events of the end of a run."""
 _INDEPENDENT_HINT = (
@@ -122,12 +124,24 @@ def expectation(parts: Parts) -> Expectation:
     )
 
 
+class _Decided(msgspec.Struct):
+    result: Result
+
+    def check(self, *_: object) -> Result:
+        return self.result
+
+
 def evaluate_run(
-    parts: Parts, history: History, budget: Budget | None = None, **checker_options: Any
+    parts: Parts,
+    history: History,
+    budget: Budget | None = None,
+    decided: Mapping[str, Result] = {},
+    **checker_options: Any,
 ) -> Result:
     """Compute the verdict of a run from its spec and its history alone.
 
-    ``checker_options``, such as ``witness``, are passed to every checker.
+    ``checker_options``, such as ``witness``, are passed to every checker. If the history is an
+    excerpt, ``decided`` has the results of the checkers that need all operations.
     """
     from splitbrain.checkers.availability import AvailabilityChecker
     from splitbrain.checkers.durability import DURABILITY
@@ -155,9 +169,13 @@ def evaluate_run(
         checkers.setdefault(
             FINAL_READS, FinalReadsChecker(workload.final_reads, parts.spec.nodes)
         )
+    checkers |= {name: _Decided(result) for name, result in decided.items()}
     if budget is None:
-        budget = Budget(RunOptions.of(parts.spec).check_seconds)
-    result = _check_within(budget, compose(checkers), history, checker_options)
+        budget = Budget(
+            RunOptions.of(parts.spec).check_seconds * max(1, len(history) / _BUDGET_EVENTS)
+        )
+    composed = compose(checkers, last=("availability", "unhandled", "stats"))
+    result = _check_within(budget, composed, history, checker_options)
     verdicts = {name: part.verdict for name, part in result.checkers.items()}
     is_contradictory = (
         verdicts.get("isolation") == INVALID and verdicts.get("timestamps") == VALID

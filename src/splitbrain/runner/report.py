@@ -6,6 +6,7 @@ import platform
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,9 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
 from splitbrain.errors import HostError, RequestError
 from splitbrain.harness.setup import LINK_DIAGNOSIS
+from splitbrain.history.excerpt import Unsplittable
 from splitbrain.history.history import History
+from splitbrain.history.streaming import is_long
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import bands_of
@@ -26,11 +29,13 @@ from splitbrain.results.merged_log import merged_lines_until
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
+from splitbrain.results.stored_result import with_fields
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.clients import with_retries
-from splitbrain.runner.evaluation import stored_verdict
+from splitbrain.runner.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.live_check import LiveCheck
 from splitbrain.runner.specify import rerun_command
 
 _MERGED_LINES_MAX = 500
@@ -82,9 +87,26 @@ def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None
     """Regenerate the report of a stored run, by default in its directory. Return the report's path."""
     if not is_run(directory):
         raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
-    run, path = read_run(directory), output or directory / "report.html"
+    run, path = _read_for_report(directory, catalog), output or directory / "report.html"
     write_run_report(run, stored_verdict(run, catalog), parts_of(run.spec, catalog), path)
     return path
+
+
+def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
+    """Read a run. Of a long history, only an excerpt is kept."""
+    file = directory / "history.jsonl"
+    if is_long(file):
+        from splitbrain.runner.long_history import excerpt_around
+
+        run = read_run(directory, History())
+        parts = parts_of(run.spec, catalog)
+        if run.result is not None and not run.spec.topology:
+            with suppress(Unsplittable):
+                return read_run(directory, excerpt_around(file, run.result.evidence))
+        elif checked := LiveCheck(parts, directory).finish():
+            result = with_fields(evaluate_run(parts, checked.excerpt, decided=checked.results))
+            return msgspec.structs.replace(run, history=checked.excerpt, result=result)
+    return read_run(directory)
 
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:

@@ -13,7 +13,7 @@ import hashlib
 import os
 import secrets
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -55,12 +55,13 @@ from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.live_check import LiveCheck
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, with_option_names, write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
-from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of
+from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, has_registers
 from splitbrain.runner.triggers import try_faults
 
 StopCondition = Callable[[Progress], str]
@@ -139,8 +140,7 @@ def run(
             The error is raised unless that history is invalid.
 
     Raises:
-        RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
-            started.
+        RequestError: the spec is invalid. Nothing was started.
         CannotError: the test cannot run on this machine. A note on the error names the run
             directory.
         HarnessError: the harness or a plugin failed. A note on the error names the run directory.
@@ -148,8 +148,6 @@ def run(
     """
     if isinstance(test, TestSpec):
         test = resolve(test, catalog)
-    if stop_on_anomaly:
-        register_of(test.workload)
     execution = _Execution(test, catalog, progress, stop_when)
     if store is None:
         if test.spec.substrate != "sim":
@@ -212,6 +210,11 @@ class _Execution:
         self._interrupted = False
         self._visits = Visits()
         self._digest = ""
+        self._parts = Parts(
+            spec=test.spec, workload=test.workload, system=test.system, catalog=catalog
+        )
+        self._live: LiveCheck | None = None
+        self._decided: Mapping[str, Result] = {}
 
     def run_in_memory(
         self, *, find_triggers: bool, check_after: tuple[type[BaseException], ...]
@@ -247,20 +250,27 @@ class _Execution:
         self, directory: Path, signals: Signals, *, stop_on_anomaly: bool
     ) -> StoredRun:
         self._directory = directory
-        with ExitStack() as stack:
-            recorder = stack.enter_context(closing(RunRecorder(directory)))
-            if stop_on_anomaly:
-                check = StopOnAnomaly(self._test, directory, partial(_note, recorder))
-                self._stop_conditions.append(stack.enter_context(closing(check)))
-            self._record(recorder, signals)
-        with (directory / "history.jsonl").open("rb") as file:
-            self._digest = hashlib.file_digest(file, "sha256").hexdigest()
-        with rare_garbage_collection():
+        with closing(LiveCheck(self._parts, directory)) as live:
+            self._live = None if self._test.spec.substrate == "sim" else live
+            with ExitStack() as stack:
+                recorder = stack.enter_context(closing(RunRecorder(directory)))
+                if stop_on_anomaly:
+                    check = StopOnAnomaly(self._test, directory, partial(_note, recorder))
+                    self._stop_conditions.append(stack.enter_context(closing(check)))
+                self._record(recorder, signals)
+            with (directory / "history.jsonl").open("rb") as file:
+                self._digest = hashlib.file_digest(file, "sha256").hexdigest()
+            return self._read(directory, live)
+
+    @rare_garbage_collection()
+    def _read(self, directory: Path, live: LiveCheck) -> StoredRun:
+        if (checked := live.finish()) is None:
             return read_run(directory)
+        self._decided = checked.results
+        return read_run(directory, checked.excerpt)
 
     def read_unfinished(self, directory: Path) -> StoredRun:
-        with rare_garbage_collection():
-            recording = read_run(directory)
+        recording = self._read(directory, LiveCheck(self._parts, directory))
         self._directory = directory
         self._seconds = recording.history[-1].time_ns / 1e9 if len(recording.history) else 0.0
         return recording
@@ -287,11 +297,17 @@ class _Execution:
             )
 
             async def main(stop: asyncio.Event) -> Progress:
-                progress = self._progress
-                if self._stop_conditions:
-                    progress = partial(self._watch, recorder, stop)
+                progress, cut_short = self._progress, asyncio.Event()
+                if self._stop_conditions or self._live:
+                    progress = partial(self._watch, recorder, stop, cut_short)
                 return await drive(
-                    test, info, recorder, stop=stop, progress=progress, read_marks=read_marks
+                    test,
+                    info,
+                    recorder,
+                    stop=stop,
+                    cut_short=cut_short,
+                    progress=progress,
+                    read_marks=read_marks,
                 )
 
             try:
@@ -305,26 +321,35 @@ class _Execution:
         self._seconds, self._visits = end.time_s, info.visits
         self._interrupted = end.interrupted and not self._stop_reason
 
-    def _watch(self, recorder: Recorder, stop: asyncio.Event, state: Progress) -> None:
+    def _watch(
+        self, recorder: Recorder, stop: asyncio.Event, cut_short: asyncio.Event, state: Progress
+    ) -> None:
+        if self._live is not None:
+            state = self._live.poll(state)
         if self._progress is not None:
             self._progress(state)
         for condition in self._stop_conditions:
             if not self._stop_reason and (reason := condition(state)):
                 self._stop_reason = reason
                 _note(recorder, state, reason)
-                stop.set()
+                needs_reads = isinstance(condition, StopOnAnomaly) and not has_registers(
+                    self._test.workload
+                )
+                (cut_short if needs_reads else stop).set()
 
     def check(
         self, recording: StoredRun, *, find_triggers: bool, report: bool = False
     ) -> RunResult:
         """Check the history. For a stored run, also write result.json, and the report if requested."""
         spec, history, test = recording.spec, recording.history, self._test
-        parts = Parts(
-            spec=spec, workload=test.workload, system=test.system, catalog=self._catalog
-        )
+        parts = msgspec.structs.replace(self._parts, spec=spec)
         with rare_garbage_collection():
             result = complete_result(
-                evaluate_run(parts, history), spec, history, recording.events, test.system
+                evaluate_run(parts, history, None, self._decided),
+                spec,
+                history,
+                recording.events,
+                test.system,
             )
             self._write_result(result, recording)
         if self._directory is not None and spec.substrate == "sim" and result.verdict != VALID:
@@ -335,7 +360,8 @@ class _Execution:
             if report:
                 write_run_report(recording, result, parts, recording.path / "report.html")
             summary = self._summarize(recording, result, parts)
-        return summary if report else msgspec.structs.replace(summary, in_memory=recording)
+        is_on_disk = report or self._decided  # callers expect the whole history
+        return summary if is_on_disk else msgspec.structs.replace(summary, in_memory=recording)
 
     def _write_result(self, result: Result, recording: StoredRun) -> None:
         if self._directory is not None:

@@ -3,15 +3,22 @@
 history.jsonl is checked while it grows. For real nodes a separate process does this. In a
 simulation this process does it, at intervals of virtual time. The final verdict is still computed
 from the whole history.
+
+Registers have an incremental check. Other workloads run their checkers on the history so far, and the
+final reads then confirm what those found. ``live_check`` takes over in a long run in rounds.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.compose import compose
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
@@ -19,14 +26,20 @@ from splitbrain.checkers.linearizable.ongoing import OngoingCheck
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.workload import Workload
-from splitbrain.errors import RequestError, SplitbrainError
+from splitbrain.errors import SplitbrainError
 from splitbrain.harness.driver import Progress
+from splitbrain.history.history import History
 from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.pool import WorkerExit, WorkerPool
 
 _POLL_S: Final = 0.2
+_FINAL_STATE_CHECKERS: Final = frozenset({"convergence", "counter", "durability", "everywhere"})
+_LIKE_LAG: Final = ("lost-element", "lost-write")
+"""If replicas may lag, only the final reads can show these anomalies."""
+_PREFIX_GROWTH: Final = 1.2
+_PREFIX_EVENTS_MAX: Final = 60_000
 
 
 class _GrowingHistory:
@@ -37,20 +50,59 @@ class _GrowingHistory:
         self.close = self._file.close
         self._check = OngoingCheck(model)
 
-    def broken_key(self) -> str | None:
-        """Check the new operations. Return the first key that is not linearizable, as text, or None."""
+    def violation(self) -> str | None:
+        """Check the new operations. Describe the first violation, or return None."""
         while ops := self._file.read_block():
             for op in ops:
                 if op.process != NEMESIS and op.f != REPLICAS:
                     self._check.add(op)
-        return self._check.broken_key()
+            if (key := self._check.broken_key()) is not None:
+                return f"{key} is not linearizable"
+        return None
+
+
+class _Prefixes:
+    """Runs a workload's checkers whenever its history has grown by a fifth, which is linear overall."""
+
+    def __init__(self, directory: Path, workload: Workload) -> None:
+        self._file = GrowingFile(directory / "history.jsonl", Op)
+        self.close = self._file.close
+        checkers = workload.checkers.items()
+        self._checker = compose({n: it for n, it in checkers if n not in _FINAL_STATE_CHECKERS})
+        self._ignored = _LIKE_LAG if workload.durability is not None else ()
+        has_rounds = workload.durability is not None and workload.durability.has_rounds
+        self._events_max = _PREFIX_EVENTS_MAX if has_rounds else math.inf
+        self._ops: list[Op] = []
+        self._checked = 0
+
+    def violation(self) -> str | None:
+        """Describe the first anomaly, or return None."""
+        if self._checked > self._events_max:
+            self._ops.clear()
+            return None
+        while ops := self._file.read_block():
+            self._ops += ops
+        if len(self._ops) <= _PREFIX_GROWTH * self._checked:
+            return None
+        self._checked = len(self._ops)
+        with suppress(SplitbrainError):  # the final check reports it
+            for anomaly in self._checker.check(History(self._ops), {}, Budget()).anomalies:
+                if anomaly.kind not in self._ignored:
+                    return f"the history has an anomaly ({anomaly.kind})"
+        return None
+
+
+def _check_for(directory: Path, workload: Workload) -> _GrowingHistory | _Prefixes:
+    model = register_of(workload)
+    return (
+        _Prefixes(directory, workload) if model is None else _GrowingHistory(directory, model)
+    )
 
 
 class AnomalyWatch:
-    """A process that checks a running test's registers until it finds one that is not linearizable.
+    """A process that checks a running test until it finds a violation.
 
     Args:
-        spec: the run's spec. ``register_of`` must accept its workload.
         directory: the run directory, in which history.jsonl must already exist.
     """
 
@@ -58,18 +110,18 @@ class AnomalyWatch:
         self._pool = WorkerPool[None](1)
         self._pool.submit(None, _await_violation, spec, directory)
 
-    def broken_key(self) -> str | None:
-        """Return the key that is not linearizable, as text, or None if none has been found yet.
+    def violation(self) -> str | None:
+        """Describe the violation, or return None if none has been found yet.
 
         Raises:
-            EOFError: the process has already returned its key, or it has crashed.
+            EOFError: the process has already returned its text, or it has crashed.
         """
         if not self._pool.running:
             raise EOFError
-        for _, key in self._pool.results(0):
-            if isinstance(key, WorkerExit):
-                raise EOFError(key.reason)
-            return str(key)
+        for _, text in self._pool.results(0):
+            if isinstance(text, WorkerExit):
+                raise EOFError(text.reason)
+            return str(text)
         return None
 
     def close(self) -> None:
@@ -87,10 +139,10 @@ def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
     if spec.load:
         return None
     try:
-        register_of(catalogs.make_workload(spec, catalogs.builtin()))
+        workload = catalogs.make_workload(spec, catalogs.builtin())
     except SplitbrainError:
         return None
-    return AnomalyWatch(spec, directory)
+    return AnomalyWatch(spec, directory) if has_registers(workload) else None
 
 
 class StopOnAnomaly:
@@ -108,9 +160,9 @@ class StopOnAnomaly:
         self, test: Test, directory: Path, note: Callable[[Progress, str], None]
     ) -> None:
         self._note, self._has_crashed = note, False
-        self._check: _GrowingHistory | AnomalyWatch
+        self._check: _GrowingHistory | _Prefixes | AnomalyWatch
         if test.spec.substrate == "sim":
-            self._check = _GrowingHistory(directory, register_of(test.workload))
+            self._check = _check_for(directory, test.workload)
         else:
             self._check = AnomalyWatch(test.spec, directory)
         self.close = self._check.close
@@ -118,45 +170,34 @@ class StopOnAnomaly:
     def __call__(self, state: Progress) -> str:
         """Return the reason to stop the run, or ""."""
         try:
-            key = None if self._has_crashed else self._check.broken_key()
+            text = None if self._has_crashed else self._check.violation()
         except EOFError:
-            key, self._has_crashed = None, True
+            text, self._has_crashed = None, True
             self._note(
                 state, "the check for --stop-on-anomaly crashed; the run continues without it"
             )
-        return "" if key is None else f"stopped by --stop-on-anomaly: {key} is not linearizable"
+        if text is None and state.has_anomaly:
+            text = "a part of the history is invalid"
+        return "" if text is None else f"stopped by --stop-on-anomaly: {text}"
 
 
 def has_registers(workload: Workload) -> bool:
-    """Whether a run of this workload can stop at its first anomaly."""
-    try:
-        register_of(workload)
-    except RequestError:
-        return False
-    return True
+    return register_of(workload) is not None
 
 
-def register_of(workload: Workload) -> Model:
-    """Return the model of a workload's registers.
-
-    Raises:
-        RequestError: the workload has no registers.
-    """
+def register_of(workload: Workload) -> Model | None:
+    """Return the model of a workload's registers, if it has any."""
     for checker in workload.checkers.values():
         checker = getattr(checker, "inner", checker)
         if isinstance(checker, LinearizableChecker) and checker.model.family == "register":
             return checker.model
-    raise RequestError(
-        "--stop-on-anomaly requires a register workload (register, cas-register or kv). The "
-        f"{workload.name} workload can be checked only after the run has ended, so remove the "
-        "option"
-    )
+    return None
 
 
 def _await_violation(spec: TestSpec, directory: Path) -> str:
-    """Check a growing history until a key is not linearizable. This runs in a worker process."""
+    """Check a growing history until it has a violation. This runs in a worker process."""
     catalog = catalogs.load(spec.load, catalogs.builtin())
-    history = _GrowingHistory(directory, register_of(catalogs.make_workload(spec, catalog)))
-    while (key := history.broken_key()) is None:
+    history = _check_for(directory, catalogs.make_workload(spec, catalog))
+    while (text := history.violation()) is None:
         time.sleep(_POLL_S)
-    return key
+    return text

@@ -11,7 +11,10 @@ and if its client has crashed, only a read that resolves locks can complete it.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Mapping
+import heapq
+import itertools
+from array import array
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -104,10 +107,12 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         nodes: the number of nodes to dump. Worker w is bound to node w. If there are fewer workers
             than nodes, they also dump the remaining nodes.
         chunk: the number of keys per read.
+        round_keys: no read has keys on both sides of a multiple of this number. See ``txn_rounds``.
         used, used_earlier: the keys that were used. They are kept in sets of limited size, because
             each new key copies a set.
         has_begun: whether the final reads have begun.
-        pending_reads: the keys of each read that has yet to be made.
+        keys, position: all used keys in order, and how many of them have had a read.
+        pending_reads: the keys of each read that must be repeated.
         readers: the processes with a read in flight.
         pending_dumps: the numbers of the nodes that have yet to be dumped.
         dumped_nodes: the node that each process is dumping.
@@ -119,9 +124,12 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     keys_of: Callable[[Op], Iterable[int]]
     nodes: int
     chunk: int = 4
+    round_keys: int = 1 << 62
     used: frozenset[int] = frozenset()
-    used_earlier: tuple[frozenset[int], ...] = ()
+    used_earlier: tuple[Sequence[int], ...] = ()
     has_begun: bool = False
+    keys: Sequence[int] = ()
+    position: int = 0
     pending_reads: tuple[tuple[int, ...], ...] = ()
     readers: frozenset[int] = frozenset()
     pending_dumps: tuple[int, ...] = ()
@@ -132,11 +140,12 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         """Offer the next read or, once all reads have completed, the next dump."""
         if not self.has_begun:
             return self._start(test, ctx).op(test, ctx)
-        if self.pending_reads:
+        if self.has_reads:
             process = ctx.some_free_process()
             if process is None:
                 return PENDING
-            f, key, value = self.read(self.pending_reads[0])
+            keys, rest = self._next_read()
+            f, key, value = self.read(keys)
             op = Op(
                 time_ns=ctx.time_ns,
                 process=process,
@@ -146,10 +155,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
                 value=value,
                 ext=FINAL,
             )
-            next_generator = replace(
-                self, pending_reads=self.pending_reads[1:], readers=self.readers | {process}
-            )
-            return Emit(op, next_generator)
+            return Emit(op, replace(rest, readers=self.readers | {process}))
         if self.readers:
             return PENDING
         if not self.pending_dumps:
@@ -168,17 +174,24 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         dumped_nodes = {**self.dumped_nodes, process: node_number}
         return Emit(op, replace(self, pending_dumps=pending_dumps, dumped_nodes=dumped_nodes))
 
+    @property
+    def has_reads(self) -> bool:
+        return self.position < len(self.keys) or bool(self.pending_reads)
+
+    def _next_read(self) -> tuple[tuple[int, ...], FinalTxns]:
+        if keys := self.keys[self.position : self.position + self.chunk]:
+            size = self.round_keys
+            chunk = tuple(key for key in keys if key // size == keys[0] // size)
+            return chunk, replace(self, position=self.position + len(chunk))
+        return self.pending_reads[0], replace(self, pending_reads=self.pending_reads[1:])
+
     def _start(self, test: Mapping[str, Any], ctx: Context) -> FinalTxns:
-        keys = sorted(self.used.union(*self.used_earlier))
-        chunks = [
-            tuple(keys[start : start + self.chunk]) for start in range(0, len(keys), self.chunk)
-        ]
+        used = heapq.merge(_packed(self.used), *self.used_earlier)
+        keys = array("q", (key for key, _ in itertools.groupby(used)))
         # A worker can dump nodes other than its own only if their names are known.
         workers = sum(thread >= 0 for thread in ctx.threads)
         count = min(self.nodes, max(workers, len(test.get("nodes", ()))))
-        return replace(
-            self, has_begun=True, pending_reads=tuple(chunks), pending_dumps=tuple(range(count))
-        )
+        return replace(self, has_begun=True, keys=keys, pending_dumps=tuple(range(count)))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         """Collect keys until the final reads begin, and then track completions and failures."""
@@ -188,7 +201,9 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
                 return self
             if len(self.used) < _USED_MAX:
                 return replace(self, used=self.used | keys)
-            return replace(self, used=keys, used_earlier=(*self.used_earlier, self.used))
+            return replace(
+                self, used=keys, used_earlier=(*self.used_earlier, _packed(self.used))
+            )
         if event.type == "invoke" or (event.f != "dump" and event.process not in self.readers):
             return self
         repeats = event.type != "ok" and self.retries > 0
@@ -202,9 +217,14 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
             chunk = tuple(sorted(self.keys_of(event)))
             pending_reads, retries = (*pending_reads, chunk), retries - 1
         elif event.type == "ok":
-            retries = min(retries + 1, RETRIES_MAX)
+            retries += retries < RETRIES_MAX
         readers = self.readers - {event.process}
         return replace(self, pending_reads=pending_reads, retries=retries, readers=readers)
+
+
+def _packed(keys: Iterable[int]) -> Sequence[int]:
+    """Sort keys into eight bytes each. A faulty client may have returned keys that are not integers."""
+    return array("q", sorted(key for key in keys if isinstance(key, int)))
 
 
 def final_by_key(f: str, nodes: int, value: Any = None) -> FinalTxns:

@@ -31,6 +31,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
+from splitbrain.workloads import txn_rounds
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import (
@@ -142,12 +143,20 @@ def _workload(name: str, spec: TestSpec) -> Workload:
         return await session.transact(body, txn_opts, foot)
 
     draw = _draw_mini(options.read_share) if name == "mini" else _draw(name, options)
+    work, final, has_rounds = (
+        sliding_txns(draw, options),
+        final_reads(spec),
+        txn_rounds.has_rounds(spec),
+    )
+    generator, final_generator = (
+        txn_rounds.in_rounds(work, final) if has_rounds else (work, final)
+    )
     workload = transactional(
         name,
         act,
         spec=spec,
-        generator=sliding_txns(draw, options),
-        final_generator=final_reads(spec),
+        generator=generator,
+        final_generator=final_generator,
         functions=("txn",),
         checkers=_client_checkers(name, guarantee),
         answers={"compare-failed"},
@@ -155,7 +164,7 @@ def _workload(name: str, spec: TestSpec) -> Workload:
     methods = () if name == "txn-kv" else (("whole", "transact"),)
     workload = msgspec.structs.replace(workload, methods=methods)
     data_type = Elements() if name == "append" else Register(ordered=guarantee.orders_writes)
-    durable = with_durability(workload, spec, data_type, _accesses)
+    durable = with_durability(workload, spec, data_type, _accesses, has_rounds=has_rounds)
     if _checks_durability(name, guarantee):
         return durable
     if spec.timestamps:

@@ -22,7 +22,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         seed: determines which configurations are chosen. Each run has its own seed.
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
-        stop_on_anomaly: stop each run of a register workload at its first violation.
+        stop_on_anomaly: stop each run at its first violation.
     """
 
     directory: Path

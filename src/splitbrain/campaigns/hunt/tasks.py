@@ -47,7 +47,6 @@ from splitbrain.runner.report import write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, check_unfinished, run
-from splitbrain.runner.stop_on_anomaly import has_registers
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.overload import Overloaded, stopping_overloads
 from splitbrain.substrates.sim.python.preloads import observing_imports
@@ -64,7 +63,7 @@ class Run(msgspec.Struct, frozen=True):
         store: the results directory, on the machine that runs the hunt. If empty, the run writes no
             files.
         alone: whether no other run may use the machine at the same time.
-        stop_on_anomaly: stop at the first violation, if the workload can be checked during the run.
+        stop_on_anomaly: stop at the first violation.
     """
 
     number: int
@@ -227,7 +226,7 @@ def _run_on_nodes(
         signals=signals,
         on_directory=observer.on_directory,
         report=False,
-        stop_on_anomaly=task.stop_on_anomaly and has_registers(test.workload),
+        stop_on_anomaly=task.stop_on_anomaly,
         stop_when=stop_reason,
     )
     return _observed(result, test, catalog, observer)

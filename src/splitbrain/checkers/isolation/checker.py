@@ -45,7 +45,7 @@ class IsolationChecker:
 
     def __init__(self, level: str | None, *assumed: str) -> None:
         self._counts_missing = self._reports_lost = True
-        self._level = STRONGEST if level is None else level_of(level)
+        self.level = STRONGEST if level is None else level_of(level)
         default_level = (
             f"no level was specified, so the strongest one, {STRONGEST}, was checked"
         )
@@ -66,7 +66,7 @@ class IsolationChecker:
         Raises:
             NoTransactions: the history does not consist of the expected kind of transactions.
         """
-        level = self._level
+        level = self.level
         first_call = next(history.invocations(), None)
         single_database = first_call is None or first_call[0].key is None
         databases = {None: history} if single_database else history.by_key()
@@ -115,7 +115,7 @@ class ListAppendChecker(IsolationChecker):
         super().__init__(level, unique_elements, _UNKNOWN_OUTCOME)
 
     def _decider(self, history: History, _budget: Budget) -> LevelDecider:
-        return ListDecider(history, self._level)
+        return ListDecider(history, self.level)
 
 
 class RwRegisterChecker(IsolationChecker):

@@ -5,7 +5,7 @@ A history is linearizable if and only if the history of each object is (locality
 
 1. ``zones`` for a register, if each value that is read was written once: O(n log n);
 2. ``distinct`` for a queue, stack, set or lock, if few elements were inserted twice;
-3. ``jit`` for the register family;
+3. ``jit`` for the register family, after a short attempt by ``depth_first``;
 4. ``wgl`` for any other model.
 
 In the first round, every key gets a limited number of steps, starting with the shortest keys.  This
@@ -35,7 +35,9 @@ import msgspec
 from splitbrain.checkers.budget import Budget, BudgetExhausted, try_in_rounds
 from splitbrain.checkers.final_reads import keys_read_by
 from splitbrain.checkers.linearizable.classify import contradiction
+from splitbrain.checkers.linearizable.depth_first import find_order
 from splitbrain.checkers.linearizable.explain import explain, unexplained
+from splitbrain.checkers.linearizable.final_states import final_states
 from splitbrain.checkers.linearizable.jit import check_jit, jit_applies
 from splitbrain.checkers.linearizable.longest_order import LinearizableResult
 from splitbrain.checkers.linearizable.model import (
@@ -48,7 +50,7 @@ from splitbrain.checkers.linearizable.model import (
 )
 from splitbrain.checkers.linearizable.model_contract import run_with_values, with_contract
 from splitbrain.checkers.linearizable.objects import OBJECTS
-from splitbrain.checkers.linearizable.prepare import Calls, Outcome, calls_of
+from splitbrain.checkers.linearizable.prepare import Calls, Outcome, calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.version_order import (
@@ -164,9 +166,9 @@ class LinearizableChecker:
             witness=self.witness,
         )
         engine = _validate_engine(str(settings.engine))
-        history, model = _prepared(history, model, settings.order, is_file=settings.file)
+        history, model = prepared(history, model, settings.order, is_file=settings.file)
         keys = _Keys(model, engine, float(settings.key_seconds))
-        keys.keep_orders = settings.witness
+        keys.keep_orders, keys.keep_states = settings.witness, settings.final_states
         keys.order_field = settings.order or getattr(model, "ordered_by", None)
         if keys.order_field is None and not settings.file:
             keys.order_field = declared_order(history)
@@ -233,7 +235,7 @@ class LinearizableChecker:
             undecided=tuple(f"key {name}: {why}" for name, why in undecided),
             observations=_observations(keys, model) if verdict == VALID else (),
         )
-        result.remember(keys.parts, model, partial(decide, engine=engine))
+        result.remember(keys.parts, model, partial(decide, engine=engine), keys.endings())
         return result
 
     def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
@@ -242,7 +244,7 @@ class LinearizableChecker:
         from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
 
         def run(model: Model) -> tuple[str, Any]:
-            return decide_instants(*_prepared(history, model, self.order, is_file=True), budget)
+            return decide_instants(*prepared(history, model, self.order, is_file=True), budget)
 
         with _original_events(history):
             return run_with_values(self.model, run)
@@ -257,7 +259,7 @@ def _observations(keys: _Keys, model: Model) -> tuple[Observation, ...]:
     return (decided, keys_read_by(keys.parts, reads)) if reads else (decided,)
 
 
-def _prepared(
+def prepared(
     history: History, model: Model, order: str | None, *, is_file: bool
 ) -> tuple[History, Model]:
     """Adapt the history and the model to each other, and return both."""
@@ -352,6 +354,7 @@ class _Keys:
         operations: the number of operations on all keys that were attempted.
         was_stopped: whether the budget interrupted the check.  Keys that were decided stay decided.
         keep_orders: whether outcomes keep their ``order``.
+        keep_states: whether the ``states`` of a valid register are some of its final states.
         order_field: the field that holds versions.  See ``version_order``.
         order_unchecked: the number of keys whose version order was not decided.
         versions_used: the number of calls whose version was checked.
@@ -367,7 +370,7 @@ class _Keys:
         self.misordered: dict[Any, Anomaly] = {}
         self.order_field: str | None = None
         self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
-        self.was_stopped = self.keep_orders = self.is_observed = False
+        self.was_stopped = self.keep_orders = self.keep_states = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
         self._hard_s = HARD_SECONDS
 
@@ -451,10 +454,11 @@ class _Keys:
 
     def _record(self, key: Any, calls: Calls, outcome: Outcome) -> None:
         """Record the outcome of a key, and release its calls unless it is undecided."""
+        has_states = self.keep_states and outcome.verdict == VALID and not self.order_field
         self.outcomes[key] = msgspec.structs.replace(
             outcome,
             order=outcome.order if self.keep_orders else None,
-            states=(),
+            states=final_states(calls, self.model, outcome) if has_states else (),
             needed=tuple(
                 dict.fromkeys(calls[number].invoke.index for number in outcome.needed)
             ),
@@ -469,6 +473,14 @@ class _Keys:
             self.broken[key] = max(
                 (calls[number].last.index for number in failed), default=calls[-1].last.index
             )
+
+    def endings(self) -> dict[Any, tuple[str, tuple[Any, ...]]]:
+        """See ``LinearizableResult.endings``."""
+        return {
+            key: (INVALID if key in self.misordered else outcome.verdict, outcome.states)
+            for key, outcome in self.outcomes.items()
+            if self.keep_states and not self.order_unchecked
+        }
 
     def calls(self, key: Any) -> Calls:
         """Return the calls of a key, recomputing them if they were released."""
@@ -556,6 +568,9 @@ def decide(
         )
     if engine == "auto":
         engine = "jit" if register else "wgl"
+        order = find_order(calls, model, budget) if register else None
+        if order is not None and is_linearization(calls, order, model):
+            return Outcome(verdict=VALID, engine=engine, order=order, explored=len(order))
     try:
         return SEARCHES[engine](calls, model, budget, steps_max)
     except OverflowError:  # too many identical indeterminate calls

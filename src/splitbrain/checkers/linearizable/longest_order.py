@@ -131,9 +131,20 @@ class LongestOrder(NamedTuple):
 class LinearizableResult(Result, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """A result that can also compute an order on demand.  The order is never stored."""
 
-    def remember(self, parts: Mapping[Any, History], model: Model, decide: Decide) -> None:
+    def remember(
+        self,
+        parts: Mapping[Any, History],
+        model: Model,
+        decide: Decide,
+        endings: Mapping[Any, Any] = {},
+    ) -> None:
         """Keep the data that is needed to compute an order."""
-        self.__dict__["remembered"] = (parts, model, decide)
+        self.__dict__.update(remembered=(parts, model, decide), endings=endings)
+
+    @property
+    def endings(self) -> Mapping[Any, tuple[str, Sequence[Any]]]:
+        """With the option ``final_states``: each key's verdict, and states that it may end in."""
+        return dict(self.__dict__.get("endings", {}))
 
     def longest_order(self, key: Any = None, budget: Budget | None = None) -> LongestOrder:
         """Return the longest order that fits the operations on a key.

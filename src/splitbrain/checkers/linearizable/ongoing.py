@@ -18,7 +18,9 @@ false violation, and the few that it misses are found when the whole history is 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -35,6 +37,7 @@ from splitbrain.history.op import NEMESIS, Op
 _UNLIMITED: Final = Budget(1e9, memory=lambda: 0)
 """Each check is limited by steps instead of time, so that a simulation stops reproducibly."""
 
+_KEYS_MAX: Final = 5_000
 _NEW_SHARE: Final = 0.01
 """A key is checked again once more than this fraction of its operations are new.
 
@@ -74,17 +77,27 @@ class OngoingCheck:
     def __init__(self, model: Model) -> None:
         self._model = model
         self._keys: dict[Any, _Key] = {}
-        self._key_of: dict[int, _Key] = {}
+        self._name_of: dict[int, Any] = {}
+        self._changed: dict[Any, None] = {}
+        self._dropped_below = -math.inf
+        """Lower integer keys are ignored unless they are remembered, because their state is lost."""
 
     def add(self, op: Op) -> None:
         """Add the next client event."""
         if op.type == "invoke":
-            key = self._keys.setdefault(freeze(op.key), _Key(self._model.init()))
-            self._key_of[op.process] = key
+            name = freeze(op.key)
+            key = self._keys.pop(name, None)  # the most recently used key comes last
+            if key is None and type(name) is int and name < self._dropped_below:
+                return
+            key = self._keys[name] = key or _Key(self._model.init())
+            self._name_of[op.process] = name
             key.operations[op.index] = op, None
             key.open[op.process] = op.index
             return
-        key = self._key_of.pop(op.process)
+        if op.process not in self._name_of:
+            return
+        name = self._name_of.pop(op.process)
+        key, self._changed[name] = self._keys[name], None
         invocation = key.open.pop(op.process)
         key.operations[invocation] = key.operations[invocation][0], op
         key.ended_count += 1
@@ -93,7 +106,9 @@ class OngoingCheck:
 
     def broken_key(self) -> str | None:
         """Return a description of the first key that is no longer linearizable, or None."""
-        for name, key in self._keys.items():
+        changed, self._changed = self._changed, {}
+        for name in changed:
+            key = self._keys[name]
             if key.ended_count <= len(key.operations) * _NEW_SHARE:
                 continue
             key.ended_count = 0
@@ -101,6 +116,12 @@ class OngoingCheck:
             if self._is_broken(key.state, calls):
                 return "the history" if name is None else f"key {show(name)}"
             _forget(key, [call for call in calls if call.begin < key.quiet_at])
+        for name in list(
+            islice(self._keys, min(len(changed), max(0, len(self._keys) - _KEYS_MAX)))
+        ):
+            if type(name) is int and not self._keys[name].open:
+                del self._keys[name]
+                self._dropped_below = max(self._dropped_below, name + 1)
         return None
 
     def _is_broken(self, state: State, calls: Sequence[Call]) -> bool:

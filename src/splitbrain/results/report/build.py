@@ -9,8 +9,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-import numpy as np
-
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.anomalies import count_found
 from splitbrain.results.bands import describe, left_out_lines
@@ -118,7 +116,7 @@ def _context(page: Page) -> dict[str, Any]:
         VerdictText(verdict=result.verdict, headline=result.summary),
     )
     checkers, more_checkers = page.make_part("Checkers", lambda: _checkers(result), ([], 0))
-    outcome_counts = np.bincount(page.frame.outcome, minlength=len(OUTCOMES)).tolist()
+    outcome_counts = page.frame.outcome_counts()
     script = _script()
     list_parts = {
         "outside": ("The fault model", lambda: _outside(facts)),
@@ -157,8 +155,12 @@ def _context(page: Page) -> dict[str, Any]:
             name: str(facts.get(name) or "")
             for name in ("version", "cause", "run", "commit", "server")
         },
-        "numbers": {"all": len(page.frame), **dict(zip(OUTCOMES, outcome_counts, strict=True))},
+        "numbers": {
+            "all": sum(outcome_counts),
+            **dict(zip(OUTCOMES, outcome_counts, strict=True)),
+        },
         "timeless": page.timeless,
+        "is_excerpt": page.frame.overview is not None,
         "fault_total": len(bands),
         "checkers": checkers,
         "more_checkers": more_checkers,
@@ -324,7 +326,7 @@ def _meta(page: Page, weight: float) -> dict[str, Any]:
     return {
         "end": max(strips.ms(page.horizon_ns), 0.001),
         "timeless": page.timeless,
-        "total": len(page.frame),
+        "total": sum(page.frame.outcome_counts()),
         "weight": weight,
         "nodes": [visible(node) for node in page.nodes],
         "bands": [

@@ -142,25 +142,34 @@ def choose(
         limit: the maximum number of operations. Those on cards are always included.
     """
     total = len(frame)
+    sample_weight = frame.overview.weight if frame.overview else 1
     if total <= limit:
-        return Sample(rows=np.arange(total), is_even_sample=np.zeros(total, np.bool_))
+        is_weighted = frame.is_sampled & (sample_weight > 1)
+        return Sample(
+            rows=np.arange(total), is_even_sample=is_weighted, weight=float(sample_weight)
+        )
     choice = _Choice(total)
     card_rows = np.unique(np.asarray([row for case in cases for row in case], np.int64))
     choice.add(card_rows, total, "shown with the anomalies")
     choice.add_neighbors(frame, cases, limit // 2 - len(card_rows))
     anomaly_rows = np.unique(np.asarray(others, np.int64))
     choice.add(anomaly_rows, limit // 10, "others involved in an anomaly")
-    unsuccessful = np.flatnonzero(frame.outcome != OK)
+    is_single = ~frame.is_sampled | (sample_weight == 1)
+    unsuccessful = np.flatnonzero((frame.outcome != OK) & is_single)
     choice.add(unsuccessful, limit // 5, "that failed or whose outcome is unknown")
     slowest = np.argpartition(-frame.latency_ns, limit // _SLOWEST_SHARE)[
         : limit // _SLOWEST_SHARE
     ]
-    choice.add(np.sort(slowest), limit // _SLOWEST_SHARE, "with the highest latency")
-    other_rows = np.flatnonzero(~choice.chosen)
+    choice.add(
+        np.sort(slowest[is_single[slowest]]),
+        limit // _SLOWEST_SHARE,
+        "with the highest latency",
+    )
+    other_rows = np.flatnonzero(~choice.chosen & frame.is_sampled)
     free_count = max(1, limit - int(choice.chosen.sum()))
     is_even_sample = np.zeros(total, np.bool_)
     is_even_sample[other_rows[_evenly_spaced(len(other_rows), free_count)]] = True
-    weight = len(other_rows) / max(1, int(is_even_sample.sum()))
+    weight = sample_weight * len(other_rows) / max(1, int(is_even_sample.sum()))
     rows = np.flatnonzero(choice.chosen | is_even_sample)
     descriptions = [*choice.descriptions, f"one in {weight:.1f} of the rest"]
     return Sample(

@@ -24,6 +24,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
+from splitbrain.history.excerpt import Overview, overview_of
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut
 from splitbrain.results.text import key_text
@@ -89,9 +90,12 @@ class Frame(Sequence[Interval]):
         key: an index into ``keys``, or -1 for none.
         node: an index into ``nodes``, or -1 for none.
         timeless: whether the history has no timestamps, in which case each event takes one second.
+        overview: the figures of the whole history, if these events are an excerpt of it.
+        is_sampled: whether the operation counts in statistics. An excerpt also has unusual ones.
     """
 
-    def __init__(self, events: Sequence[Op]) -> None:
+    def __init__(self, events: Sequence[Op], overview: Overview | None = None) -> None:
+        self.overview = overview
         self._events = events
         count = len(events)
         times = np.fromiter((op.time_ns for op in events), np.int64, count)
@@ -124,6 +128,15 @@ class Frame(Sequence[Interval]):
             for op, end in zip(first_events, completions, strict=True)
         )
         self._row_by_event: Ints | None = None
+        self.is_sampled = np.ones(len(self), np.bool_)
+        if overview is not None:
+            self.is_sampled[:] = [op.index in overview.sampled for op in first_events]
+
+    def outcome_counts(self) -> list[int]:
+        """Count the operations of the whole history, in the order of ``OUTCOMES``."""
+        if self.overview is not None:
+            return [self.overview.count(outcome=outcome) for outcome in OUTCOMES]
+        return list(np.bincount(self.outcome, minlength=len(OUTCOMES)).tolist())
 
     def __len__(self) -> int:
         return len(self.begin)
@@ -280,4 +293,6 @@ def _pair_events(events: Sequence[Op]) -> tuple[Ints, Ints]:
 
 def frame_of(history: Sequence[Op]) -> Frame:
     """The client operations of ``history`` as columns."""
-    return Frame(history if isinstance(history, tuple | list) else tuple(history))
+    return Frame(
+        history if isinstance(history, tuple | list) else tuple(history), overview_of(history)
+    )

@@ -57,7 +57,13 @@ def rate_strip(
     bins = Bins(horizon_ns, _BINS)
     is_completed, stop_ns = frame.end >= 0, frame.start_ns + frame.latency_ns
     completed = [bins.counts_of(stop_ns[is_completed & (frame.outcome == o)]) for o in range(3)]
-    return completions_strip(completed, bins, bands, horizon_ns, len(frame), height)
+    if frame.overview is not None:
+        steps = frame.overview.completions.items()
+        for outcome, counts in zip(OUTCOMES, completed, strict=True):
+            rows = np.array([(ns, n) for (ns, o), n in steps if o == outcome] or [(0, 0)])
+            counts[:] = np.bincount(bins.indexes_of(rows[:, 0]), rows[:, 1], bins.count)
+    invoked = sum(frame.outcome_counts())
+    return completions_strip(completed, bins, bands, horizon_ns, invoked, height)
 
 
 def completions_strip(
@@ -107,7 +113,9 @@ def percentile_strip(
     All outcomes count, because callers also wait for timeouts. Bins are as short as possible while
     holding about 40 operations each.
     """
-    completed_rows = np.flatnonzero((frame.end >= 0) & (frame.end != frame.begin))
+    completed_rows = np.flatnonzero(
+        (frame.end >= 0) & (frame.end != frame.begin) & frame.is_sampled
+    )
     if len(completed_rows) < 2 or horizon_ns <= 0:
         return None
     bins = Bins(
@@ -199,6 +207,9 @@ def gaps_of(frame: Frame, horizon_ns: int) -> list[Gap]:
     stops = frame.start_ns + np.maximum(frame.latency_ns, 0)
     first, last = int(frame.start_ns.min()), int(stops.max())
     success_ns = np.sort(stops[frame.outcome == OK])
+    if frame.overview is not None:
+        ends = (times[1::2] for times in frame.overview.successes.values())
+        success_ns = np.sort(np.concatenate([success_ns, *ends]))
     moments = np.concatenate([[first], success_ns, [max(first, last)]])
     lengths = np.diff(moments)
     median_ns = float(np.median(lengths)) if len(success_ns) else 0.0
@@ -228,9 +239,12 @@ def availability_strip(
     names = [visible(name) for name in nodes]
     names = [*names, *(name for name in frame.nodes if name not in names)][:_NODES_MAX]
     bins = Bins(horizon_ns, _BINS // 2)
-    all_rows = np.ones(len(frame), np.bool_)
+    all_rows = frame.is_sampled
     node_codes = [frame.nodes.index(name) if name in frame.nodes else None for name in names]
-    masks = [all_rows, *(None if code is None else frame.node == code for code in node_codes)]
+    masks = [
+        all_rows,
+        *(None if code is None else all_rows & (frame.node == code) for code in node_codes),
+    ]
     return Strip(
         name="availability",
         title=f"Availability: fraction of operations served, by node ({span(bins.step_ns)} intervals)",

@@ -106,16 +106,22 @@ def _error_code(end: Op | None) -> str:
 def _failure(frame: Frame, code: str, outcome: int, rows: list[int]) -> Failure:
     begin, end = frame.events_of(rows[0])
     error = (end.error or "") if end is not None else ""
+    weights = np.where(
+        frame.is_sampled[rows], frame.overview.weight if frame.overview else 1, 1
+    ).tolist()
 
     def counts_text(column: list[int], names: Sequence[str]) -> str:
-        listed = Counter(column).most_common()
+        totals: Counter[int] = Counter()
+        for index, weight in zip(column, weights, strict=True):
+            totals[index] += weight
+        listed = totals.most_common()
         parts = [f"{names[index]} {count(n)}" for index, n in listed[:6] if index >= 0]
         return cut(", ".join(parts) + (" \u2026" if len(listed) > 6 else ""), _TEXT_MAX)
 
     return Failure(
         word=code,
         outcome=OUTCOMES[outcome],
-        number=len(rows),
+        number=sum(weights),
         functions=counts_text(frame.f[rows].tolist(), frame.functions),
         nodes=counts_text(frame.node[rows].tolist(), frame.nodes),
         first=begin.index,

@@ -191,8 +191,8 @@ _RUNS_MAX: Final = 8
 class Watch(Protocol):
     """A background check of a run's registers that keeps up with the growing history."""
 
-    def broken_key(self) -> str | None:
-        """Return a key that is not linearizable, if any. Raise EOFError once the check has ended."""
+    def violation(self) -> str | None:
+        """Describe the first violation, if any. Raise EOFError once the check has ended."""
 
     def close(self) -> None: ...
 
@@ -325,9 +325,8 @@ class LiveRun:
         if self._watch is None:
             return
         with contextlib.suppress(EOFError):
-            key = self._watch.broken_key()
-            if key is not None:
-                self._anomalies.append(Notice(self._now_ns, f"{key} is not linearizable"))
+            if (text := self._watch.violation()) is not None:
+                self._anomalies.append(Notice(self._now_ns, text))
 
     def _read(self) -> bool:
         """Read new events, and return whether more remain."""

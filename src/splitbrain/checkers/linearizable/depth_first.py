@@ -1,0 +1,84 @@
+"""A short depth-first search, which finds a linearization of most ordinary register histories.
+
+``jit`` keeps several configurations at each step, although the first guess is usually right. This
+search follows one guess, and backtracks only a little. It ignores crashed calls, and can only prove
+calls valid. If it gives up, ``jit`` decides.
+"""
+
+from __future__ import annotations
+
+from bisect import insort
+from typing import Any, Final
+
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.model import Model
+from splitbrain.checkers.linearizable.prepare import OPEN, Calls
+
+_STEPS_FIRST, _STEPS_PER_CALL = 100, 6
+"""The search may take this many steps, and this many more for each call that it has reached."""
+_STUCK_MAX: Final = 20_000
+"""It also ends after this many steps that reach no further call."""
+
+_Open = tuple[int, int, str, Any, Any]
+"""A call that has begun but has no place yet: its end, number, kind, operand and new value."""
+
+
+def find_order(calls: Calls, model: Model, budget: Budget) -> tuple[int, ...] | None:
+    """Return the numbers of the completed calls in a linearization, or None if none was found."""
+    completed = [call for call in calls if call.end != OPEN]
+    if any(call.action[0] == "append" for call in completed):
+        return None  # a wrong order of appends shows too late
+    begins = [call.begin for call in completed] + [OPEN]
+    rows = [(it.end, it.number, it.action[0], it.action[1], it.action[-1]) for it in completed]
+    order: list[int] = []
+    choices: list[tuple[int, int, list[_Open], list[_Open]]] = []
+    failed: set[tuple[Any, ...]] = set()
+    state, begun, reached, steps, steps_max = model.init(), 0, 0, 0, _STEPS_FIRST
+    waiting: list[_Open] = []
+    while steps < steps_max and (steps % 1024 or not budget.exceeded()):
+        steps += 1
+        candidates, waiting = waiting, []
+        while candidates or begins[begun] < (waiting[0][0] if waiting else OPEN):
+            if candidates:
+                row = candidates.pop()
+            else:
+                row, begun = rows[begun], begun + 1
+            if row[2] == ("read" if row[3] == state else "not"):
+                order.append(row[1])  # an observation that fits now never has to wait
+            else:
+                insort(waiting, row)
+        if not waiting:
+            return tuple(order)
+        if begun > reached:
+            reached = begun
+            steps_max = min(_STEPS_FIRST + _STEPS_PER_CALL * reached, steps + _STUCK_MAX)
+        situation = (begun, state, *waiting)
+        if situation not in failed and (updates := _updates(waiting, state)):
+            failed.add(situation)  # it recurs only after all of its updates have been tried
+            choices.append((len(order), begun, waiting, updates))
+        if not choices:
+            break
+        length, begun, waiting, updates = choices[-1] if choices[-1][3][1:] else choices.pop()
+        update, waiting = updates.pop(), waiting[:]
+        waiting.remove(update)
+        order[length:], state = [update[1]], update[4]
+    return None
+
+
+def _updates(waiting: list[_Open], state: Any) -> list[_Open]:
+    """Return the updates that can come next, with the most promising one last.
+
+    The call that ends first needs its operand. If it is a write, a cas should use the state before.
+    Of equal updates, the one that ends first is always the best.
+    """
+    urgent = waiting[0]
+    helpful: dict[Any, _Open] = {}
+    others: dict[Any, _Open] = {}
+    for row in waiting:
+        _, _, kind, operand, value = row
+        if kind == "write" or (kind == "cas" and operand == state):
+            helps = (
+                kind == "cas" if urgent[2] == "write" else row is urgent or value == urgent[3]
+            )
+            (helpful if helps else others).setdefault((kind, value), row)
+    return [*helpful.values(), *others.values()][::-1]

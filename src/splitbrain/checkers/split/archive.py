@@ -1,0 +1,117 @@
+"""The retired parts of a long history, and what is known about each of their keys, on disk."""
+
+from __future__ import annotations
+
+import enum
+import zlib
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from splitbrain.checkers.final_reads import LastAccesses, unread_keys
+from splitbrain.checkers.verdict import Observation
+from splitbrain.history.excerpt import Operation, Unsplittable
+from splitbrain.history.scratch import Scratch
+
+_SCHEMA: Final = """
+CREATE TABLE parts (state INTEGER);
+CREATE TABLE operations (part INTEGER, data BLOB);
+CREATE INDEX by_part ON operations (part);
+CREATE TABLE keys (
+    name BLOB PRIMARY KEY, part INTEGER, may_hold BLOB, written DEFAULT -1, read DEFAULT -1
+);
+CREATE TABLE readers (name BLOB, node TEXT, PRIMARY KEY (name, node)) WITHOUT ROWID;
+"""
+_ENCODE: Final = msgspec.json.Encoder().encode
+_DECODE: Final = msgspec.json.Decoder(list[Operation]).decode
+
+
+class State(enum.IntEnum):
+    """What is known about a part. It only ever increases."""
+
+    VALID = 0
+    UNCHECKED = 1
+    INVALID = 2
+
+
+class Retired(NamedTuple):
+    """A retired key: its part, and values that a later read may certainly return."""
+
+    part: int
+    may_hold: list[Any]
+
+
+class Archive:
+    def __init__(self) -> None:
+        self._tables = Scratch(_SCHEMA)
+        self._execute = self._tables.execute
+        self._key_type: type | None = None
+        self.parts = 0
+
+    def require_plain(self, key: Any) -> None:
+        """Accept only keys that are equal exactly if their names are, unlike 1 and 1.0."""
+        self._key_type = self._key_type or type(key)
+        if type(key) is not self._key_type or self._key_type not in (int, str):
+            raise Unsplittable(
+                "its operations do not all have integer keys, or all string keys"
+            )
+
+    def add_part(self, state: State) -> int:
+        self._execute("INSERT INTO parts VALUES (?)", int(state))
+        self.parts += 1
+        return self.parts
+
+    def reopen(self, part: int) -> None:
+        """Mark a part as unchecked, unless it is invalid."""
+        self._execute("UPDATE parts SET state = max(state, 1) WHERE rowid = ?", part)
+
+    def parts_in(self, state: State) -> Iterator[int]:
+        rows = self._tables.scan("SELECT rowid FROM parts WHERE state = ?", int(state))
+        return (part for (part,) in rows)
+
+    def add_operations(self, part: int, operations: Sequence[Operation]) -> None:
+        data = zlib.compress(_ENCODE(operations), 1)
+        self._execute("INSERT INTO operations VALUES (?, ?)", part, data)
+
+    def operations(self, part: int) -> list[Operation]:
+        rows = self._execute("SELECT data FROM operations WHERE part = ? ORDER BY rowid", part)
+        return [operation for (data,) in rows for operation in _DECODE(zlib.decompress(data))]
+
+    def retire(self, key: Any, part: int, may_hold: Sequence[Any]) -> None:
+        self._execute(
+            "INSERT INTO keys (name, part, may_hold) VALUES (?, ?, ?) "
+            "ON CONFLICT (name) DO UPDATE SET may_hold = excluded.may_hold",
+            _ENCODE(key), part, _ENCODE(may_hold),
+        )  # fmt: skip
+
+    def retired(self, key: Any) -> Retired | None:
+        rows = self._execute("SELECT part, may_hold FROM keys WHERE name = ?", _ENCODE(key))
+        return Retired(rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
+
+    def add_accesses(self, accesses: LastAccesses, final_index: int | None) -> None:
+        """Record the last accesses of retired keys. Reads after ``final_index`` are final."""
+        for key in accesses.written.keys() | accesses.read.keys():
+            reads = accesses.read.get(key, {})
+            self._execute(
+                "UPDATE keys SET written = max(written, ?), read = max(read, ?) WHERE name = ?",
+                accesses.written.get(key, -1), max(reads.values(), default=-1), _ENCODE(key),
+            )  # fmt: skip
+            for node, index in reads.items():
+                if final_index is not None and index > final_index:
+                    self._execute("REPLACE INTO readers VALUES (?, ?)", _ENCODE(key), str(node))
+
+    def keys_read(self, after: int = -1, reason: str | None = None) -> Observation:
+        """Count the written keys, and those that were read after their last write and ``after``."""
+        ((written,),) = self._execute("SELECT count(*) FROM keys WHERE written >= 0")
+        ((unread, _, name),) = self._execute(
+            "SELECT count(*), min(rowid), name FROM keys "
+            "WHERE written >= 0 AND read <= max(written, ?)",
+            after,
+        )
+        return unread_keys(written, unread, name and msgspec.json.decode(name), reason)
+
+    def complete_readers(self) -> int:
+        """Count the nodes that served a final read of every key that had one."""
+        ((keys,),) = self._execute("SELECT count(DISTINCT name) FROM readers")
+        return self._execute("SELECT count(*) FROM readers GROUP BY node").count((keys,))

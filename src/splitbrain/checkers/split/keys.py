@@ -1,0 +1,129 @@
+"""Checks registers key by key. A key is retired once a whole block of events has not used it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import chain
+from typing import Any
+
+from splitbrain.checkers.linearizable.checker import prepared
+from splitbrain.checkers.linearizable.longest_order import LinearizableResult
+from splitbrain.checkers.linearizable.model import NIL, as_state
+from splitbrain.checkers.linearizable.version_order import declared_order
+from splitbrain.checkers.observations import at_least_one
+from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.split.archive import Retired, State
+from splitbrain.checkers.split.parts import STATES, SplitCheck
+from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
+from splitbrain.history.excerpt import Operation
+from splitbrain.history.op import Op
+
+WAITING_MAX = 100_000
+"""With more operations on keys that are still in use, all are retired without a check."""
+BATCH_OPERATIONS = 10_000
+
+
+class KeyCheck(SplitCheck):
+    noun = "key"
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._model = self._checkers[self._name].model
+        self._waiting: dict[Any, list[Operation]] = {}
+        self._engines: set[str] = set()
+        self._is_observed = not self._options.get("file")
+
+    @property
+    def oldest_waiting(self) -> Op | None:
+        return next((operations[0][0] for operations in self._waiting.values()), None)
+
+    def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
+        keys = [invoke.key for invoke, _ in operations]
+        keys += [invoke.key for invoke in self.sampler.open.values() if invoke.key is not None]
+        for key in dict(zip(map(type, keys), keys, strict=True)).values():
+            self._archive.require_plain(key)
+        waiting = self._waiting
+        for key, operation in zip(keys, operations, strict=False):
+            (waiting.get(key) or waiting.setdefault(key, [])).append(operation)
+        in_use = set() if is_last else set(keys)
+        self._retire([key for key in waiting if key not in in_use], is_quiet=True)
+        if sum(map(len, waiting.values())) > WAITING_MAX:
+            self._retire(list(waiting), is_quiet=False)
+
+    def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
+        """Move keys to the archive. Only those without an open operation can be checked."""
+        archive = self._archive
+        groups = {key: self._waiting.pop(key) for key in keys}
+        earlier = {key: retired for key in keys if (retired := archive.retired(key))}
+        self._extend(earlier, groups, is_quiet=is_quiet)
+        new = {key: group for key, group in groups.items() if key not in earlier}
+        endings: Mapping[Any, tuple[str, Sequence[Any]]] = {}
+        if new and is_quiet and not self._has_enough:
+            endings = self._check(list(chain(*new.values())), final_states=True).endings
+        for key, group in new.items():
+            verdict, states = endings.get(key, (UNKNOWN, ()))
+            part = archive.add_part(STATES[verdict])
+            archive.add_operations(part, group)
+            values = (None if state is NIL else state for state in states)
+            archive.retire(key, part, [v for v in values if v is None or type(v) in (int, str)])
+        self._note_accesses(list(chain(*groups.values())))
+
+    def _extend(
+        self,
+        earlier: Mapping[Any, Retired],
+        groups: Mapping[Any, list[Operation]],
+        *,
+        is_quiet: bool,
+    ) -> None:
+        """Add operations to retired keys. They stay valid if all read one value that they may hold."""
+        candidates = [
+            each for key, it in earlier.items() if it.may_hold for each in groups[key]
+        ]
+        history = self._history(candidates)
+        prepared(history, self._model, None, is_file=bool(self._options.get("file")))
+        may_accept = is_quiet and declared_order(history) is None
+        for key, (part, may_hold) in earlier.items():
+            self._archive.add_operations(part, groups[key])
+            if may_hold:
+                actions = {self._model.action(*operation) for operation in groups[key]} - {None}
+                may_hold = [
+                    v for v in may_hold if may_accept and actions <= {("read", as_state(v))}
+                ]
+                self._is_observed |= bool(may_hold and actions)
+                self._archive.retire(key, part, may_hold)
+            if not may_hold:
+                self._archive.reopen(part)
+
+    def _check(self, operations: list[Operation], **options: Any) -> LinearizableResult:
+        result = super()._check(operations, **options)
+        assert isinstance(result, LinearizableResult)
+        self._engines.update(result.stats["engines"])
+        self._is_observed |= bool(result.stats.get("operations"))
+        return result
+
+    def _check_again(self) -> None:
+        batch: list[Operation] = []
+        parts = map(self._archive.parts_in, (State.INVALID, State.UNCHECKED))
+        for _, operations in self._unsettled(chain(*parts)):
+            batch += operations
+            if len(batch) >= BATCH_OPERATIONS:
+                self._report(self._name, self._check(batch), batch)
+                batch = []
+        if batch:
+            self._report(self._name, self._check(batch), batch)
+
+    def _valid(self) -> Mapping[str, Result]:
+        keys = self._archive.parts
+        unobserved = f"no successful operation observed the state of the {self._model.name}"
+        result = Result(
+            verdict=VALID,
+            summary=f"the history is linearizable; {counted(keys, 'key')}, each checked separately",
+            stats={"keys": keys},
+            kernel="+".join(sorted(self._engines)) or None,
+            assumed=self._assumed,
+            observations=(
+                at_least_one("observations", int(self._is_observed), unobserved),
+                self._archive.keys_read(),
+            ),
+        )
+        return {self._name: result}

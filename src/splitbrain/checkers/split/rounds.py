@@ -1,0 +1,307 @@
+"""Checks transactions round by round.
+
+A *round* ends where no transaction is open, and no later one uses its keys. The exception is a
+read-only transaction on the keys of a single earlier round, such as a final read, which joins that
+round. Rounds are inferred from the history, and every later transaction is tested against them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.checkers.durability import DURABILITY, Write, ledger_of, node_observations
+from splitbrain.checkers.isolation.checker import ListAppendChecker
+from splitbrain.checkers.isolation.decision import Evidence, result_of
+from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
+from splitbrain.checkers.observations import successful_reads
+from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.split.archive import State
+from splitbrain.checkers.split.parts import STATES, SplitCheck
+from splitbrain.checkers.transactions.transactions import OTHER
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.history.excerpt import Operation, Unsplittable
+from splitbrain.history.op import Op
+
+ROUND_MIN, LOOKAHEAD, SEARCH_FROM, ROUND_MAX = 5_000, 1_000, 15_000, 120_000
+"""In transactions: the smallest round, how many must follow it on other keys, how many are collected
+before its end is sought, and the largest round."""
+
+_CURRENT_LEVELS: Final = ("strong-serializable", "strong-snapshot-isolation")
+_SESSION_LEVELS: Final = frozenset(it for it in LEVELS if it.startswith("strong-session-"))
+
+
+class RoundCheck(SplitCheck):
+    noun = "round"
+    transactions = True
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._level = self._checkers[self._name].level
+        self._waiting: list[Operation] = []
+        self._last_uses: dict[Any, int] = {}
+        """For each key in use, the last position in ``_waiting`` that has it."""
+        self._search_at = SEARCH_FROM
+        self._bounds: dict[int, tuple[Op, int]] = {}
+        """The first invocation and the last event of each round, without the reads that joined it."""
+        self._stats: dict[int, Mapping[str, Any]] = {}
+        self._committed = self._acknowledged = 0
+        self._newest_present: dict[str | None, Write] = {}
+        """For each node, a write of the latest round whose data its final reads contain."""
+        self._lagging: Counter[str] = Counter()
+
+    @property
+    def oldest_waiting(self) -> Op | None:
+        return self._waiting[0][0] if self._waiting else None
+
+    def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
+        transactions = (it for it in operations if it[0].f not in OTHER)
+        self._join([(part, it) for it in transactions if (part := self._place(it))])
+        while len(self._waiting) >= self._search_at and self._final_index is None:
+            if length := self._round_length():
+                self._retire(length, is_checked=not self._has_enough)
+                self._search_at = SEARCH_FROM
+            elif len(self._waiting) > ROUND_MAX:
+                raise Unsplittable("its transactions do not proceed in rounds on separate keys")
+            else:
+                self._search_at = len(self._waiting) * 5 // 4 + 1
+        if is_last and self._waiting:
+            self._retire(len(self._waiting), is_checked=False)
+
+    def _place(self, operation: Operation) -> int | None:
+        """Add a transaction to the current round, or return the earlier round that it reads."""
+        invoke, end = operation
+        micros, last_uses = _micros(operation), self._last_uses
+        try:
+            keys = {key for _, key, _ in micros}
+        except (TypeError, ValueError):
+            raise Unsplittable(f"event {invoke.index} is not a transaction") from None
+        if invoke.key is not None:
+            raise Unsplittable("its transactions belong to several databases")
+        self._committed += bool(keys and end and end.type == "ok")
+        if not last_uses.keys() >= keys:
+            for key in keys:
+                self._archive.require_plain(key)
+            parts = {it.part if it else None for it in map(self._archive.retired, keys)}
+            if parts != {None}:
+                if len(parts) > 1 or not _only_reads(micros):
+                    raise Unsplittable(f"event {invoke.index} uses a key of an earlier round")
+                return parts.pop()
+        for key in keys:
+            last_uses[key] = len(self._waiting)
+        self._waiting.append(operation)
+        return None
+
+    def _round_length(self) -> int:
+        """Return the number of waiting transactions in the first round, or 0 if it has not ended."""
+        waiting = self._waiting
+        opened = min((op.index for op in self.sampler.open.values()), default=1 << 62)
+        begins = (invoke.index for invoke, _ in reversed(waiting))
+        next_begins = list(accumulate(begins, min, initial=opened))[::-1]
+        needed = 0
+        for length, operation in enumerate(waiting[:-LOOKAHEAD], start=1):
+            for _, key, _ in _micros(operation):
+                needed = max(needed, self._last_uses[key])
+            if needed < length >= ROUND_MIN and _last_index(operation) < next_begins[length]:
+                return length
+        return 0
+
+    def _retire(self, length: int, *, is_checked: bool) -> None:
+        operations, self._waiting = self._waiting[:length], self._waiting[length:]
+        uses, archive = self._last_uses.items(), self._archive
+        self._last_uses = {key: last - length for key, last in uses if last >= length}
+        result = self._check(operations) if is_checked else Result(verdict=UNKNOWN, summary="")
+        values = self._final_values(operations, result)
+        part = archive.add_part(STATES[result.verdict])
+        archive.add_operations(part, operations)
+        for key in (key for key, last in uses if last < length):
+            archive.retire(key, part, [_digest(values[key])] if key in values else [])
+        self._note_accesses(operations)
+        self._stats[part] = result.stats
+        self._bounds[part] = operations[0][0], max(map(_last_index, operations))
+        self._acknowledged += sum(
+            micro[0] != "r" for _, end in _succeeded(operations) for micro in end.value
+        )
+
+    def _join(self, late: list[tuple[int, Operation]]) -> None:
+        """Add reads to earlier rounds. A round stays valid if they return its recorded values."""
+        by_part = defaultdict(list)
+        for part, operation in late:
+            by_part[part].append(operation)
+        for part, operations in by_part.items():
+            self._history(operations)
+            self._archive.add_operations(part, operations)
+            self._note_accesses(operations)
+            for invoke, end in _succeeded(operations):
+                for _, key, value in end.value:
+                    retired = self._archive.retired(key)
+                    if retired is None or _digest(value) not in retired.may_hold:
+                        self._archive.reopen(part)
+                    elif value and invoke.index > (self._final_index or 0):
+                        self._note_present(
+                            invoke.node, Write(None, self._bounds[part][0], None)
+                        )
+
+    def _note_present(self, node: str | None, write: Write) -> None:
+        if self._newest_present.setdefault(node, write).invoke.index < write.invoke.index:
+            self._newest_present[node] = write
+
+    def _final_values(self, operations: list[Operation], result: Result) -> Mapping[Any, Any]:
+        """Return values that no write of a valid round follows, so that reading them adds no cycle."""
+        if result.verdict != VALID:
+            return {}
+        if isinstance(self._checkers[self._name], ListAppendChecker):
+            return _complete_lists(operations)
+        current = (level for level in _CURRENT_LEVELS if level in result.stats["holds"])
+        is_current = any(self._level in weaker(level) for level in current)
+        return _current_registers(operations) if is_current else {}
+
+    def _check_again(self) -> None:
+        # Later rounds come first, because their data shows that a node is not merely lagging.
+        unchecked = sorted(self._archive.parts_in(State.UNCHECKED), reverse=True)
+        has_stale_read = False
+        for part, operations in self._unsettled(
+            chain(self._archive.parts_in(State.INVALID), unchecked)
+        ):
+            result = self._check(operations)
+            self._stats[part] = result.stats
+            self._report(self._name, result, operations)
+            if DURABILITY in self._checkers:
+                self._check_durability(operations)
+            if self._level in _SESSION_LEVELS and result.verdict == VALID:
+                values = self._final_values(operations, result)
+                has_stale_read |= any(
+                    key not in values or values[key] != value
+                    for invoke, end in _succeeded(operations)
+                    if invoke.index > self._bounds[part][1]
+                    for _, key, value in end.value
+                )
+        if has_stale_read and not self._failed_checks:
+            raise Unsplittable(f"a late read may be stale, which links rounds at {self._level}")
+
+    def _check_durability(self, operations: list[Operation]) -> None:
+        checker = self._checkers[DURABILITY]
+        ledger = ledger_of(self._history(operations), checker.durability)
+        for node, write in ledger.newest_present.items():
+            self._note_present(node, write)
+        ledger.nodes, ledger.newest_present = (
+            dict.fromkeys(self.sampler.nodes),
+            self._newest_present,
+        )
+        result = checker.decide(ledger)
+        self._failed_checks += result.verdict == INVALID
+        self._lagging.update(result.stats.get("lagging", {}))
+        self._report(DURABILITY, result, operations)
+
+    def _valid(self) -> Mapping[str, Result]:
+        evidence = Evidence(
+            operations=self._committed, proven=set() if self._skipped else set(LEVELS)
+        )
+        for stats in self._stats.values():
+            evidence.proven &= set().union(*map(weaker, stats.get("holds", ())))
+            evidence.ruled_out |= stronger(stats.get("ruled_out", ()))
+            evidence.counts.update(stats.get("kinds", {}))
+            if "missing_writes" in stats:
+                evidence.missing_count = (evidence.missing_count or 0) + stats["missing_writes"]
+        evidence.proven -= _SESSION_LEVELS - {self._level}  # they may fail across rounds
+        result = result_of(evidence, self._level, self._assumed)
+        rounds = f"{counted(self._archive.parts, 'round')}, each checked separately"
+        results = {
+            self._name: replace(
+                result,
+                summary=f"{result.summary}; {rounds}",
+                observations=(successful_reads(self._reads), self._archive.keys_read()),
+            )
+        }
+        if DURABILITY in self._checkers:
+            results[DURABILITY] = self._durable()
+        return results
+
+    def _durable(self) -> Result:
+        read, nodes = (
+            self._archive.keys_read(self._final_index or 1 << 62, "unread"),
+            len(self.sampler.nodes),
+        )
+        every_node = self._checkers[DURABILITY].durability.every_node
+        unread = nodes - self._archive.complete_readers() if every_node else None
+        stats: dict[str, Any] = {"acknowledged": self._acknowledged}
+        stats |= {} if read.problem else {"lost_count": 0}
+        stats |= {"lagging": dict(sorted(self._lagging.items()))} if self._lagging else {}
+        return Result(
+            verdict=VALID,
+            summary=f"none of the {self._acknowledged:,} acknowledged writes was lost",
+            stats=stats,
+            kernel=DURABILITY,
+            observations=(read, *node_observations(nodes, self._lagging, unread)),
+        )
+
+
+def _micros(operation: Operation) -> Any:
+    invoke, end = operation
+    if end is not None and end.type == "ok":
+        return end.value
+    return invoke.value or (end and end.value) or ()
+
+
+def _only_reads(micros: Iterable[Sequence[Any]]) -> bool:
+    return all(micro[0] == "r" for micro in micros)
+
+
+def _last_index(operation: Operation) -> int:
+    return (operation[1] or operation[0]).index
+
+
+def _succeeded(operations: Iterable[Operation]) -> Iterator[tuple[Op, Op]]:
+    return ((invoke, end) for invoke, end in operations if end is not None and end.type == "ok")
+
+
+def _digest(value: Any) -> str:
+    return hashlib.blake2b(msgspec.json.encode(value), digest_size=12).hexdigest()
+
+
+def _observed_indeterminate(operations: list[Operation]) -> list[Any]:
+    """Return the micro-operations of the indeterminate transactions whose writes were read."""
+    unknown = [_micros(it) for it in operations if it[1] is None or it[1].type == "info"]
+    read: dict[Any, set[Any]] = {key: set() for micros in unknown for _, key, _ in micros}
+    for _, end in _succeeded(operations) if unknown else ():
+        for f, key, value in end.value:
+            if f == "r" and key in read:
+                read[key].update(value if isinstance(value, list) else (value,))
+    return [
+        it for it in unknown if any(f != "r" and value in read[key] for f, key, value in it)
+    ]
+
+
+def _complete_lists(operations: list[Operation]) -> dict[Any, Any]:
+    """Return the lists that a read-only transaction saw with exactly the committed elements."""
+    committed = [end.value for _, end in _succeeded(operations)]
+    last_reads = {key: value for it in filter(_only_reads, committed) for _, key, value in it}
+    elements = defaultdict(set)
+    for f, key, value in chain(*committed, *_observed_indeterminate(operations)):
+        if f != "r":
+            elements[key].add(value)
+    return {
+        key: value for key, value in last_reads.items() if set(value or ()) == elements[key]
+    }
+
+
+def _current_registers(operations: list[Operation]) -> dict[Any, Any]:
+    """Return the values that were read after all writes to their keys, in real time."""
+    written: dict[Any, int] = {}
+    reads: dict[Any, tuple[int, Any]] = {}
+    for invoke, end in _succeeded(operations):
+        for f, key, value in end.value:
+            if f == "r":
+                reads[key] = invoke.index, value
+            else:
+                written[key] = max(end.index, written.get(key, -1))
+    for f, key, _ in chain(*_observed_indeterminate(operations)):
+        if f != "r":  # it may have taken effect after any read of this key
+            reads.pop(key, None)
+    return {key: value for key, (begin, value) in reads.items() if begin > written.get(key, -1)}

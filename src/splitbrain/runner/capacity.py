@@ -1,0 +1,56 @@
+"""Warns before a run that its history may fill the disk, or be too long to check."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from splitbrain.contracts.settings import size_text
+from splitbrain.history import streaming
+from splitbrain.history.excerpt import Unsplittable
+from splitbrain.runner.catalog import Parts
+
+_FASTEST_HZ: Final = 10_000
+"""About what one process can send and record."""
+_OPERATION_BYTES, _TRANSACTION_BYTES = 230, 450
+_ARCHIVE_FACTOR: Final = 1.2
+"""Allows for the temporary file of the check."""
+_WHOLE_BYTES_MAX: Final = 400_000_000
+"""A larger history needs more than the default memory budget to be checked as a whole."""
+
+
+def capacity_warnings(parts: Parts, store: Path) -> Iterator[str]:
+    spec = parts.spec
+    rate_hz = min(spec.rate_hz or _FASTEST_HZ, _FASTEST_HZ)
+    each = _TRANSACTION_BYTES if parts.workload.vocabulary == "txn" else _OPERATION_BYTES
+    size = round(rate_hz * spec.time_limit_s * each)
+    if size <= streaming.LONG_BYTES or spec.operations or spec.sequences:
+        return
+    estimate = f"at {rate_hz:,.0f} operations per second, the history will have about {size_text(size)}"
+    path = store.absolute()
+    free = shutil.disk_usage(
+        next(it for it in (path, *path.parents) if os.path.exists(it))
+    ).free
+    if size * _ARCHIVE_FACTOR > free:
+        yield (
+            f"{estimate}, but the disk of {store} has {size_text(free)} free. Lower --rate or "
+            "--time-limit, or choose another --results-dir"
+        )
+    if size > _WHOLE_BYTES_MAX and not _is_checked_in_parts(parts):
+        yield (
+            f"{estimate}, and this test needs several times as much memory to check it. Use "
+            "--test-count with a shorter --time-limit instead"
+        )
+
+
+def _is_checked_in_parts(parts: Parts) -> bool:
+    from splitbrain.runner.long_history import splitting_of
+    from splitbrain.workloads.txn_rounds import has_rounds
+
+    try:
+        return splitting_of(parts).is_by_key or has_rounds(parts.spec)
+    except Unsplittable:
+        return False

@@ -1,0 +1,189 @@
+"""Chooses which long histories are checked in parts, and checks them. See ``checkers.split``."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
+from splitbrain.checkers.compose import Except, merge
+from splitbrain.checkers.durability import DURABILITY, DurabilityChecker, Elements, Register
+from splitbrain.checkers.final_reads import FINAL_READS, Skipped
+from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
+from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.checkers.linearizable import model as models
+from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.split.keys import KeyCheck
+from splitbrain.checkers.split.parts import SplitCheck
+from splitbrain.checkers.split.rounds import RoundCheck
+from splitbrain.checkers.split.sampler import Sampler
+from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker
+from splitbrain.checkers.verdict import VALID, Anomaly, Checker, Result
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.errors import BadOperation, RequestError
+from splitbrain.history import formats
+from splitbrain.history.contradictions import Contradiction
+from splitbrain.history.excerpt import Excerpt, Unsplittable
+from splitbrain.history.op import Op
+from splitbrain.history.streaming import Blocks
+from splitbrain.runner.ambiguity import CheckedHistory, make_model_check, with_nil_note
+from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.runner.check_options import CheckOptions
+from splitbrain.runner.evaluation import enforced, make_checker
+
+
+class CheckedParts(msgspec.Struct, frozen=True):
+    """The results of the checkers that needed all operations, and an excerpt for everything else."""
+
+    results: Mapping[str, Result]
+    excerpt: Excerpt
+    notes: tuple[str, ...] = ()
+
+
+class Splitting(msgspec.Struct, frozen=True):
+    """How to check a history in parts. The attributes are the arguments of ``SplitCheck``."""
+
+    checkers: Mapping[str, Checker]
+    options: Mapping[str, Any]
+    part_s: float
+    concurrency: int = 1
+    has_final_reads: bool = False
+
+    def __post_init__(self) -> None:
+        first, *others = self.checkers.values()
+        if isinstance(first, LinearizableChecker):
+            if first.order or first.witness or self.options.keys() & {"order", "witness"}:
+                raise Unsplittable("--order and --witness need all of it")
+            is_plain = (
+                type(first) is LinearizableChecker and type(first.model) is models.Register
+            )
+            is_supported = is_plain and not others
+        else:
+            is_plain = type(first) in (ListAppendChecker, RwRegisterChecker)
+            is_supported = is_plain and others in ([], [self._durability])
+        if not is_supported:
+            raise Unsplittable("its checkers need all of it at once")
+
+    @property
+    def _durability(self) -> Checker | None:
+        checker = self.checkers.get(DURABILITY)
+        if type(checker) is DurabilityChecker and type(checker.durability.data_type) in (
+            Elements,
+            Register,
+        ):
+            return checker
+        return None
+
+    @property
+    def is_by_key(self) -> bool:
+        return isinstance(next(iter(self.checkers.values())), LinearizableChecker)
+
+    def begin(self, budget: Budget) -> SplitCheck:
+        kind = KeyCheck if self.is_by_key else RoundCheck
+        return kind(self.checkers, self.options, budget, self.part_s, self.concurrency)
+
+    @rare_garbage_collection()
+    def complete(
+        self, check: SplitCheck, blocks: Iterable[Sequence[Op]], budget: Budget
+    ) -> CheckedParts:
+        """Pass all events to a check that has just begun.
+
+        Raises:
+            Unsplittable: also for a malformed history, so that the whole check reports its line.
+            BudgetExhausted: the budget ran out before any anomaly was found.
+        """
+        try:
+            with enforced(budget, 1.0):
+                for ops in blocks:
+                    check.add(ops)
+                results = check.finish()
+        except (RequestError, BadOperation, Contradiction) as error:
+            raise Unsplittable(str(error)) from error
+        except BudgetExhausted as spent:
+            if check.first_failure is None:
+                raise
+            rest = f"the rest of the history: the checker ran out of {spent}"
+            skipped = Result(verdict="unknown", reason="budget", summary=rest)
+            results = dict.fromkeys(self.checkers, skipped)
+            results[next(iter(results))] = replace(check.first_failure, undecided=(rest,))
+        if self.has_final_reads:
+            results[FINAL_READS] = check.final_reads()
+        return CheckedParts(results, check.sampler.excerpt())
+
+    def check(self, blocks: Blocks, budget: Budget | None = None) -> CheckedParts:
+        budget = budget or Budget(math.inf)
+        checked = self.complete(self.begin(budget), blocks, budget)
+        return replace(checked, notes=blocks.notes)
+
+
+def splitting_of(
+    parts: Parts, options: Mapping[str, Any] = {}, part_s: float | None = None
+) -> Splitting:
+    """Return how to check a long run, or raise Unsplittable."""
+    workload = parts.workload
+    checkers = {
+        name: checker.inner
+        if type(checker) is Except and checker.functions == {REPLICAS}
+        else checker
+        for name, checker in workload.checkers.items()
+    }
+    checkers = {
+        n: it for n, it in checkers.items() if n != REPLICAS and type(it) is not Skipped
+    }
+    if not checkers or workload.final_reads == "every-node" or parts.spec.topology:
+        raise Unsplittable("its checkers need all of it at once")
+    part_s = part_s or RunOptions.of(parts.spec).check_seconds
+    has_final_reads = bool(workload.final_reads) and workload.final_generator is not None
+    return Splitting(checkers, options, part_s, parts.spec.concurrency, has_final_reads)
+
+
+def check_long_file(
+    file: str | os.PathLike[str],
+    options: CheckOptions,
+    stated: Mapping[str, Any],
+    catalog: Catalog,
+    budget: Budget,
+    part_s: float,
+) -> CheckedHistory:
+    """Check a history file against a model. The errors are those of ``Splitting.complete``."""
+    format_ = formats.detect_format(file) if options.format == "auto" else options.format
+    blocks = Blocks(file, format_, options.independent)
+    if options.model is None or options.versions:
+        raise Unsplittable("it has no model whose parts are independent")
+    implied = {**formats.implied_options(format_), **stated}
+    given = make_model_check(options.model, implied, options, catalog, budget).given
+    model = options.model
+
+    def check(blocks: Blocks, **changes: Any) -> CheckedHistory:
+        checker = make_checker(catalog, model, {**given, **changes})
+        checked = Splitting({model: checker}, {"file": True}, part_s).check(blocks, budget)
+        result, garbage = (
+            checked.results[model],
+            UndecodableChecker().check(checked.excerpt, {}, budget),
+        )
+        if garbage.anomalies:
+            result = merge({model: result, UNDECODABLE: garbage})
+        return CheckedHistory(result, checked.excerpt, checked.notes)
+
+    if options.nil_reads is not None or given.get("nil_reads") != "wildcard":
+        return check(blocks)
+    strict = check(blocks, nil_reads="value")  # if this is valid, one pass is enough
+    if strict.result.verdict == VALID:
+        return strict
+    return with_nil_note(check(Blocks(file, format_, options.independent)), strict.result)
+
+
+@rare_garbage_collection()
+def excerpt_around(file: Path, anomalies: Sequence[Anomaly]) -> Excerpt:
+    """Read what the report of a long run needs, if its verdict is already known."""
+    sampler = Sampler()
+    for ops in Blocks(file):
+        sampler.keep_evidence(sampler.add(ops), anomalies)
+    sampler.end()
+    return sampler.excerpt()

@@ -1,0 +1,199 @@
+"""Long runs from end to end, with limits so low that a few seconds count as long."""
+
+import io
+import json
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+import splitbrain as sb
+from splitbrain.checkers.split import parts, rounds, sampler
+from splitbrain.cli import main
+from splitbrain.history import streaming
+from splitbrain.results.export import export
+from splitbrain.runner.long_history import Splitting
+from splitbrain.workloads import txn_rounds
+
+PLUGIN = """
+import asyncio
+import splitbrain as sb
+
+DATA, COUNT, AGES = {{}}, [0], {{}}
+
+class Session:
+    def __init__(self, node, timeout):
+        self.node = node
+
+    async def whole(self, micros):
+        await asyncio.sleep(0)
+        COUNT[0] += 1
+        results = []
+        for f, key, value in micros:
+            age = AGES.setdefault(key, len(AGES))
+            if f == "append":
+                DATA.setdefault(key, []).append(value)
+            else:
+                is_lost = COUNT[0] > 400 and ({lost})
+                value = [] if is_lost else DATA.get(key, [])[:]
+            results.append([f, key, value])
+        return results
+
+class Memory(sb.EndpointSystem):
+    name, vocabularies, client = "memory", frozenset({{"txn"}}), Session
+
+    timestamps = False
+
+    def level(self, spec):
+        return "read-committed"
+
+SYSTEMS = {{"memory": Memory}}
+"""
+
+
+@pytest.fixture
+def make_long(monkeypatch):
+    def lower_limits():
+        monkeypatch.setattr(streaming, "LONG_BYTES", 10_000)
+        monkeypatch.setattr(parts, "BLOCK_EVENTS", 200)
+        monkeypatch.setattr(sampler, "SAMPLE_MAX", 500)
+        monkeypatch.setattr(txn_rounds, "TRANSACTIONS", 200)
+        monkeypatch.setattr(txn_rounds, "has_rounds", lambda _: True)
+        for name, size in {"ROUND_MIN": 100, "LOOKAHEAD": 20, "SEARCH_FROM": 300}.items():
+            monkeypatch.setattr(rounds, name, size)
+
+    return lower_limits
+
+
+@pytest.fixture(scope="module", params=[(), ("ack-on-append",)], ids=["valid", "invalid"])
+def whole(request, tmp_path_factory):
+    settings = {"on": "sim", "nemesis": "partition", "time_limit": "20s", "seed": 1}
+    return sb.run(
+        "register", bugs=request.param, results_dir=tmp_path_factory.mktemp("runs"), **settings
+    )
+
+
+def test_run_gets_the_same_verdict_and_figures_in_parts(whole, make_long, tmp_path):
+    make_long()
+    split = sb.check(whole.directory, report=tmp_path / "checked.html")
+    assert split.verdict == whole.verdict
+    assert [it.explanation for it in split.anomalies] == [
+        it.explanation for it in whole.anomalies
+    ]
+    for name in ("stats", "final-reads"):
+        assert split.checkers[name] == whole.result.checkers[name]
+    for figure in ("availability", "outage_s", "recovery_s"):
+        first, second = (
+            it.checkers["availability"].stats[figure] for it in (split, whole.result)
+        )
+        assert first == second
+    assert CliRunner().invoke(main, ["report", str(whole.directory)]).exit_code == 0
+    for page in (whole.report.read_text(), (tmp_path / "checked.html").read_text()):
+        assert f"of its {whole.operations:,} operations" in page
+        assert "could not be shown" not in page
+
+
+def test_killed_run_is_checked_as_far_as_it_got(whole, make_long, tmp_path):
+    make_long()
+    file = shutil.copytree(whole.directory, tmp_path / "run") / "history.jsonl"
+    data = file.read_bytes()
+    file.write_bytes(data[: data.index(b"\n", len(data) * 3 // 4) - 1])
+    result = sb.check(file.parent)
+    assert (result.verdict, result.reason) == (
+        ("unknown", "unfinished") if whole.valid else ("invalid", None)
+    )
+
+
+@pytest.mark.parametrize("format_", ["edn", "jsonl"])
+def test_export_and_the_check_of_its_file(whole, make_long, tmp_path, format_):
+    def exported(**options):
+        export(whole.directory, text := io.StringIO(), format=format_, **options)
+        return text.getvalue()
+
+    expected = exported(), exported(key="3")
+    make_long()
+    assert (exported(), exported(key="3")) == expected
+    (tmp_path / "file").write_text(expected[0])
+    checked = CliRunner().invoke(main, ["check", str(tmp_path / "file"), "--model", "register"])
+    assert checked.exit_code == whole.exit_code
+    assert "cannot be checked in parts" not in checked.output
+
+
+def test_file_that_cannot_be_split_is_checked_whole(make_long, tmp_path):
+    make_long()
+    events = [{"process": 0, "type": it, "f": "read"} for it in ("invoke", "ok")] * 300
+    arguments = ["check", str(tmp_path / "file"), "--model", "register"]
+    (tmp_path / "file").write_text("\n".join(map(json.dumps, events)))
+    checked = CliRunner().invoke(main, arguments)
+    assert checked.exit_code == 0
+    assert (
+        "cannot be checked in parts, because its operations do not all have" in checked.output
+    )
+    events = [{**event, "key": 1} for event in [*events, events[-1]]]
+    (tmp_path / "file").write_text("\n".join(map(json.dumps, events)))
+    assert "file:601: process 0 completes read" in CliRunner().invoke(main, arguments).output
+
+
+@pytest.mark.parametrize(
+    ("lost", "verdict"),
+    [
+        ("False", "valid"),
+        ("age < 10", "invalid"),
+        ("age < 10 and self.node == 'second'", "invalid"),
+    ],
+)
+def test_late_loss_of_the_first_round_is_found(make_long, monkeypatch, tmp_path, lost, verdict):
+    make_long()
+    (tmp_path / "memory.py").write_text(PLUGIN.format(lost=lost))
+    with monkeypatch.context() as patch:
+        patch.delattr(Splitting, "check")  # the worker process must have done it
+        result = sb.run(
+            "append",
+            system="memory",
+            load=tmp_path / "memory.py",
+            endpoints="first,second",
+            rate=0,
+            time_limit=2,
+            results_dir=tmp_path,
+            options={"catch-up-seconds": 0.3},
+        )
+    again = sb.check(result.directory, load=tmp_path / "memory.py")
+    assert "rounds, each checked separately" in again.checkers["isolation"].summary
+    for checked in (result.result, again):
+        assert checked.verdict == verdict, checked.summary
+        assert {anomaly.kind for anomaly in checked.anomalies} <= {"lost-write"}
+
+
+@pytest.mark.parametrize(("workload", "needs_memory"), [("register", False), ("set", True)])
+def test_dry_run_warns_about_the_disk_and_memory(workload, needs_memory):
+    arguments = [
+        "run",
+        workload,
+        "--on",
+        "sim",
+        "--rate",
+        "0",
+        "--time-limit",
+        "9000d",
+        "--dry-run",
+    ]
+    result = CliRunner().invoke(main, arguments)
+    assert json.loads(result.stdout)["time_limit_s"] == 9000 * 86400
+    assert "but the disk of" in result.stderr
+    assert ("as much memory" in result.stderr) == needs_memory
+
+
+def test_long_edn_file_notes_a_loss_that_nil_reads_hide(make_long, tmp_path):
+    make_long()
+    steps = [(f, key, 1) for key in range(100) for f in ("write", "read")] + [
+        ("read", 0, "nil")
+    ]
+    lines = [
+        f"{{:process 0, :type :{kind}, :f :{f}, :value [{key} {value}]}}"
+        for f, key, value in steps
+        for kind in ("invoke", "ok")
+    ]
+    (tmp_path / "file").write_text("\n".join(lines))
+    result = sb.check(tmp_path / "file", model="register", independent=True)
+    assert result.verdict == "valid"
+    assert "the history is INVALID: key 0" in result.assumed[-1]
