@@ -128,7 +128,7 @@ class Model:
             self.calls.append((call, path, letter))
             disk.write(inode, letter.encode() * inode.content.size, 0)
             if call == "msync":
-                disk.sync(inode, data_only=True)
+                disk.sync(inode, data_only=True, span=range(inode.content.size))
         else:
             self.calls.append((call, path, letter, size))
             if call == "wb":
