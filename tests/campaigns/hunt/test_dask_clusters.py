@@ -208,7 +208,7 @@ def test_lone_run_gets_the_whole_machine_and_is_shrunk_on_a_worker(machines, mon
         replies[4].finished.directory == replies[2].directory != replies[5].finished.directory
     )
     for small in (replies[4], replies[5]):
-        assert str(home / PLUGIN) in small.test.read_text()
+        assert f'load="{PLUGIN}"' in small.test.read_text()
         assert small.finished.report.exists()
 
 
