@@ -48,9 +48,19 @@ class Budget:
         whole: apply ``megabytes`` to the total memory of the process instead of its growth.
         clock: a function that returns the time in seconds since an arbitrary origin.
         memory: a function that returns the number of bytes that the process uses.
+        processes: a function that returns how many processes the check may fork, each with these
+            limits. By default, it forks none.
     """
 
-    __slots__ = ("_bytes", "_clock", "_deadline", "_memory", "_memory_check_at", "seconds")
+    __slots__ = (
+        "_bytes",
+        "_clock",
+        "_deadline",
+        "_memory",
+        "_memory_check_at",
+        "processes",
+        "seconds",
+    )
 
     def __init__(
         self,
@@ -60,8 +70,9 @@ class Budget:
         whole: bool = False,
         clock: Callable[[], float] = time.monotonic,
         memory: Callable[[], int] = resident_bytes,
+        processes: Callable[[], int] | None = None,
     ) -> None:
-        self.seconds = seconds
+        self.seconds, self.processes = seconds, processes
         self._clock = clock
         self._memory = memory
         self._bytes = int(megabytes * (1 << 20)) + (0 if whole else memory())
@@ -98,7 +109,7 @@ class Budget:
         budget = object.__new__(Budget)
         budget.seconds = min(seconds, self.remaining_s())
         budget._clock, budget._memory, budget._bytes = self._clock, self._memory, self._bytes
-        budget._memory_check_at = self._clock()
+        budget._memory_check_at, budget.processes = self._clock(), self.processes
         budget._deadline = min(self._deadline, budget._memory_check_at + seconds)
         return budget
 
@@ -109,9 +120,9 @@ def try_in_rounds(
     """Attempt the tasks until all have finished or the budget ends, and return the unfinished ones.
 
     The order of the tasks does not affect the result.  Each task first gets a short time slice.  If
-    it does not finish, it restarts in the next round with at least twice the time.  Time that a
-    task does not need goes to the others, and the last task gets all that remains.  A task that
-    never finishes has had more than half of its fair share in a single attempt.
+    it does not finish, it gets at least twice the time in the next round, in case it must restart.
+    Time that a task does not need goes to the others, and the last task gets all that remains.  A
+    task that never finishes has had more than half of its fair share in a single attempt.
 
     >>> try_in_rounds(["easy", "hard"], Budget(60), lambda task, part: task == "easy")
     ['hard']
@@ -139,7 +150,7 @@ def try_in_rounds(
     return unfinished_tasks
 
 
-_RARE_THRESHOLD: Final = (100_000, 50, 50)
+_RARE_THRESHOLD: Final = (2_000_000, 50, 50)
 
 
 @contextmanager
@@ -149,7 +160,7 @@ def rare_garbage_collection() -> Iterator[None]:
     Histories and searches hold millions of objects, but hardly any reference cycles.
     """
     old_threshold = gc.get_threshold()
-    if old_threshold == _RARE_THRESHOLD:  # another thread set it and will restore it
+    if old_threshold[0] >= _RARE_THRESHOLD[0]:  # the command or another thread has set it
         yield
         return
     gc.set_threshold(*_RARE_THRESHOLD)

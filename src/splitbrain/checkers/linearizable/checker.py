@@ -26,7 +26,7 @@ import inspect
 import math
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -95,6 +95,10 @@ HARD_SECONDS: Final = 1.0
 """The total time for all hard keys once another key is known to be invalid."""
 EASY_KEY_SECONDS: Final = 0.02
 """The time for each further key after ``HARD_SECONDS`` is used up.  An easy key needs less."""
+ALONE_SECONDS = 0.3
+"""After searches have taken this long, the remaining keys are divided among several processes."""
+SUSPENDED_MAX: Final = 16
+"""The number of undecided searches that stay in memory to be resumed. The others restart."""
 EXPLAIN_SHARE: Final = 0.1
 """The fraction of the time that is reserved for explanations."""
 EXPLAIN_SECONDS: Final = 10.0
@@ -287,7 +291,7 @@ def _original_events(history: History) -> Iterator[None]:
     try:
         yield
     except BadOperation as error:
-        if 0 <= error.op.index < len(history.whole):
+        with suppress(LookupError):
             error.op = history.at(error.op.index)
         raise
 
@@ -372,7 +376,10 @@ class _Keys:
         self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
         self.was_stopped = self.keep_orders = self.keep_states = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
-        self._hard_s = HARD_SECONDS
+        self._hard_s, self._search_s, self._may_fork = HARD_SECONDS, 0.0, True
+        self._suspended: dict[Any, Callable[[Budget, int | None], Outcome]] = {}
+        self._send: Callable[[Any], None] | None = None
+        """In a forked process, passes each outcome to the parent."""
 
     def decide(self, budget: Budget) -> None:
         """Attempt every key once, then retry the undecided ones until the budget runs out."""
@@ -383,17 +390,50 @@ class _Keys:
                 for key in short_first
                 if not self._decide_by_versions(key, self.order_field, budget)
             ]
-        for number, key in enumerate(short_first):
+        self._decide_all(short_first, budget)
+
+    def _decide_all(self, keys: list[Any], budget: Budget) -> None:
+        for number, key in enumerate(keys):
+            if self._search_s > ALONE_SECONDS and self._may_fork:
+                self._decide_in_parallel([*keys[number:], *self._calls], budget)
             if budget.exceeded():
                 return
-            share = max(FIRST_SHARE, 0.5 / (len(short_first) - number))
-            first_s = min(FIRST_SECONDS, share * budget.remaining_s())
-            self._attempt(key, budget.part(first_s), STEPS_FIRST)
+            if key not in self.outcomes:
+                share = max(FIRST_SHARE, 0.5 / (len(keys) - number))
+                first_s = min(FIRST_SECONDS, share * budget.remaining_s())
+                self._attempt(key, budget.part(first_s), STEPS_FIRST)
         for key in list(self._calls) if self.engine == "auto" else ():
             outcome = contradiction(self._calls[key], self.model)
             if outcome is not None:
                 self._record(key, self._calls[key], outcome)
+        if self._may_fork:
+            self._decide_in_parallel(list(self._calls), budget)
         try_in_rounds(list(self._calls), budget, self._attempt)
+
+    def _decide_in_parallel(self, keys: list[Any], budget: Budget) -> None:
+        """Divide the keys among processes. Those that they leave undecided stay with this one."""
+        self._may_fork = False
+        if self.broken or len(keys) < 2 or budget.processes is None:
+            return
+        from splitbrain.env.forks import messages
+
+        def work(share: list[Any], send: Callable[[Any], None]) -> None:
+            self._send, self._calls = (
+                send,
+                {key: self._calls[key] for key in share if key in self._calls},
+            )
+            self._decide_all(share, budget)
+
+        count, limits = min(budget.processes(), len(keys)), [budget]
+        works = [partial(work, keys[first::count]) for first in range(count) if count > 1]
+        with closing(
+            messages(works, lambda: min(it.remaining_s() for it in limits))
+        ) as outcomes:
+            for key, outcome in outcomes:
+                self._record(key, self.calls(key), outcome)
+                if self.broken and self._hard_s:
+                    limits.append(budget.part(self._hard_s))
+                    self._hard_s = 0.0
 
     def _decide_by_versions(self, key: Any, field: str, budget: Budget) -> bool:
         """Return whether the key is linearizable in the order of its versions."""
@@ -424,8 +464,6 @@ class _Keys:
             )
         if outcome.verdict != VALID or self.engine not in ("auto", "wgl"):
             return False  # an explicitly requested engine must also decide the key
-        self.operations += _operation_count(calls)
-        self._calls[key] = calls
         self._record(key, calls, outcome)
         return True
 
@@ -438,9 +476,7 @@ class _Keys:
         budget = budget.part(self.key_seconds)
         try:
             calls = self._calls[key] = self.calls(key)
-            if key not in self.outcomes:
-                self.operations += _operation_count(calls)
-            outcome = decide(calls, self.model, self.engine, budget, steps_max)
+            outcome = self._search(key, calls, budget, steps_max)
         except RequestError as error:
             if not self.broken:
                 raise
@@ -452,8 +488,27 @@ class _Keys:
         self._record(key, calls, outcome)
         return outcome.verdict != UNKNOWN or outcome.why == "memory"
 
+    def _search(self, key: Any, calls: Calls, budget: Budget, steps_max: int | None) -> Outcome:
+        start = partial(decide, calls, self.model, self.engine)
+        outcome = self._suspended.pop(key, start)(budget, steps_max)
+        if outcome.why == "memory" and self._suspended:
+            self._suspended.clear()
+            outcome = start(budget, steps_max)
+        # For other families, ``distinct`` must get another attempt first.
+        may_resume = self.engine != "auto" or self.model.family in (None, "register")
+        if outcome.resume and may_resume and len(self._suspended) < SUSPENDED_MAX:
+            self._suspended[key] = outcome.resume
+        if outcome.engine in SEARCHES and outcome.explored > len(calls):
+            self._search_s += budget.seconds - budget.remaining_s()
+        return msgspec.structs.replace(outcome, resume=None)
+
     def _record(self, key: Any, calls: Calls, outcome: Outcome) -> None:
         """Record the outcome of a key, and release its calls unless it is undecided."""
+        if self._send is not None:
+            self._send((key, outcome))
+        if key not in self.outcomes:
+            self.operations += _operation_count(calls)
+        self._calls[key] = calls
         has_states = self.keep_states and outcome.verdict == VALID and not self.order_field
         self.outcomes[key] = msgspec.structs.replace(
             outcome,
@@ -467,6 +522,7 @@ class _Keys:
             self.is_observed = observes_state(calls, self.model)
         if outcome.verdict != UNKNOWN:
             del self._calls[key]
+            self._suspended.pop(key, None)
         if outcome.verdict == INVALID:
             self.misordered.pop(key, None)
             failed = outcome.blamed if outcome.failed_at is None else (outcome.failed_at,)

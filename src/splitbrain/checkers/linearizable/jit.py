@@ -49,7 +49,8 @@ comes only from a search that was not pruned.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import islice, takewhile
 from typing import Any, Final, NamedTuple
 
@@ -68,7 +69,9 @@ from splitbrain.checkers.linearizable.prepare import (
     OPEN,
     Call,
     Calls,
+    Limits,
     Outcome,
+    advance,
     is_linearization,
     soonest_ends,
 )
@@ -109,10 +112,6 @@ class _Path(NamedTuple):
 Configurations = dict[Configuration, _Path | None]
 
 
-class _BoundReached(Exception):
-    """Raised when the search reaches a limit.  The argument names the limit."""
-
-
 class _Search:
     """The state of a search.
 
@@ -132,12 +131,9 @@ class _Search:
         failed_call: if the calls are not linearizable, a call by whose end this is certain.
     """
 
-    def __init__(
-        self, calls: Calls, model: Model, budget: Budget, steps_max: int | None
-    ) -> None:
+    def __init__(self, calls: Calls, model: Model, limits: Limits) -> None:
         self.calls, self.model = calls, model
-        self.budget, self.steps_max = budget, steps_max
-        self.size_max = max(1, budget.bytes_max // BYTES_PER_CONFIGURATION)
+        self.limits = limits
         self.explored = 0
         self.prefixes = Prefixes(calls)
         self.sources = begins_of_sources(calls)
@@ -158,7 +154,7 @@ class _Search:
         self.width, self.is_pruned, self.drops_doomed = WIDTH_COMPLETE, False, False
         self.failed_call: Call | None = None
 
-    def run(self) -> bool:
+    def run(self) -> Generator[Outcome, None, bool]:
         """Return whether the calls are linearizable."""
         checkpoints: list[tuple[int, Configurations, bool]] = []
         hardest_step = attempts = 0
@@ -166,7 +162,7 @@ class _Search:
             if self.step_number % CHECKPOINT_STEPS == 0:
                 checkpoints.append((self.step_number, self.configurations, self.is_pruned))
             previous = self.configurations
-            self._advance()
+            yield from self._advance()
             if self.configurations:
                 if not attempts or self.step_number > hardest_step + STEPS_BACK:
                     self.width, attempts = WIDTH if self.is_pruned else WIDTH_COMPLETE, 0
@@ -179,7 +175,7 @@ class _Search:
                 attempts + 1 if self.step_number <= hardest_step + CHECKPOINT_STEPS else 1
             )
             hardest_step = max(hardest_step, self.step_number)
-            if self._is_impossible(attempts - 1):
+            if (yield from self._is_impossible(attempts - 1)):
                 return False
             self.width = WIDTH * WIDENING**attempts
             start = hardest_step - (STEPS_BACK << (attempts - 1))
@@ -200,7 +196,7 @@ class _Search:
                     self.crashed[self.action_numbers[call.action]].pop()
         self.step_number = step_number
 
-    def _is_impossible(self, effort: int) -> bool:
+    def _is_impossible(self, effort: int) -> Generator[Outcome, None, bool]:
         """Return whether even the best case some steps back cannot get past the current step."""
         if self.prefixes.useful:
             return False
@@ -214,7 +210,7 @@ class _Search:
             }
             self.width = WIDTH_COMPLETE * WIDENING**effort
             while self.configurations and self.step_number < end and not self.is_pruned:
-                self._advance()
+                yield from self._advance()
             if not self.configurations and not self.is_pruned:
                 self._note_failure(self.steps[self.step_number - 1].call)
                 return True
@@ -238,8 +234,8 @@ class _Search:
         written = [value for value in values if self.sources.get(value, [event])[0] < event]
         return [UNSEEN, self.model.init(), *written]
 
-    def _advance(self) -> None:
-        """Process one step."""
+    def _advance(self) -> Iterator[Outcome]:
+        """Process one step, and yield whenever a limit is reached."""
         step = self.steps[self.step_number]
         self._begin_step(step)
         ending_bit = self.ending_bit
@@ -260,7 +256,10 @@ class _Search:
             next_frontier: Configurations = {}
             for successors in (self._after_open_call, self._after_crashed_call):
                 for configuration, path in frontier.items():
-                    self._count_step(len(visited) + len(survivors))
+                    if why := self._count_step(len(visited) + len(survivors)):
+                        yield Outcome(
+                            verdict=UNKNOWN, engine="jit", explored=self.explored, why=why
+                        )
                     for successor, number in successors(configuration):
                         state, pending, applied, crashes = successor
                         if applied & ending_bit or (
@@ -455,15 +454,19 @@ class _Search:
             cost += CRASHED_COST
         return cost
 
-    def _count_step(self, size: int) -> None:
+    def _count_step(self, size: int) -> str | None:
+        """Return the limit that has been reached, if any."""
         self.explored += 1
-        if size > self.size_max:
-            raise _BoundReached("memory")
-        if self.steps_max is not None and self.explored > self.steps_max:
-            raise _BoundReached("steps")
-        why = self.budget.why() if self.explored % 64 == 0 else None
-        if why is not None:
-            raise _BoundReached(why)
+        limits = self.limits
+        if limits.steps_max is not None and self.explored > limits.steps_max:
+            return "steps"
+        if self.explored % 64:
+            return None
+        return "memory" if size > self.size_max else limits.budget.why()
+
+    @cached_property
+    def size_max(self) -> int:
+        return max(1, self.limits.budget.bytes_max // BYTES_PER_CONFIGURATION)
 
     def linearization(self) -> tuple[int, ...]:
         """Return the linearization that needs the fewest crashed calls."""
@@ -482,27 +485,28 @@ def check_jit(
     calls: Calls, model: Model, budget: Budget, steps_max: int | None = None
 ) -> Outcome:
     """Decide the calls by this search.  ``steps_max`` limits the configurations explored."""
-    search = _Search(calls, model, budget, steps_max)
-    try:
-        linearizable = search.run()
-    except _BoundReached as bound:
-        why = str(bound.args[0])
-        return Outcome(verdict=UNKNOWN, engine="jit", explored=search.explored, why=why)
-    if not linearizable:
+    limits = Limits(budget, steps_max)
+    return advance(_outcomes(calls, model, limits), limits, budget, steps_max)
+
+
+def _outcomes(calls: Calls, model: Model, limits: Limits) -> Iterator[Outcome]:
+    search = _Search(calls, model, limits)
+    if not (yield from search.run()):
         failed_number = None if search.failed_call is None else search.failed_call.number
-        return Outcome(
+        yield Outcome(
             verdict=INVALID,
             engine="jit",
             failed_at=failed_number,
             states=tuple(dict.fromkeys(state for state, _, _, _ in search.configurations)),
             explored=search.explored,
         )
+        return
     order = search.linearization()
     assert is_linearization(calls, order, model), (
         "the search returned an order that is not a linearization"
     )
     needed = tuple(sorted(number for number in order if calls[number].crashed))
-    return Outcome(
+    yield Outcome(
         verdict=VALID, engine="jit", order=order, needed=needed, explored=search.explored
     )
 
@@ -553,6 +557,9 @@ class _Unseen:
 
     def __repr__(self) -> str:
         return "a string that no later operation observed"
+
+    def __reduce__(self) -> str:
+        return "UNSEEN"
 
 
 UNSEEN: Final = _Unseen()

@@ -23,6 +23,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.model import Action, Model, State
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.history.history import freeze
@@ -77,6 +78,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         reason: if invalid, a sentence that describes the contradiction, if the engine has one.
         explored: the number of steps or configurations explored.
         why: if unknown, the limit that ended the search.
+        resume: if unknown, continues the search with a new budget and step limit, if possible.
     """
 
     verdict: str
@@ -89,6 +91,25 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     explored: int = 0
     why: str | None = None
+    resume: Callable[[Budget, int | None], Outcome] | None = None
+
+
+class Limits(msgspec.Struct):
+    """What a search may use until it is next suspended."""
+
+    budget: Budget
+    steps_max: int | None
+
+
+def advance(
+    search: Iterator[Outcome], limits: Limits, budget: Budget, steps_max: int | None
+) -> Outcome:
+    """Continue a search, which yields an unknown outcome whenever it reaches its ``limits``."""
+    limits.budget, limits.steps_max = budget, steps_max
+    outcome = next(search)
+    if outcome.why not in ("time", "steps"):
+        return outcome
+    return msgspec.structs.replace(outcome, resume=partial(advance, search, limits))
 
 
 class Invocations(Protocol):

@@ -36,7 +36,7 @@ from typing import Any
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.dominance import Antichains, Counts
 from splitbrain.checkers.linearizable.model import Action, Model, State, observing_kinds
-from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome
+from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Limits, Outcome, advance
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 
 BYTES_PER_ENTRY = 300
@@ -165,10 +165,17 @@ def check_wgl(
     to versions, only linearizations in version order count.  ``blamed`` is then the first call that
     none of them includes.
     """
+    limits = Limits(budget, steps_max)
+    return advance(_outcomes(calls, model, versions, limits), limits, budget, steps_max)
+
+
+def _outcomes(
+    calls: Calls, model: Model, versions: Mapping[int, Any], limits: Limits
+) -> Iterator[Outcome]:
     search = _Search(calls, model, versions)
     goal = len(search.completed)
     visited: Antichains[tuple[int, int, State]] = Antichains(search.counts)
-    entries_max = budget.bytes_max // BYTES_PER_ENTRY
+    entries_max = limits.budget.bytes_max // BYTES_PER_ENTRY
     root: Node = (0, 0, model.init(), 0)
     stack = [(-1, root, search.successors(root))]
     explored = next_check = farthest = 0
@@ -177,9 +184,10 @@ def check_wgl(
         if node[0] == goal:
             order = tuple(number for number, _, _ in stack[1:])
             needed = tuple(sorted(number for number in order if calls[number].crashed))
-            return Outcome(
+            yield Outcome(
                 verdict=VALID, engine="wgl", order=order, needed=needed, explored=explored
             )
+            return
         for successor, number in successors:
             explored += 1
             if visited.insert(successor[:3], successor[3]):
@@ -192,15 +200,15 @@ def check_wgl(
             stack.pop()
         why = None
         if explored >= next_check:
-            next_check, why = explored + STEPS_PER_BUDGET_CHECK, budget.why()
-        if why is None and steps_max is not None and explored > steps_max:
+            next_check, why = explored + STEPS_PER_BUDGET_CHECK, limits.budget.why()
+        if why is None and limits.steps_max is not None and explored > limits.steps_max:
             why = "steps"
         if why is None and visited.size > entries_max:
             why = "memory"
         if why is not None:
-            return Outcome(verdict=UNKNOWN, engine="wgl", explored=explored, why=why)
+            yield Outcome(verdict=UNKNOWN, engine="wgl", explored=explored, why=why)
     blamed = (search.completed[farthest].number,) if versions else ()
     failed = next(call.number for call in search.completed if call.end == search.latest_horizon)
-    return Outcome(
+    yield Outcome(
         verdict=INVALID, engine="wgl", blamed=blamed, failed_at=failed, explored=explored
     )
