@@ -6,6 +6,8 @@ imports are therefore inside the ``try`` statement, so that a broken installatio
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from typing import NoReturn
@@ -15,10 +17,8 @@ _CANNOT = 4
 
 def main() -> NoReturn:
     """Run the command line and exit the process."""
-    if sys.argv[1:2] == [
-        "check"
-    ]:  # numpy's threads would only spin; other commands start programs
-        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    if sys.argv[1:2] == ["check"]:
+        _tune_for_check()
     try:
         from splitbrain.cli import main as command
 
@@ -28,6 +28,14 @@ def main() -> NoReturn:
     except BaseException as error:  # noqa: BLE001 - an error must never be mistaken for a verdict
         _print_error(error)
     sys.exit(_CANNOT)  # noqa: TID251 - the outermost frame
+
+
+def _tune_for_check() -> None:
+    """Avoid fixed costs, which are a large part of most checks."""
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # numpy's threads would only spin
+    gc.set_threshold(2_000_000)
+    atexit.register(gc.freeze)  # the last collection would visit every object
+    bytes(30 << 20)  # after freeing this, glibc reuses smaller blocks instead of unmapping them
 
 
 def _print_error(error: BaseException) -> None:

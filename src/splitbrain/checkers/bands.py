@@ -154,9 +154,7 @@ def fault_bands(history: History) -> tuple[Band, ...]:
     """
     bands: list[Band] = []
     open_bands: dict[str, list[int]] = {}
-    for op in history:
-        if op.process != NEMESIS:
-            continue
+    for op in history.nemesis_ops():
         invocation = history.invocation(op.index)
         if op.f == "heal-all" and invocation is not None:
             bands = [band if band.marked else _closed(band, op, {}) for band in bands]

@@ -40,7 +40,6 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
-from splitbrain.checkers.transactions.transactions import OTHER
 from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
@@ -354,36 +353,6 @@ class Ledger:
                     accesses = self.durability.accesses(template.end)
                     planned.update((node, other_key) for _, other_key, _ in accesses)
                     yield node, template.invoke
-
-
-def count_missing(history: History, data_type: DataType) -> int:
-    """Count the writes that are missing from a key's last read, although acknowledged before it.
-
-    The operations must be well-formed transactions of micro-operations.
-
-    A file does not record when faults were healed, or whether replicas had time to catch up.  The
-    count is therefore reported next to the verdict and does not change it.
-    """
-    keys: dict[Any, KeyHistory] = {}
-    last_reads: dict[Any, tuple[Op, Any]] = {}
-    for invoke, end in history.invocations():
-        if invoke.process == NEMESIS or invoke.f in OTHER or (end and end.type == "fail"):
-            continue
-        ok = end if end and end.type == "ok" else None
-        written = set()
-        for kind, key, value in (ok or invoke).value or (end and end.value) or ():
-            if kind != "r":
-                written.add(key)
-                key_history = keys.get(key) or keys.setdefault(key, KeyHistory())
-                key_history.writes.append(Write(value, invoke, ok))
-            elif ok and key not in written:
-                last_reads[key] = invoke, value
-    return sum(
-        write.acknowledged_at < invoke.index
-        for key, (invoke, value) in last_reads.items()
-        if key in keys
-        for write in data_type.missing(keys[key], value)
-    )
 
 
 # --- the verdict ------------------------------------------------------------------------------

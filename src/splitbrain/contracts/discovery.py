@@ -35,7 +35,9 @@ class Table(Mapping[str, T]):
     True
     """
 
-    def __init__(self, name: str, *packages: str) -> None:
+    def __init__(self, name: str, *packages: str, hints: Mapping[str, str] = {}) -> None:
+        self._hints = hints
+        """The modules of entries that a search would find late."""
         self._name = name
         self._packages = packages
         self._found: dict[str, T] = {}
@@ -78,6 +80,8 @@ class Table(Mapping[str, T]):
 
     def _namesakes(self, name: str) -> Iterable[str]:
         """Return the modules to search first: most entries are in a module of the same name."""
+        if name in self._hints:
+            return [self._hints[name]]
         if not self._packages:
             return self._modules(each for each in _systems() if _title(each) == name)
         modules = _children(self._packages[0]) if len(self._packages) == 1 else ()

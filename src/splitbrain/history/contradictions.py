@@ -50,6 +50,8 @@ def find_contradictions(
     Raises:
         Contradiction: the history is inconsistent.
     """
+    if transactions and _are_plain_transactions(history):
+        return ()
     if _TYPE_NAMES.keys() <= set(map(type, map(attrgetter("key"), history))):
         _reject_number_as_text(history, "key", lambda op: (op.key,))
     notes: tuple[str, ...] = ()
@@ -99,6 +101,24 @@ def with_replaced(history: History, changed: Mapping[int, Op]) -> History:
 
 
 # --- transactions ---------------------------------------------------------------------------------
+
+
+def _are_plain_transactions(history: History) -> bool:
+    """Recognize the usual history in one pass: it has no strings, and completions fill in reads."""
+    try:
+        for invoke, end in history.invocations():
+            requests, end = invoke.value, end or invoke
+            if len(requests) != len(end.value) or not invoke.key is end.key is None:
+                return False
+            for position, (f, key, value) in enumerate(end.value):
+                asked_f, asked_key, asked = requests[position]
+                if f != asked_f or key != asked_key or (asked is not None and asked != value):
+                    return False
+                if type(value[-1] if type(value) is list and value else value) is str:
+                    return False
+    except (TypeError, ValueError, LookupError):
+        return False
+    return True
 
 
 def _mismatch(invocation: Any, completion: Any) -> str | None:

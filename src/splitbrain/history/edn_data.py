@@ -25,7 +25,6 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
-from fractions import Fraction
 from typing import Any, Final, TextIO
 
 import msgspec
@@ -164,6 +163,8 @@ def _number(text: str) -> Any:
             )
         return float(text)
     if _RATIO.fullmatch(text) and int(text.partition("/")[2]):
+        from fractions import Fraction  # rarely needed
+
         ratio = Fraction(text)
         canonical = str(ratio)
         return ratio.numerator if ratio.denominator == 1 else Atom(canonical, canonical)

@@ -21,10 +21,12 @@ checked. Events that cannot be ordered are rejected.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import islice
-from operator import attrgetter, le, lt
+from operator import le, lt
 
 from splitbrain.history.file_events import FileEvents, Order, OrderedEvents, in_file_order
+from splitbrain.history.history import Mispaired, pair_events, paired
 
 
 def order_events(source: FileEvents) -> OrderedEvents:
@@ -33,6 +35,10 @@ def order_events(source: FileEvents) -> OrderedEvents:
     Raises:
         MalformedFile: the events do not form a valid history, or their order cannot be determined.
     """
+    if _is_numbered_and_sorted(source):
+        with suppress(Mispaired):  # reported below, with its line
+            ops = tuple(source.ops)
+            return OrderedEvents((Order(paired(ops, pair_events(ops))),), source.notes)
     if _are_in_order(source):
         return OrderedEvents((Order(in_file_order(source)),), source.notes)
     # Imported lazily, because numpy takes longer to load than most files take to check.
@@ -41,14 +47,21 @@ def order_events(source: FileEvents) -> OrderedEvents:
     return possible_orders(source)
 
 
+def _is_numbered_and_sorted(source: FileEvents) -> bool:
+    """Recognize the usual file in one pass: indexes are positions, and times never decrease."""
+    ops, last_ns = source.ops, -1
+    for position, op in enumerate(ops):
+        if op.index != position or op.time_ns < last_ns:
+            return False
+        last_ns = op.time_ns
+    return source.indexes is None and (
+        last_ns == -1 or (ops[0].time_ns >= 0 and last_ns < 1 << 63)
+    )
+
+
 def _are_in_order(source: FileEvents) -> bool:
-    if not source.ops:
-        return True
-    times = list(map(attrgetter("time_ns"), source.ops))
-    indexes = source.indexes
-    if indexes is None:
-        indexes = list(map(attrgetter("index"), source.ops))
-    return is_file_order(indexes, times)
+    times = [op.time_ns for op in source.ops]
+    return not times or is_file_order(source.indexes or [op.index for op in source.ops], times)
 
 
 def is_file_order(indexes: Sequence[int], times: Sequence[int]) -> bool:

@@ -89,4 +89,6 @@ def operation_count(history: Sequence[Op]) -> int:
     """Return the number of client operations, including those that an excerpt omits."""
     if overview := overview_of(history):
         return overview.count()
+    if isinstance(history, History):
+        return history.operation_count()
     return sum(op.type == "invoke" and op.process != NEMESIS for op in history)

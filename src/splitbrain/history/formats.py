@@ -17,7 +17,7 @@ from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import order_events
-from splitbrain.history.file_events import FileEvents, OrderedEvents
+from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.independent import DETECTED, detect_tuples, split_tuples
@@ -32,11 +32,11 @@ from splitbrain.history.jepsen_text import (
 )
 from splitbrain.history.jsonl import gather
 from splitbrain.history.op import Op
-from splitbrain.history.plume import START, gather_plume, without_real_time
 from splitbrain.history.text import head_of, plain_file
 
 PLUME: Final = "plume"
 JEPSEN: Final = ("edn", "jepsen-log", "etcd-log")
+_PLUME_LINE: Final = re.compile(r"[rw]\s*\(", re.IGNORECASE)
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")
 _KEYED_READ: Final = re.compile(r":invoke\s+:read\s+\[")
 _JSON: Final = re.compile(r'[\[\s]*\{\s*["\']|\[\s*\]')
@@ -48,6 +48,12 @@ def gather_kv_text(path: str | os.PathLike[str]) -> FileEvents:
     return msgspec.structs.replace(source, ops=[unmarked(op) for op in source.ops])
 
 
+def _gather_plume(path: str | os.PathLike[str]) -> FileEvents:
+    from splitbrain.history.plume import gather_plume  # loads numpy
+
+    return gather_plume(path)
+
+
 _Format = tuple[Callable[[str | os.PathLike[str]], FileEvents], str | None, Mapping[str, Any]]
 _FORMAT_TABLE: Final[Mapping[str, _Format]] = {
     "jsonl": (gather, None, {}),
@@ -55,7 +61,7 @@ _FORMAT_TABLE: Final[Mapping[str, _Format]] = {
     "jepsen-log": (gather_jepsen_text, None, {"nil_reads": "wildcard"}),
     "etcd-log": (gather_etcd_log, "cas-register", {}),
     "kv-text": (gather_kv_text, "kv", {"initial": ""}),
-    PLUME: (gather_plume, "rw-register", {"level": "strong-session-serializable"}),
+    PLUME: (_gather_plume, "rw-register", {"level": "strong-session-serializable"}),
 }
 """For each format: its reader, the model that it implies, and the options for that model."""
 FORMATS: Final = tuple(_FORMAT_TABLE)
@@ -71,6 +77,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
             histories that splitbrain wrote.
         notes: messages to show with the verdict, for example about a dropped last line.
         settled: all possible orders of the events. ``history`` is the first of them.
+        is_validated: whether the reader has ruled out what ``find_contradictions`` rejects.
     """
 
     history: History
@@ -79,6 +86,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, Any] = {}
     notes: tuple[str, ...] = ()
     settled: OrderedEvents
+    is_validated: bool = False
 
     @property
     def by_time(self) -> History | None:
@@ -102,7 +110,7 @@ def detect_format(path: str | os.PathLike[str]) -> str:
         lines = head_of(file).split("\n")
     significant = [line for line in map(str.strip, lines) if line and not COMMENT.match(line)]
     first = significant[0] if significant else ""
-    if START.match(first):
+    if _PLUME_LINE.match(first):
         return PLUME
     if ETCD_LINE.fullmatch(first):
         return "jepsen-log" if any(map(_is_other_log, significant)) else "etcd-log"
@@ -136,6 +144,7 @@ def read(
     format: str = "auto",  # noqa: A002  # named after --format
     *,
     independent: bool | None = None,
+    model: str | None = None,
 ) -> Recorded:
     """Read a history file, which may be a pipe or gzip-compressed.
 
@@ -143,6 +152,7 @@ def read(
         format: one of FORMATS, or ``auto``.
         independent: whether values are ``[key value]`` pairs. If None, this is detected from the
             invocations of reads.
+        model: the model that will check the history, for which there may be a faster reader.
 
     Raises:
         UnknownName: the format does not exist.
@@ -152,9 +162,21 @@ def read(
         format_ = detect_format(file) if format == "auto" else format
         if format_ not in _FORMAT_TABLE:
             raise UnknownName("format", format_, FORMATS)
-        settled = order_events(_gather(file, format_, independent))
-    if format_ == PLUME:
-        settled = without_real_time(settled)
+        if (format_, model) == ("jsonl", "list-append") and not independent:
+            from splitbrain.history.append_table import read_appends  # loads numpy
+
+            if (table := read_appends(file)) is not None:
+                settled = OrderedEvents((Order(table),))
+                return Recorded(
+                    history=table, format=format_, settled=settled, is_validated=True
+                )
+        source = _gather(file, format_, independent)
+        if format_ == PLUME:
+            from splitbrain.history.plume import without_real_time
+
+            settled = without_real_time(source)
+        else:
+            settled = order_events(source)
     _, model, options = _FORMAT_TABLE[format_]
     return Recorded(
         history=settled.history,
@@ -163,6 +185,7 @@ def read(
         options=options,
         notes=settled.notes,
         settled=settled,
+        is_validated=format_ == PLUME,
     )
 
 

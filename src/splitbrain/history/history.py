@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import enum
 from array import array
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
@@ -101,7 +102,7 @@ class History(Sequence[Op]):
     __slots__ = ("_by_index", "_ops", "_partner", "_whole")
 
     def __init__(self, ops: Iterable[Op] = ()) -> None:
-        self._ops: tuple[Op, ...] = _numbered(tuple(ops))
+        self._ops: Sequence[Op] = _numbered(tuple(ops))
         self._by_index: Sequence[Op] | Mapping[int, Op] = self._ops
         self._partner: Sequence[int] | Mapping[int, int] = pair_events(self._ops)
         self._whole: History | None = None  # not a cycle, so that memory is freed at once
@@ -124,7 +125,7 @@ class History(Sequence[Op]):
         return iter(self._ops)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, History) and self._ops == other._ops
+        return isinstance(other, History) and tuple(self._ops) == tuple(other._ops)
 
     def __hash__(self) -> int:
         ends = [(op.index, op.time_ns, op.process) for op in (*self._ops[:1], *self._ops[-1:])]
@@ -195,18 +196,25 @@ class History(Sequence[Op]):
     def filter(self, keep: Callable[[Op], bool]) -> History:
         return self._view(tuple(op for op in self._ops if keep(op)))
 
+    def operation_count(self) -> int:
+        return [op.type for op in self._ops].count("invoke")
+
+    def with_extra_fields(self) -> History:
+        """Return the view of the events that have an ``ext``."""
+        return self._view(tuple([op for op in self._ops if op.ext is not None]))
+
     def client_ops(self) -> History:
         return self._view(tuple(op for op in self._ops if op.process != NEMESIS))
 
     def nemesis_ops(self) -> History:
-        return self._view(tuple(op for op in self._ops if op.process == NEMESIS))
+        return self._view(tuple([op for op in self._ops if op.process == NEMESIS]))
 
     def by_key(self) -> dict[Any, History]:
         """Group the client ops by key, in order of first use. Keys are made hashable by ``freeze``.
 
         A completion belongs to the key of its invocation, whether or not it repeats the key.
         """
-        groups: dict[Any, list[Op]] = {}
+        groups: dict[Any, list[Op]] = defaultdict(list)
         views: dict[Any, History] = {}
         all_ops, partner = self._by_index, self._partner
         for op in self._ops:
@@ -217,7 +225,7 @@ class History(Sequence[Op]):
                 key = all_ops[partner[op.index]].key
             if type(key) is not str and isinstance(key, bool | list | dict):
                 key = freeze(key)
-            groups.setdefault(key, []).append(op)
+            groups[key].append(op)
         for key in list(groups):  # free each list as soon as it has been converted
             views[key] = self._view(tuple(groups.pop(key)))
         return views
@@ -250,12 +258,20 @@ class History(Sequence[Op]):
             values=tuple(values.table),
         )
 
-    def _view(self, ops: tuple[Op, ...]) -> History:
+    def _view(self, ops: Sequence[Op]) -> History:
         view = object.__new__(History)
         view._ops, view._by_index = ops, self._by_index
         view._partner = self._partner
         view._whole = self.whole
         return view
+
+
+def paired(ops: Sequence[Op], partners: Sequence[int]) -> History:
+    """Build a whole history from ops whose indexes are their positions, without validating them."""
+    history = object.__new__(History)
+    history._ops = history._by_index = ops
+    history._partner, history._whole = partners, None
+    return history
 
 
 def renumbered(ops: Iterable[Op]) -> History:
@@ -319,7 +335,7 @@ def _numbered(ops: tuple[Op, ...]) -> tuple[Op, ...]:
     return tuple(numbered) if mismatches else ops
 
 
-def pair_events(ops: tuple[Op, ...]) -> array[int]:
+def pair_events(ops: Sequence[Op]) -> array[int]:
     """Return the position of each event's invocation or completion, or -1 if it has none."""
     partner = array("q", [-1]) * len(ops)
     open_by_process: dict[int, int] = {}
@@ -339,7 +355,7 @@ def pair_events(ops: tuple[Op, ...]) -> array[int]:
     return partner
 
 
-def _mismatch(op: Op, invocation: int, ops: tuple[Op, ...]) -> str:
+def _mismatch(op: Op, invocation: int, ops: Sequence[Op]) -> str:
     """Explain why a client event does not match its process's open invocation (-1 if none)."""
     if op.type == "invoke":
         return (

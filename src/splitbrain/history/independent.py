@@ -85,7 +85,7 @@ def detect_tuples(source: FileEvents) -> bool:
     """
     ops = source.ops
     has_keys = next((op.key is not None for op in ops if op.process != NEMESIS), True)
-    if has_keys or list not in set(map(type, map(attrgetter("value"), ops))):
+    if has_keys or list not in map(type, map(attrgetter("value"), ops)):
         return False
     first = next(filter(_is_keyless_invocation, ops), None)
     if first is not None and first.f == "txn":  # a transaction's value is never ambiguous

@@ -35,7 +35,7 @@ from splitbrain.history.foreign_json import (
     value_start,
 )
 from splitbrain.history.history import History
-from splitbrain.history.op import Op
+from splitbrain.history.op import Op, OpType
 from splitbrain.history.text import read_utf8, utf8_of
 
 
@@ -47,13 +47,38 @@ class _TimeField(msgspec.Struct):
     time: int = -1
 
 
+_Scalar = int | float | str | bool | None
+_Depth1 = _Scalar | list[_Scalar] | dict[str, _Scalar]
+_Depth2 = _Scalar | list[_Depth1] | dict[str, _Depth1]
+_Depth3 = _Scalar | list[_Depth2] | dict[str, _Depth2]
+
+
+class _UsualEvent(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """An event without extra fields or deep values. Only other events need passes for those."""
+
+    process: int
+    type: OpType
+    f: str
+    index: int = -1
+    time_ns: int = -1
+    time: int = -1
+    key: _Depth1 = None
+    value: _Scalar | list[_Depth3] | dict[str, _Depth2] = None
+    node: str | None = None
+    error: str | None = None
+    ext: dict[str, _Depth3] | None = None
+
+
+_USUAL_DECODER: Final = msgspec.json.Decoder(_UsualEvent)
 _ENCODER: Final = msgspec.json.Encoder(order="deterministic")
 _DECODER: Final = msgspec.json.Decoder(Op)
 _ARRAY_DECODER: Final = msgspec.json.Decoder(list[Op])
 _TIME_DECODER: Final = msgspec.json.Decoder(_TimeField)
 _TIME_ARRAY_DECODER: Final = msgspec.json.Decoder(list[_TimeField])
 _OBJECT_DECODER: Final = msgspec.json.Decoder(_HistoryObject)
-_BLOCK: Final = 1 << 22
+_BLOCK: Final = 1 << 18
+"""Small enough that the events of a block stay in the CPU's cache."""
+_LINE_MAX: Final = 1 << 22
 _DEPTH_MAX: Final = DEPTH_MAX + 20
 """Allows for the extra levels in which a run wraps its clients' values."""
 _OwnFields: Any = msgspec.defstruct(
@@ -224,7 +249,7 @@ def _read_blocks(
         notes += block.notes
     if ops and ops[0].time_ns == -1:
         file.seek(0)
-        notes += _set_renamed_times(ops, _blocks(file))
+        notes += _set_renamed_times(ops, line_blocks(file))
     return ops, notes
 
 
@@ -235,32 +260,35 @@ def gather_blocks(path: str | os.PathLike[str]) -> Iterator[FileEvents]:
         MsgspecError, UnicodeDecodeError: the file is not in splitbrain's own format.
     """
     with Path(path).open("rb", buffering=0) as file:
-        first_line = next(_blocks(file), b"").lstrip().partition(b"\n")[0]
+        first_line = next(line_blocks(file), b"").lstrip().partition(b"\n")[0]
         first = msgspec.json.decode(first_line, type=dict[str, Any])
         if first.keys().isdisjoint(("time", "time_ns")) and find_time_field(first):
             raise msgspec.DecodeError("the times are not in the field time or time_ns")
         file.seek(0)
-        yield from _event_blocks(file, path)
+        yield from _event_blocks(
+            file, path, _LINE_MAX
+        )  # the first block must be representative
 
 
 def _event_blocks(
-    file: BinaryIO | io.FileIO, path: str | os.PathLike[str]
+    file: BinaryIO | io.FileIO, path: str | os.PathLike[str], size: int = _BLOCK
 ) -> Iterator[FileEvents]:
-    lines = 0
-    for block in _blocks(file):
-        torn_bytes = 0 if block.endswith(b"\n") else _torn_length(block)
-        ops = [] if torn_bytes else _ops_of_lines(block)
-        notes = _torn_line_notes(path, lines + 1, torn_bytes)
-        yield FileEvents(path=path, ops=ops, line_at=lambda _: None, notes=notes)
-        lines += block.count(b"\n")
+    for block in line_blocks(file, size):
+        if block.endswith(b"\n") or not (torn_bytes := _torn_length(block)):
+            yield FileEvents(path=path, ops=ops_of_lines(block), line_at=lambda _: None)
+        else:
+            file.seek(0)
+            line = 1 + sum(earlier.count(b"\n") for earlier in line_blocks(file))
+            notes = _torn_line_notes(path, line, torn_bytes)
+            yield FileEvents(path=path, ops=[], line_at=lambda _: None, notes=notes)
 
 
-def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
-    """Yield complete lines, a few megabytes at a time, and then any text after the last newline."""
+def line_blocks(file: BinaryIO | io.FileIO, size: int = _BLOCK) -> Iterator[bytes]:
+    """Yield blocks of complete lines, and then any text after the last newline."""
     rest = b""
-    while block := file.read(_BLOCK):
+    while block := file.read(size):
         end = block.rfind(b"\n") + 1
-        if not end and len(block) == _BLOCK:
+        if not end and len(rest) >= _LINE_MAX:
             raise msgspec.DecodeError(
                 "the file has a very long line, so a slower JSON Lines reader will be used"
             )
@@ -334,7 +362,30 @@ def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
     return _with_shared_strings(ops), notes
 
 
-def _ops_of_lines(lines: bytes) -> list[Op]:
+def ops_of_lines(lines: bytes) -> list[Op]:
+    try:
+        events = _USUAL_DECODER.decode_lines(lines)
+    except msgspec.DecodeError:
+        return _unusual_ops(lines)
+    intern = dict[Any, Any]().setdefault
+    return [
+        Op(
+            index=it.index,
+            time_ns=it.time if it.time_ns == -1 else it.time_ns,
+            process=it.process,
+            type=it.type,
+            f=intern(it.f, it.f),
+            key=intern(it.key, it.key) if type(it.key) is str else it.key,
+            value=it.value,
+            node=it.node and intern(it.node, it.node),
+            error=it.error,
+            ext=it.ext,
+        )
+        for it in events
+    ]
+
+
+def _unusual_ops(lines: bytes) -> list[Op]:
     check_json_depth(lines, _DEPTH_MAX)
     ops = _DECODER.decode_lines(lines)
     try:
@@ -416,7 +467,7 @@ class GrowingFile(Generic[T]):
             MsgspecError: a line is not a record of the expected type.
         """
         records: list[T] = []
-        while not records and (data := self._file.read(_BLOCK)):
+        while not records and (data := self._file.read(_LINE_MAX)):
             lines, newline, self._partial_line = (self._partial_line + data).rpartition(b"\n")
             records = self._decoder.decode_lines(lines + newline)
         return records

@@ -16,38 +16,49 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
-from operator import itemgetter
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
 
 from splitbrain.errors import MalformedFile
 from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
-from splitbrain.history.history import History
 from splitbrain.history.jepsen_text import COMMENT
-from splitbrain.history.op import Op, OpType
+from splitbrain.history.tables import Accesses, Ints, RegisterTable
 from splitbrain.history.text import read_text
 
-START: Final = re.compile(r"[rw]\s*\(", re.IGNORECASE)
 _NUMBER: Final = r"\s*(-?[0-9]{1,20})\s*"
 _LINE: Final = re.compile(
     rf"\s*([rw])\s*\({_NUMBER},{_NUMBER},\s*([0-9]{{1,18}})\s*,\s*(-1|[0-9]{{1,20}})\s*\)\s*",
     re.IGNORECASE,
 )
+_PUNCTUATION: Final = b"r(,,,)\n"
+_AS_READS: Final = bytes.maketrans(b"w", b"r")
+_DIGITS_MAX: Final = 18
+_BLOCK: Final = 1 << 17
 _ABORTED: Final = -1
-_INITIAL_VALUE: Final = 0
 
 
-class _Access(NamedTuple):
-    """One line of the file."""
+class _Lines(NamedTuple):
+    """Lines as columns. A column holds Python integers if one does not fit in 64 bits."""
 
-    line: int
-    f: str
-    key: int
-    value: int
+    line: Ints
+    is_write: npt.NDArray[np.bool_]
+    key: Ints
+    value: Ints
+    session: Ints
+    txn: Ints
 
+    def take(self, rows: Any) -> _Lines:
+        return _Lines._make(column[rows] for column in self)
 
-_Transactions = dict[tuple[int, int], list[_Access]]
-"""The lines of each transaction, by session and transaction number."""
+    def begins(self) -> npt.NDArray[np.bool_]:
+        """Mark the lines that begin a transaction. Aborted writes have no number, so each is one."""
+        begins: npt.NDArray[np.bool_] = self.txn == _ABORTED
+        begins[1:] |= (self.txn[1:] != self.txn[:-1]) | (self.session[1:] != self.session[:-1])
+        begins[:1] = True
+        return begins
 
 
 def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
@@ -56,70 +67,93 @@ def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
     Raises:
         MalformedFile: a line is malformed, or a read of 0 is ambiguous.
     """
-    transactions = _parse(path)
-    aborted = {
-        name: transactions.pop(name) for name in list(transactions) if name[1] == _ABORTED
-    }
+    lines = _by_transaction(_joined([_parse_any("", 0, path), *_blocks(path)]))
     order_note = (
         f"{path}: the format has no times, so only the order within each session is known; "
-        f"the initial value of every key, {_INITIAL_VALUE}, is shown as nil"
+        "the initial value of every key, 0, is shown as nil"
     )
-    notes = [order_note]
-    for session, number in list(_initial_transactions(transactions)):
-        del transactions[session, number]
-        notes.append(
-            f"{path}: transaction {number} of session {session} writes only "
-            f"{_INITIAL_VALUE}, so it is treated as the initial state"
-        )
-    writes = {
-        (access.key, access.value): access.line
-        for accesses in transactions.values()
-        for access in accesses
-        if access.f == "w"
-    }
-    ops: list[Op] = []
-    lines: list[int] = []
-
-    def add(session: int, outcome: OpType, accesses: list[_Access]) -> None:
-        results = [[a.f, a.key, _value(a, writes, path)] for a in accesses]
-        requests = [[f, key, value if f == "w" else None] for f, key, value in results]
-        ops.append(Op(process=session, type="invoke", f="txn", value=requests))
-        ops.append(Op(process=session, type=outcome, f="txn", value=results))
-        lines.extend([accesses[0].line] * 2)
-
-    for (session, _), accesses in transactions.items():
-        add(session, "ok", accesses)
-    # Aborted transactions have no transaction number, so each of their writes fails separately. If
-    # a retry committed the same value, that commit explains every read of it.
-    for (session, _), accesses in aborted.items():
-        for access in accesses:
-            written = (access.key, access.value)
-            if access.f == "w" and access.value != _INITIAL_VALUE and written not in writes:
-                writes[written] = access.line
-                add(session, "fail", [access])
-    return FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=tuple(notes))
+    notes, aborted = [order_note], lines.take(np.flatnonzero(lines.txn == _ABORTED))
+    if len(aborted.line):
+        lines = lines.take(lines.txn != _ABORTED)
+    if (lines.is_write & (lines.value == 0)).any():
+        is_initial = _is_initial(lines)
+        notes += [
+            f"{path}: transaction {lines.txn[row]} of session {lines.session[row]} writes only "
+            "0, so it is treated as the initial state"
+            for row in np.flatnonzero(is_initial & lines.begins())
+        ]
+        lines = lines.take(~is_initial)
+        _reject_ambiguous_reads(lines, path)
+    if len(aborted.line):
+        lines = _with_aborted(lines, aborted)
+    begins, is_aborted = lines.begins(), lines.txn == _ABORTED
+    txn = np.cumsum(begins) - 1
+    txn[is_aborted] = -2 - np.arange(is_aborted.sum())
+    (keys, key), (values, value) = _numbered(lines.key), _numbered(lines.value)
+    value[(lines.value == 0) & ~lines.is_write] = -1
+    accesses = Accesses(
+        txn=txn, is_write=lines.is_write, key=key, value=value, keys=keys, values=values
+    )
+    first = np.flatnonzero(begins)
+    first_lines = lines.line[first]
+    return FileEvents(
+        path=path,
+        ops=RegisterTable(accesses, lines.session[first]),
+        line_at=lambda position: int(first_lines[position // 2]),
+        notes=tuple(notes),
+    )
 
 
-def without_real_time(events: OrderedEvents) -> OrderedEvents:
-    """Return the same events with all transactions overlapping each other."""
-    history = events.history
-
-    def overlapping() -> History:
-        import numpy as np
-
-        return history.reordered(np.argsort(np.arange(len(history)) % 2, kind="stable"))
-
-    return OrderedEvents((Order(history, overlapping),), events.notes)
+def without_real_time(events: FileEvents) -> OrderedEvents:
+    """Return the events of ``gather_plume`` with all transactions overlapping each other."""
+    assert isinstance(events.ops, RegisterTable)
+    return OrderedEvents((Order(events.ops, events.ops.overlapping),), events.notes)
 
 
-def _parse(path: str | os.PathLike[str]) -> _Transactions:
-    transactions: _Transactions = {}
-    for number, line in enumerate(read_text(path).split("\n"), start=1):
-        match = _LINE.fullmatch(line)
-        if match is not None:
-            f, key, value, session, transaction = match.groups()
-            accesses = transactions.setdefault((int(session), int(transaction)), [])
-            accesses.append(_Access(number, f.lower(), int(key), int(value)))
+def _blocks(path: str | os.PathLike[str]) -> Iterator[_Lines]:
+    text, start, line = read_text(path), 0, 1
+    while start < len(text):
+        end = text.find("\n", start + _BLOCK) + 1 or len(text)
+        block, start = text[start:end], end
+        plain = _parse_plain(block.encode(), line)
+        yield plain or _parse_any(block, line, path)
+        line += len(plain.line) if plain else block.count("\n")
+
+
+def _parse_plain(block: bytes, first_line: int) -> _Lines | None:
+    """Parse all lines at once. Return None unless each is exactly as the tools write it."""
+    has_aborted = b"-" in block and b",)" not in block
+    if has_aborted:
+        block = block.replace(b",-1)", b",)")
+    characters = np.frombuffer(block, np.uint8)
+    digits = characters - np.uint8(ord("0"))
+    marks: Ints = np.flatnonzero(digits > 9)
+    count = len(marks) // len(_PUNCTUATION)
+    if (
+        not count
+        or characters.take(marks).tobytes().translate(_AS_READS) != _PUNCTUATION * count
+    ):
+        return None
+    marks = marks.reshape(count, -1).T.copy()
+    widths = marks[2:6] - marks[1:5] - 1
+    has_other_digits = widths.sum() + marks.size != len(block)
+    if has_other_digits or widths.max() > _DIGITS_MAX or not widths[: 4 - has_aborted].all():
+        return None
+    digits *= digits <= 9
+    fields = np.zeros((4, count), np.int64)
+    for field, before, after, width in zip(fields, marks[1:], marks[2:], widths, strict=False):
+        for distance in range(width.max(), 0, -1):
+            field *= 10
+            field += digits.take(np.maximum(after - distance, before))
+    fields[3, widths[3] == 0] = _ABORTED
+    return _Lines(first_line + np.arange(count), characters[marks[0]] == ord("w"), *fields)
+
+
+def _parse_any(block: str, first_line: int, path: str | os.PathLike[str]) -> _Lines:
+    numbers: list[int] = []
+    for number, line in enumerate(block.split("\n"), start=first_line):
+        if match := _LINE.fullmatch(line):
+            numbers += number, match[1] in "wW", *map(int, match.groups()[1:])
         elif line.strip() and not COMMENT.match(line):
             raise MalformedFile(
                 path,
@@ -128,42 +162,80 @@ def _parse(path: str | os.PathLike[str]) -> _Transactions:
                 "r(key,value,session,transaction) or w(key,value,session,transaction), with "
                 "integer fields and transaction -1 for an abort",
             )
-    return transactions
+    width = len(_Lines._fields)
+    lines, is_write, *fields = (_column(numbers[offset::width]) for offset in range(width))
+    return _Lines(lines, is_write > 0, *fields)
 
 
-def _initial_transactions(transactions: _Transactions) -> Iterator[tuple[int, int]]:
-    """Yield the transactions that begin a session and write the initial value to unwritten keys."""
-    first_writers: dict[int, tuple[int, int]] = {}
-    for name in sorted(transactions, key=itemgetter(1)):
-        for access in transactions[name]:
-            if access.f == "w":
-                first_writers.setdefault(access.key, name)
-    started_sessions = set()
-    for name, accesses in transactions.items():
-        if name[0] not in started_sessions and all(
-            access.f == "w"
-            and access.value == _INITIAL_VALUE
-            and first_writers[access.key] == name
-            for access in accesses
-        ):
-            yield name
-        else:
-            started_sessions.add(name[0])
+def _column(numbers: list[int]) -> Ints:
+    try:
+        return np.array(numbers, np.int64)
+    except OverflowError:
+        return np.array(numbers, object)
 
 
-def _value(
-    access: _Access, writes: dict[tuple[int, int], int], path: str | os.PathLike[str]
-) -> Any:
-    if access.f == "w" or access.value != _INITIAL_VALUE:
-        return access.value
-    write_line = writes.get((access.key, _INITIAL_VALUE))
-    if write_line is not None:
-        raise MalformedFile(
-            path,
-            access.line,
-            f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen either the "
-            f"initial value of key {access.key} or the write of the same value on line "
-            f"{write_line}. Give that write a different, unique value, and update the reads "
-            "that saw it. If it only sets up the initial state, remove it",
-        )
-    return None
+def _joined(parts: Sequence[_Lines]) -> _Lines:
+    return _Lines._make(map(np.concatenate, zip(*parts, strict=True)))
+
+
+def _numbered(column: Ints) -> tuple[Sequence[int], Ints]:
+    """Return a short table that contains all entries of a column, and the position of each."""
+    if column.min(initial=0) >= 0 and (highest := column.max(initial=0)) <= len(column):
+        return range(highest + 1), column.astype(np.int64)
+    table, positions = np.unique(column, return_inverse=True)
+    return table.tolist(), positions
+
+
+def _first_equal(first: Ints, second: Ints) -> Ints:
+    """For each row of two columns, return the first row that equals it."""
+    codes = _numbered(first)[1] * (len(first) + 1) + _numbered(second)[1]
+    _, rows, groups = np.unique(codes, return_index=True, return_inverse=True)
+    return np.asarray(rows[groups])
+
+
+def _by_transaction(lines: _Lines) -> _Lines:
+    """Make the lines of each transaction adjacent, in the order of their first lines."""
+    begins = lines.begins()
+    rows = np.flatnonzero(begins)
+    first = _first_equal(lines.txn[rows], lines.session[rows])
+    if (first[1:] >= first[:-1]).all():
+        return lines
+    return lines.take(np.argsort(first[np.cumsum(begins) - 1], kind="stable"))
+
+
+def _is_initial(lines: _Lines) -> npt.NDArray[np.bool_]:
+    """Mark the transactions that begin a session and write the initial value to unwritten keys."""
+    txn, count = np.cumsum(lines.begins()) - 1, len(lines.line)
+    key, session = _numbered(lines.key)[1], _numbered(lines.session)[1]
+    rank = _numbered(lines.txn)[1] * count + txn
+    first_writer, first_other = np.full((2, count + 1), 1 << 62)
+    np.minimum.at(first_writer, key[lines.is_write], rank[lines.is_write])
+    is_other = ~lines.is_write | (lines.value != 0) | (first_writer[key] != rank)
+    np.minimum.at(first_other, session[is_other], txn[is_other])
+    is_initial: npt.NDArray[np.bool_] = txn < first_other[session]
+    return is_initial
+
+
+def _reject_ambiguous_reads(lines: _Lines, path: str | os.PathLike[str]) -> None:
+    zeros = lines.take(np.flatnonzero(lines.value == 0))
+    writes, reads = zeros.take(zeros.is_write), zeros.take(~zeros.is_write)
+    write_lines = dict(zip(writes.key.tolist(), writes.line.tolist(), strict=True))
+    for key, line in zip(reads.key.tolist(), reads.line.tolist(), strict=True):
+        if key in write_lines:
+            raise MalformedFile(
+                path,
+                line,
+                "this read of 0 is ambiguous: it could have seen either the "
+                f"initial value of key {key} or the write of the same value on line "
+                f"{write_lines[key]}. Give that write a different, unique value, and update the reads "
+                "that saw it. If it only sets up the initial state, remove it",
+            )
+
+
+def _with_aborted(lines: _Lines, aborted: _Lines) -> _Lines:
+    """Add the aborted writes. If a retry committed the same value, it explains every read of it."""
+    writes = _joined(
+        [lines.take(lines.is_write), aborted.take(aborted.is_write & (aborted.value != 0))]
+    )
+    is_new = _first_equal(writes.key, writes.value) == np.arange(len(writes.key))
+    return _joined([lines, writes.take(is_new & (writes.txn == _ABORTED))])

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import ceil
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -18,9 +18,11 @@ from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System, with_defaults
 from splitbrain.contracts.testbed import site_of
 from splitbrain.history.history import History
+
+if TYPE_CHECKING:
+    from splitbrain.contracts.system import System
 
 SHARD_FIELD: Final = "region"
 """The JSON key of a shard's number, in events and in ``result.json``."""
@@ -151,6 +153,10 @@ def complete_result(
 ) -> Result:
     """Add the figures of sites and shards to the result of a multi-site run."""
     if spec.topology:
+        from splitbrain.contracts.system import (
+            with_defaults,
+        )  # the check of a file needs no system
+
         # Malformed events from a plugin must not prevent the verdict from being stored. The report
         # computes the same figures and shows the error.
         with suppress(Exception):

@@ -26,7 +26,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cached_property, partial, wraps
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import msgspec
 
@@ -35,9 +35,6 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import STANDARD_NAMES, Option
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System, with_defaults
-from splitbrain.contracts.testbed import Substrate
-from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, SplitbrainError, UnknownName
 from splitbrain.runner.plugins import (
     FIRST,
@@ -51,6 +48,11 @@ from splitbrain.runner.plugins import (
     without_options,
 )
 
+if TYPE_CHECKING:  # the check of a file needs none of these
+    from splitbrain.contracts.system import System
+    from splitbrain.contracts.testbed import Substrate
+    from splitbrain.contracts.workload import Workload
+
 T = TypeVar("T")
 
 _CHECKERS = (
@@ -62,6 +64,9 @@ _CHECKERS = (
     "checkers.watch",
 )
 """Checker packages in search order. The most common come first, because the rest import numpy."""
+_MODEL_MODULES = dict.fromkeys(
+    ("list-append", "rw-register", "predicate"), "checkers.isolation.checker"
+)
 
 COMMON_CHECKERS = frozenset(
     {"undecodable", "node-crash", "earned", "availability", "unhandled", "stats"}
@@ -155,7 +160,7 @@ def builtin() -> Catalog:
         systems=Table("SYSTEMS"),
         substrates=Table("SUBSTRATES", "substrates"),
         checkers=Table("CHECKERS", *_CHECKERS),
-        models=Table("FILE_MODELS", *_CHECKERS),
+        models=Table("FILE_MODELS", *_CHECKERS, hints=_MODEL_MODULES),
         nemeses=_LazyTable(_bundled_kinds),
         options=builtin_options(),
         sequences=_LazyTable(_bundled_sequences),
@@ -347,6 +352,7 @@ _NEWER_SYSTEM_OPTIONS = frozenset(
 
 def make_system(spec: TestSpec, catalog: Catalog) -> System:
     """Create the spec's system, using the client program if the spec names one."""
+    from splitbrain.contracts.system import with_defaults
     from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
 
     # A simulation pickles the system, and pickle finds classes by the name of their module. Another

@@ -9,10 +9,11 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import threading
 import time
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import wraps
+from functools import partial, wraps
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -79,6 +80,8 @@ _RUN_CHECKERS: Final = {
 """The options that can override a run's settings, each with the checkers that use it."""
 _IN_MEMORY: Final = Path("history")
 """The name used in messages and reports for a history that has no file."""
+_last_history: list[object] = []
+"""Refers to itself, so that the command exits without freeing millions of objects one by one."""
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
@@ -171,6 +174,7 @@ def check_path(
         RequestError: the path does not exist, the file is malformed, or the model is unknown or
             missing.
     """
+    _last_history.clear()
     if not path.exists():
         raise RequestError(f"{path}: no such file or directory")
     began = time.monotonic() if began is None else began
@@ -231,8 +235,17 @@ def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> 
     """Return the remaining budget. ``seconds`` applies unless the options set a time limit."""
     limit_s = seconds if options.budget_seconds is None else options.budget_seconds
     return Budget(
-        limit_s + began - time.monotonic(), options.budget_mb, whole=options.own_process
+        limit_s + began - time.monotonic(),
+        options.budget_mb,
+        whole=options.own_process,
+        processes=partial(_processes, options) if options.own_process else None,
     )
+
+
+def _processes(options: CheckOptions) -> int:
+    from splitbrain.runner.pool import jobs_here
+
+    return jobs_here(math.ceil(options.budget_mb) << 20) if threading.active_count() == 1 else 1
 
 
 def _growth(file: str | os.PathLike[str]) -> float:
@@ -480,7 +493,9 @@ def _check_file(
                     notes = _whole_notes(path, reason)
                 budget = _budget(options, began if options.budget_seconds else time.monotonic())
             with enforced(budget):
-                recorded = formats.read(file, options.format, independent=independent)
+                recorded = formats.read(
+                    file, options.format, independent=independent, model=options.model
+                )
             recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
             try:
                 outcome = _check_recorded_file(file, recorded, options, catalog, budget)
@@ -557,7 +572,7 @@ def _check_recorded_file(
             f"{needed}"
         )
     notes: tuple[str, ...] = ()
-    if not _has_structured_values(model, catalog):
+    if not recorded.is_validated and not _has_structured_values(model, catalog):
         with enforced(budget):
             notes = find_contradictions(
                 recorded.history,
@@ -585,6 +600,8 @@ def _conclude(
 ) -> Checked:
     """Write the report, and assemble the verdict's text and notes."""
     result, history = outcome.result, outcome.history
+    if options.own_process:
+        _last_history[:] = history, _last_history
     _write_report(history, result, path, options)
     result_notes = _result_notes(result, _file_model(options.model, catalog))
     text = verdict_text(result, history)

@@ -249,7 +249,7 @@ def evaluate_history(
     # A run ends with a replica comparison, which is not part of any model.
     if any(op.f == REPLICAS for op in itertools.islice(reversed(history), _LAST_EVENTS)):
         checker = Except(checker, REPLICAS)
-    if any(op.ext is not None and undecodable(op) for op in history):
+    if any(map(undecodable, history.with_extra_fields())):
         checker = compose({model: checker, UNDECODABLE: UndecodableChecker()})
     try:
         result = _check_within(budget, checker, history, {"file": True})
@@ -314,10 +314,10 @@ def _unless_vacuous(result: Result, history: History) -> Result:
     """Change valid to unknown if the history contains nothing that could have been wrong."""
     if result.verdict != VALID and result.reason != "vacuous":
         return result
-    types = {op.type for op in history if op.process != NEMESIS and op.f != REPLICAS}
-    if not types:
+    types = (op.type for op in reversed(history) if op.process != NEMESIS and op.f != REPLICAS)
+    if (last := next(types, None)) is None:
         reason = "the history contains no operations"
-    elif "ok" not in types:
+    elif last != "ok" and "ok" not in types:
         reason = "no operation succeeded"
     elif result.stats.get("operations") == 0:
         reason = "none of the successful operations is relevant to the model"

@@ -10,7 +10,10 @@ from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.isolation import rows_decision
 from splitbrain.checkers.isolation.checker import PredicateChecker
+from splitbrain.checkers.isolation.levels import LEVELS, stronger
+from splitbrain.checkers.isolation.rows import gather_rows
 from splitbrain.checkers.isolation.rows_missing import count_missing_rows
 from splitbrain.checkers.isolation.rows_views import RULES
 from splitbrain.errors import RequestError
@@ -189,6 +192,20 @@ def test_real_time_and_weak_levels_agree_with_brute_force(level, count):
     print(level, verdicts)
     assert verdicts["invalid"]
     assert verdicts["unknown"] < count / 50
+
+
+@pytest.mark.parametrize("count", [400, pytest.param(10_000, marks=pytest.mark.deep)])
+def test_omitting_what_real_time_explains_keeps_the_verdict(monkeypatch, count):
+    for seed in range(count):
+        random = Random(seed)
+        history = History(interleave(random_txns(random), random)[0])
+        checker = PredicateChecker(random.choice(LEVELS if seed % 2 else LEVELS[-3:]))
+        whole = checker.check(history, {}, Budget())
+        with monkeypatch.context() as patch:
+            patch.setattr(rows_decision, "ROWS_PER_SELECT_MAX", -1)
+            pruned = checker.check(history, {}, Budget())
+        assert whole.verdict in (pruned.verdict, "unknown"), seed
+        assert stronger(whole.stats["ruled_out"]).isdisjoint(pruned.stats["holds"]), seed
 
 
 def version_orders(txns):
@@ -388,4 +405,4 @@ DELETE = ["delete", [0, 1], 5]
 def test_writes_that_the_last_selects_miss_are_counted(txns, count):
     txns = [("ok", [insert(1), insert(2)]), *txns]
     ops = [replace(op, process=n) for n, txn in enumerate(txns) for op in events([txn])]
-    assert count_missing_rows(History(ops)) == count
+    assert count_missing_rows(gather_rows(History(ops))) == count

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
+from itertools import chain, compress
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -36,6 +37,7 @@ Micro = Sequence[Any]
 _NOBODY: Final = -1
 _KEY_TYPES: Final[dict[type, str]] = {int: "a number", str: "a string"}
 _ELEMENT_TYPES: Final = (int, str, float)
+_EXAMPLE: Final = '[["append", 3, 5], ["r", 3, null]]'
 _PROBLEMS: Final = {
     "append": "the appended element must be a number or a string",
     "r": "the value of a read must be a list or null",
@@ -79,6 +81,23 @@ class Transaction(msgspec.Struct, frozen=True, gc=False):
     micros: Sequence[Micro]
 
 
+class Coverage(NamedTuple):
+    """How much of its data a history has read.
+
+    Attributes:
+        operations: the number of non-empty committed transactions.
+        is_read: whether each written key was read after its last acknowledged write.
+        missing: the number of writes that a key's last read is missing, although they were
+            acknowledged before it. A file does not record whether replicas had time to catch up, so
+            this count does not change the verdict.
+    """
+
+    operations: int
+    reads: int
+    is_read: Mapping[Any, object]
+    missing: int
+
+
 class Appends(msgspec.Struct, kw_only=True):
     """A list-append history in columnar form.
 
@@ -110,6 +129,8 @@ class Appends(msgspec.Struct, kw_only=True):
     last_elements: dict[int, Any] = {}
     updates: list[int] = []
     findings: list[Violation] = []
+    operations: int = 0
+    coverage: Coverage = Coverage(0, 0, {}, 0)
 
 
 def gather_appends(history: History) -> Appends:
@@ -127,15 +148,14 @@ class _Reader:
         self._history = history
         self._appends = Appends()
         self._reads: list[Sequence[Any]] = []
+        self._after_own: set[int] = set()
+        """The reads that follow an append of their own transaction to the key."""
         self._next_appended: dict[Any, dict[Any, Any]] = {}
         """The next element that the same transaction appended, by key and element."""
 
     def read(self) -> Appends:
-        last_access: dict[Any, int] = {}
-        key_type: type = object
-        example = '[["append", 3, 5], ["r", 3, null]]'
-        for event, txn, micros in read_transactions(self._history, self._appends, example):
-            key_type = self._record(event, txn, micros, last_access, key_type)
+        self._record_transactions()
+        self._reject_booleans()
         try:
             self._order_versions()
             self._match_reads_to_versions()
@@ -143,56 +163,70 @@ class _Reader:
             self._reject_nested()
             raise
         self._find_reordered_appends()
-        self._find_lost_updates()
+        self._appends.findings += lost_updates(self._appends)
+        self._appends.coverage = self._coverage()
         return self._appends
+
+    def _coverage(self) -> Coverage:
+        appends, is_read, missing = self._appends, {}, 0
+        ends = [txn.end for txn in appends.transactions] + [-1] * (len(appends.failed) + 1)
+        last_readers = dict(zip(appends.read_key, appends.read_by, strict=True))
+        last_reads = {
+            key: read
+            for read, key in enumerate(appends.read_key)
+            if read not in self._after_own
+        }
+        for key, writers in appends.writers.items():
+            if (written := max(map(ends.__getitem__, writers.values()))) >= 0:
+                is_read[key] = (
+                    key in last_readers
+                    and appends.transactions[last_readers[key]].invoke > written
+                )
+            if (read := last_reads.get(key)) is not None:
+                began = appends.transactions[appends.read_by[read]].invoke
+                missing += sum(
+                    0 <= ends[writers[it]] < began for it in writers.keys() - self._reads[read]
+                )
+        return Coverage(appends.operations, len(self._reads), is_read, missing)
 
     # --- transactions -------------------------------------------------------------------------
 
-    def _record(
-        self,
-        event: Op,
-        txn: int,
-        micros: Sequence[Micro],
-        last_access: dict[Any, int],
-        key_type: type,
-    ) -> type:
-        """Record one transaction. ``last_access`` maps each key to its most recent transaction."""
-        appends = self._appends
-        committed, first_read, repeats_any_key = event.type == "ok", len(appends.read_by), False
-        for micro in micros:
-            if type(micro) is not list or len(micro) != 3:
-                reject_micro(event, micro, _PROBLEMS, "list-append")
-            f, key, value = micro
-            if type(key) is not key_type:
-                key_type = check_key_type(event, key, key_type)
-            repeats_key = last_access.get(key) == txn
-            if repeats_key:
-                repeats_any_key = True
-            else:
+    def _record_transactions(self) -> None:
+        appends, reads = self._appends, self._reads
+        writers_of, read_by, read_key = appends.writers, appends.read_by, appends.read_key
+        last_access: dict[Any, int] = {}
+        key_type: type = object
+        for event, txn, micros in read_transactions(self._history, appends, _EXAMPLE):
+            committed, first_read, repeats_key = event.type == "ok", len(reads), False
+            for micro in micros:
+                if type(micro) is not list or len(micro) != 3:
+                    reject_micro(event, micro, _PROBLEMS, "list-append")
+                f, key, value = micro
+                if type(key) is not key_type:
+                    key_type = check_key_type(event, key, key_type)
+                repeats_key = repeats_key or last_access.get(key) == txn
                 last_access[key] = txn
-            if f == "append" and type(value) in _ELEMENT_TYPES:
-                writers = appends.writers.get(key) or appends.writers.setdefault(key, {})
-                if value in writers:
-                    raise NoTransactions(
-                        f"{json_excerpt(value)} is appended to key {json_excerpt(key)} twice. "
-                        "Append each element only once, so that the checker can determine "
-                        "which transaction appended it",
-                        event,
+                if f == "append" and type(value) in _ELEMENT_TYPES:
+                    writers = writers_of.get(key) or writers_of.setdefault(key, {})
+                    if value in writers:
+                        raise NoTransactions(
+                            f"{json_excerpt(value)} is appended to key {json_excerpt(key)} twice. "
+                            "Append each element only once, so that the checker can determine "
+                            "which transaction appended it",
+                            event,
+                        )
+                    writers[value] = txn
+                elif f != "r" or (value is not None and type(value) is not list):
+                    reject_micro(event, micro, _PROBLEMS, "list-append")
+                elif committed:
+                    value = value or ()
+                    read_by.append(txn)
+                    read_key.append(key)
+                    reads.append(
+                        self._without_own_appends(txn, key, value) if repeats_key else value
                     )
-                writers[value] = txn
-            elif f == "r" and (value is None or type(value) is list):
-                if committed:
-                    elements: Sequence[Any] = value or ()
-                    if repeats_key:
-                        elements = self._without_own_appends(txn, key, elements)
-                    appends.read_by.append(txn)
-                    appends.read_key.append(key)
-                    self._reads.append(elements)
-            else:
-                reject_micro(event, micro, _PROBLEMS, "list-append")
-        if repeats_any_key:
-            self._check_repeated_accesses(txn, micros, first_read, committed=committed)
-        return key_type
+            if repeats_key:
+                self._check_repeated_accesses(txn, micros, first_read, committed=committed)
 
     def _without_own_appends(
         self, txn: int, key: Any, elements: Sequence[Any]
@@ -207,12 +241,20 @@ class _Reader:
             end -= 1
         return elements[:end]
 
+    def _reject_booleans(self) -> None:
+        """Reject true and false in the reads in which they would pass for 1 and 0."""
+        appends = self._appends
+        keys = {key for key, writers in appends.writers.items() if 0 in writers or 1 in writers}
+        reads = compress(self._reads, map(keys.__contains__, appends.read_key))
+        if bool in set(map(type, chain.from_iterable(reads))):
+            self._reject_nested()
+
     def _reject_nested(self) -> None:
         appends = self._appends
         for txn, key, elements in zip(
             appends.read_by, appends.read_key, self._reads, strict=True
         ):
-            if any(isinstance(element, list | dict) for element in elements):
+            if any(isinstance(element, list | dict | bool) for element in elements):
                 raise NoTransactions(
                     f"a read of key {json_excerpt(key)} contains an element that is neither a "
                     "number nor a string",
@@ -226,6 +268,7 @@ class _Reader:
 
         ``read`` is the index of its first read.
         """
+        updates = len(self._appends.updates)
         state: dict[Any, tuple[bool, list[Any]]] = {}
         last_append: dict[Any, Any] = {}
         last_read: dict[Any, int] = {}
@@ -239,7 +282,7 @@ class _Reader:
                     self._appends.updates.append(last_read.pop(key))
                 state[key] = (is_complete, [*expected, value])
             elif committed:
-                elements = list(value or ())
+                elements = value or []
                 if (is_complete or expected) and elements != expected:
                     expected_text = json_excerpt(expected)
                     if not is_complete:
@@ -250,11 +293,17 @@ class _Reader:
                             f"operations imply {expected_text}"
                         )
                         self._add_violation("internal", key, (txn,), text)
+                if key in last_append:
+                    self._after_own.add(read)
                 state[key] = (True, elements)
                 last_read[key] = read
                 read += 1
+        if len(self._appends.updates) > updates:
+            self._find_future_reads(txn, micros)
+
+    def _find_future_reads(self, txn: int, micros: Sequence[Micro]) -> None:
         later_appends: dict[Any, list[Any]] = {}
-        for f, key, value in reversed(micros) if committed else ():
+        for f, key, value in reversed(micros):
             if f == "append":
                 later_appends.setdefault(key, []).append(value)
                 continue
@@ -422,37 +471,39 @@ class _Reader:
                     txns = writer, self._longest_readers[key]
                     self._add_violation("incompatible-order", key, txns, text)
 
-    def _find_lost_updates(self) -> None:
-        """Find appends after a read of the key that missed an append of another transaction."""
-        appends = self._appends
-        first_updaters: dict[tuple[Any, int], int] = {}
-        for read in appends.updates:
-            key, txn = appends.read_key[read], appends.read_by[read]
-            length = appends.read_to[read]
-            if length < 0:
-                continue
-            order, writers = appends.orders.get(key, ()), appends.writers[key]
-            missed_writers = (
-                writers.get(order[position], _NOBODY) for position in range(length, len(order))
-            )
-            other = next((writer for writer in missed_writers if writer >= 0), None)
-            state = json_excerpt(list(order[:length]))
-            text = (
-                f"{{0}} read key {key} as {state} and then appended to it, but missed an "
-                "append that {1} made in between"
-            )
-            # The later appends were never read, but of two updaters one must be second.
-            if other is None:
-                other = first_updaters.setdefault((key, length), txn)
-                text = (
-                    f"{{0}} and {{1}} both read key {key} as {state} and then appended to "
-                    "it, so one of them missed the other's append"
-                )
-            if other != txn:
-                self._add_violation("lost-update", key, (txn, other), text)
-
     def _add_violation(self, kind: str, key: Any, txns: tuple[int, ...], text: str) -> None:
         self._appends.findings.append(Violation(kind, key, txns, text))
+
+
+def lost_updates(appends: Appends) -> Iterator[Violation]:
+    """Find appends after a read of the key that missed an append of another transaction."""
+    first_updaters: dict[tuple[Any, int], int] = {}
+    for read in appends.updates:
+        key, txn = appends.read_key[read], appends.read_by[read]
+        length = appends.read_to[read]
+        if length < 0:
+            continue
+        order, writers = appends.orders.get(key, ()), appends.writers[key]
+        if length < len(order) and writers.get(order[length]) == txn:
+            continue
+        missed_writers = (
+            writers.get(order[position], _NOBODY) for position in range(length, len(order))
+        )
+        other = next((writer for writer in missed_writers if writer >= 0), None)
+        state = json_excerpt(list(order[:length]))
+        text = (
+            f"{{0}} read key {key} as {state} and then appended to it, but missed an "
+            "append that {1} made in between"
+        )
+        # The later appends were never read, but of two updaters one must be second.
+        if other is None:
+            other = first_updaters.setdefault((key, length), txn)
+            text = (
+                f"{{0}} and {{1}} both read key {key} as {state} and then appended to "
+                "it, so one of them missed the other's append"
+            )
+        if other != txn:
+            yield Violation("lost-update", key, (txn, other), text)
 
 
 def _without_duplicates(elements: Sequence[Any]) -> list[Any]:
@@ -493,6 +544,8 @@ def read_transactions(
             yield event, -1 - len(appends.failed), micros
         else:
             end_index = event.index if status == "ok" else -1
+            if micros and status == "ok":
+                appends.operations += 1
             appends.transactions.append(
                 Transaction(invoke.index, end_index, invoke.process, micros)
             )

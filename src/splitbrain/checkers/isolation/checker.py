@@ -9,8 +9,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability import DataType, Elements, Register, count_missing
-from splitbrain.checkers.final_reads import LastAccesses, keys_read
+from splitbrain.checkers.final_reads import keys_read
 from splitbrain.checkers.isolation.decision import (
     LevelDecider,
     ListDecider,
@@ -22,7 +21,6 @@ from splitbrain.checkers.isolation.levels import STRONGEST, level_of
 from splitbrain.checkers.isolation.registers import gather_registers
 from splitbrain.checkers.isolation.registers_versions import ASSUMPTIONS, assuming
 from splitbrain.checkers.isolation.rows_decision import RowDecider
-from splitbrain.checkers.isolation.rows_missing import count_missing_rows
 from splitbrain.checkers.observations import (
     successful_reads,
 )
@@ -40,8 +38,6 @@ class IsolationChecker:
 
     advice: str
     """The advice to print if the level can be neither proven nor ruled out."""
-
-    data_type: DataType
 
     def __init__(self, level: str | None, *assumed: str) -> None:
         self._counts_missing = self._reports_lost = True
@@ -82,22 +78,23 @@ class IsolationChecker:
         if not self._reports_lost:
             merged.lost = []
         if self._counts_missing:
-            merged.missing_count = sum(map(self._count_missing, databases.values()))
+            merged.missing_count = sum(it.coverage.missing for it in deciders.values())
         advice = self.advice if all(are_decided) else None
-        accesses = LastAccesses(history, transactions=True)
+        is_read = {
+            key if single_database else (name, key): read
+            for name, decider in deciders.items()
+            for key, read in decider.coverage.is_read.items()
+        }
         return msgspec.structs.replace(
             result_of(merged, level, self._assumed, advice=advice),
             observations=(
-                successful_reads(accesses.reads),
-                keys_read(accesses.final_readers()),
+                successful_reads(sum(it.coverage.reads for it in deciders.values())),
+                keys_read(is_read),
             ),
         )
 
     def _decider(self, history: History, budget: Budget) -> LevelDecider:
         raise NotImplementedError
-
-    def _count_missing(self, history: History) -> int:
-        return count_missing(history, self.data_type)
 
 
 class ListAppendChecker(IsolationChecker):
@@ -108,7 +105,6 @@ class ListAppendChecker(IsolationChecker):
     """
 
     advice = "check a different level, or read every key at the end of the test"
-    data_type = Elements()
 
     def __init__(self, level: str | None = None) -> None:
         unique_elements = "each element is appended to a key at most once (this was verified)"
@@ -133,7 +129,6 @@ class RwRegisterChecker(IsolationChecker):
         "check a stronger level, because for registers this level can only be proven by a "
         "stronger one"
     )
-    data_type = Register()
 
     def __init__(self, level: str | None = None, versions: str | None = None) -> None:
         self._versions = [] if versions is None else list(map(str.strip, versions.split(",")))
@@ -175,9 +170,6 @@ class PredicateChecker(IsolationChecker):
             "the table is empty at first",
             _UNKNOWN_OUTCOME,
         )
-
-    def _count_missing(self, history: History) -> int:
-        return count_missing_rows(history)
 
     def _decider(self, history: History, budget: Budget) -> LevelDecider:
         return RowDecider(history, budget)

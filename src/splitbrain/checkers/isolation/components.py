@@ -13,7 +13,7 @@ backward edges, and Tarjan's algorithm runs only on those vertices.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final
 
 import numpy as np
@@ -26,17 +26,47 @@ _ROUNDS_MAX: Final = 64
 """The maximum number of rounds in which vertices are moved."""
 _VISITS_PER_EDGE_MAX: Final = 2
 """The maximum average number of visits per edge while vertices are moved."""
+_LAYERED_EDGES, _EDGES_PER_LAYER = 100_000, 30
+"""If times do not help, ``layers`` is faster than Tarjan's algorithm on graphs this large and wide."""
+
+
+def sorting(codes: Ints) -> Ints:
+    """Return the stable order of the codes. Sorting them with their positions is faster than argsort.
+
+    >>> sorting(np.array([5, -1, 5, 0])).tolist()
+    [1, 3, 0, 2]
+    """
+    bits = len(codes).bit_length()
+    if max(codes.max(initial=0), -codes.min(initial=0)) >> (62 - bits):
+        return np.argsort(codes, kind="stable")
+    packed: Ints = codes << bits
+    packed |= np.arange(len(codes))
+    packed.sort()
+    packed &= (1 << bits) - 1
+    return packed
+
+
+def search(codes: Ints, wanted: Ints) -> Ints:
+    """Like ``np.searchsorted``, which is several times faster if ``wanted`` is also sorted."""
+    order = sorting(wanted)
+    found = np.empty_like(order)
+    found[order] = np.searchsorted(codes, wanted[order])
+    return found
+
+
+def offsets(size: int, groups: Ints) -> Ints:
+    """Return where each group begins if the entries are sorted by group, and then their number."""
+    begins = np.zeros(size + 1, np.int64)
+    np.cumsum(np.bincount(groups, minlength=size), out=begins[1:])
+    return begins
 
 
 def rows(size: int, sources: Ints) -> tuple[list[int], Ints]:
     """Return the edges in compressed sparse row form, as offsets and edge indexes."""
-    order = np.argsort(sources, kind="stable")
-    begins = np.zeros(size + 1, np.int64)
-    np.cumsum(np.bincount(sources, minlength=size), out=begins[1:])
-    return begins.tolist(), order
+    return offsets(size, sources).tolist(), sorting(sources)
 
 
-def tuples(*columns: Ints) -> Iterator[tuple[int, ...]]:
+def tuples(*columns: Ints | Mask) -> Iterator[tuple[int, ...]]:
     """Iterate over the rows of a table given as columns."""
     return zip(*(column.tolist() for column in columns), strict=True)
 
@@ -55,7 +85,7 @@ def spread(low: Ints, high: Ints) -> tuple[Ints, Ints]:
     counts = np.maximum(high - low, 0)
     range_index = np.repeat(np.arange(len(low)), counts)
     begins = np.cumsum(counts) - counts
-    return range_index, np.arange(len(range_index)) - begins[range_index] + low[range_index]
+    return range_index, np.arange(len(range_index)) + (low - begins)[range_index]
 
 
 def strong_components(
@@ -70,7 +100,11 @@ def strong_components(
     vertices: Ints = np.arange(size)
     if times is not None:
         candidates = _cycle_candidates(sources, targets, times)
+        if len(sources) > _LAYERED_EDGES and candidates.mean() > 0.5:
+            candidates &= _depths(size, sources, targets) < 0
         vertices = np.flatnonzero(candidates)
+        if not len(vertices):
+            return components
         inner = candidates[sources] & candidates[targets]
         new_vertices = np.cumsum(candidates) - 1
         sources, targets = new_vertices[sources[inner]], new_vertices[targets[inner]]
@@ -80,11 +114,50 @@ def strong_components(
     return components
 
 
+def better_times(sources: Ints, targets: Ints, times: Ints) -> Ints:
+    """Replace times that contradict many edges, as in a file that is sorted by client."""
+    if (times[sources] > times[targets]).sum() <= max(_LAYERED_EDGES, len(sources)) / 8:
+        return times
+    depths = _depths(len(times), sources, targets)
+    return depths if depths.min() >= 0 else times
+
+
+def _depths(size: int, sources: Ints, targets: Ints) -> Ints:
+    """Return the number of each vertex's layer, or -1 if it has none or that takes too long."""
+    depths = np.full(size, -1)
+    for depth, layer in enumerate(
+        islice(layers(size, sources, targets), len(sources) // _EDGES_PER_LAYER)
+    ):
+        depths[layer] = depth
+    return depths
+
+
+def layers(size: int, sources: Ints, targets: Ints) -> Iterator[Ints]:
+    """Remove and yield the vertices without predecessors, until only cycles have successors left.
+
+    >>> [it.tolist() for it in layers(5, np.array([0, 1, 2, 3, 4]), np.array([2, 2, 3, 4, 3]))]
+    [[0, 1], [2]]
+    """
+    begins, targets = offsets(size, sources), targets[sorting(sources)]
+    ends, degrees, numbers = begins[1:], np.diff(begins), np.arange(len(targets))
+    remaining = np.bincount(targets, minlength=size)
+    layer = np.flatnonzero(remaining == 0)
+    while len(layer):
+        yield layer
+        counts = degrees[layer]
+        edges = (ends[layer] - counts.cumsum()).repeat(counts)
+        reached = targets[edges + numbers[: len(edges)]]
+        np.subtract.at(remaining, reached, 1)
+        layer = reached[remaining[reached] == 0]
+        remaining[layer] = marks = numbers[: len(layer)]  # one of equal vertices keeps its mark
+        layer = layer[remaining[layer] == marks]
+
+
 def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
     """Return a mask of the vertices that may be on a cycle."""
     positions = times * (2 * _ROUNDS_MAX)
-    edges: Ints = np.arange(len(sources))
-    visits_left = _VISITS_PER_EDGE_MAX * len(edges)
+    edges = np.flatnonzero(positions[sources] >= positions[targets])
+    visits_left = (_VISITS_PER_EDGE_MAX - 1) * len(sources) + len(edges)
     for _ in range(_ROUNDS_MAX):
         visits_left -= len(edges)
         if visits_left < 0:

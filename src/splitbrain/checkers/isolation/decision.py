@@ -11,14 +11,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.checkers.isolation.appends import Appends, gather_appends, lost_appends
-from splitbrain.checkers.isolation.components import Ints
+from splitbrain.checkers.isolation.appends import Appends, lost_appends
+from splitbrain.checkers.isolation.appends_columns import appends_of
+from splitbrain.checkers.isolation.components import Ints, better_times
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles
 from splitbrain.checkers.isolation.explain import Explainer, RegisterExplainer, kind_of
 from splitbrain.checkers.isolation.graph import (
@@ -27,6 +29,7 @@ from splitbrain.checkers.isolation.graph import (
     WW,
     Edges,
     Versions,
+    column,
     make_edges,
     versions_of,
 )
@@ -61,6 +64,7 @@ from splitbrain.history.history import History
 
 _SHOWN_MAX: Final = 5
 """The maximum number of anomalies shown for each kind."""
+_OVERLAPS_MAX: Final = 200
 _SNAPSHOTS: Final = tuple(CYCLES[SNAPSHOT, time] for time in range(3))
 SEARCHES: Final[Mapping[str, tuple[bool, int]]] = {
     "strong-serializable": (False, 2),
@@ -95,10 +99,8 @@ class LevelDecider:
     """
 
     def __init__(self, data: Appends | Registers, edges: Edges, explainer: Explainer) -> None:
-        txns = data.transactions
-        self.evidence = evidence = Evidence(
-            operations=sum(txn.end >= 0 and len(txn.micros) > 0 for txn in txns)
-        )
+        self.coverage = data.coverage
+        self.evidence = evidence = Evidence(operations=data.coverage.operations)
         evidence.counts.update(finding.kind for finding in data.findings)
         evidence.anomalies += map(explainer.finding, explainer.shortest(data.findings))
         cyclic_kinds, groups = find_cycles(edges)
@@ -164,7 +166,7 @@ class ListDecider(LevelDecider):
 
     def __init__(self, history: History, level: str) -> None:
         self._history = history
-        self._appends = appends = gather_appends(history)
+        self._appends = appends = appends_of(history)
         versions = versions_of(appends)
         edges = make_edges(appends, versions)
         self._explainer = explainer = Explainer(appends, edges.keys, history)
@@ -206,7 +208,10 @@ class RegisterDecider(LevelDecider):
     def __init__(self, registers: Registers, history: History, budget: Budget) -> None:
         self._registers = registers
         self._budget = budget
-        self._edges = known_graph(registers).edges(registers.keys)
+        edges = known_graph(registers).edges(registers.keys)
+        self._edges = msgspec.structs.replace(
+            edges, times=better_times(edges.source, edges.target, edges.times)
+        )
         self._explainer = RegisterExplainer(registers, history)
         self._session_starts: dict[bool, set[int]] = {False: set(), True: set()}
         """Transactions that cannot follow their client's earlier ones, keyed by ``snapshot``."""
@@ -247,7 +252,10 @@ class RegisterDecider(LevelDecider):
             snapshot, time = SEARCHES[level]
             # A stronger time order constrains the search, so it finds a version order sooner.
             for higher_level in SEARCHES:
-                if SEARCHES[higher_level][0] == snapshot and SEARCHES[higher_level][1] > time:
+                if (
+                    SEARCHES[higher_level][0] == snapshot
+                    and time < SEARCHES[higher_level][1] <= self._useful_time
+                ):
                     self._decide(higher_level)
             if not self.evidence.decides([level]):
                 self._search(level)
@@ -258,6 +266,13 @@ class RegisterDecider(LevelDecider):
             for lower_level in reversed([*_VIOLATION_KINDS]):
                 if lower_level in weaker(level) and not self.evidence.decides([level]):
                     self._decide(lower_level)
+
+    @cached_property
+    def _useful_time(self) -> int:
+        """The strongest time order worth trying. Real time needs a choice per overlapping pair."""
+        invoke, end = (column(self._registers.transactions, name) for name in ("invoke", "end"))
+        overlaps = np.searchsorted(invoke, end[end >= 0]) - np.flatnonzero(end >= 0)
+        return 1 if overlaps.sum() > _OVERLAPS_MAX * len(invoke) else 2
 
     def _search(self, level: str) -> None:
         snapshot, time = SEARCHES[level]

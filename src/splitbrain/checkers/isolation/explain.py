@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from heapq import nsmallest
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
@@ -547,7 +547,9 @@ class RegisterExplainer(Explainer):
     """Explains register anomalies, including those that depend on an unknown version order."""
 
     def __init__(self, registers: Registers, history: History) -> None:
-        data = Appends(transactions=registers.transactions, failed=registers.failed)
+        data = Appends(
+            transactions=cast(Any, registers.transactions), failed=cast(Any, registers.failed)
+        )
         super().__init__(data, registers.keys, history, registers=True)
         self._registers = registers
 

@@ -23,7 +23,8 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.isolation.appends import Appends, Transaction
-from splitbrain.checkers.isolation.components import Ints, Mask, spread
+from splitbrain.checkers.isolation.components import Ints, Mask, sorting, spread
+from splitbrain.history.tables import Lazy, TableHistory
 
 WW: Final = 1
 WR: Final = 2
@@ -121,12 +122,10 @@ class GraphBuilder:
         return np.arange(self.size - number, self.size)
 
     def add(self, kind: int, source: Ints, target: Ints, key: Any = -1) -> None:
-        proper = source != target
-        source, target = source[proper], target[proper]
-        keys = (
-            key[proper] if isinstance(key, np.ndarray) else np.full(len(source), key, np.int64)
-        )
-        self._batches.append((source, target, np.full(len(source), kind, np.int64), keys))
+        keys, proper = np.broadcast_to(key, len(source)), source != target
+        if not proper.all():
+            source, target, keys = source[proper], target[proper], keys[proper]
+        self._batches.append((source, target, np.broadcast_to(kind, len(source)), keys))
 
     def edges(self, keys: tuple[Any, ...], unread: tuple[Ints, ...] = ()) -> Edges:
         source, target, kind, key = map(np.concatenate, zip(*self._batches, strict=True))
@@ -143,8 +142,23 @@ class GraphBuilder:
         )
 
 
+class TransactionColumns(Lazy[Transaction]):
+    """The transactions of a table that did not fail."""
+
+    def __init__(self, history: TableHistory) -> None:
+        def transaction(number: int) -> Transaction:
+            invoke, end = int(history.invoke[number]), int(history.end[number])
+            event = history.at(max(invoke, end))
+            return Transaction(invoke, end, event.process, event.value)
+
+        super().__init__(len(history.invoke), transaction)
+        self.history = history
+
+
 def column(transactions: Sequence[Transaction], name: str) -> Ints:
     """Return one attribute of all transactions as an array."""
+    if isinstance(transactions, TransactionColumns):
+        return np.asarray(getattr(transactions.history, name))
     return np.fromiter(map(attrgetter(name), transactions), np.int64, len(transactions))
 
 
@@ -293,7 +307,7 @@ def add_times(builder: GraphBuilder, transactions: Sequence[Transaction]) -> Non
     """Add the edges for client order and real-time order."""
     end, process = column(transactions, "end"), column(transactions, "process")
     # Each transaction follows the last acknowledged transaction of the same client.
-    order = np.argsort(process, kind="stable")
+    order = sorting(process)
     process, is_acknowledged = process[order], end[order] >= 0
     last = np.maximum.accumulate(np.where(is_acknowledged, np.arange(len(order)), -1))[:-1]
     same_client = (last >= 0) & (process[last] == process[1:])
@@ -303,7 +317,7 @@ def add_times(builder: GraphBuilder, transactions: Sequence[Transaction]) -> Non
     overlap = end[before] > builder.invoke[after]
     builder.add(REALTIME, before[overlap], after[overlap])
 
-    acknowledged = np.flatnonzero(end >= 0)
+    acknowledged = np.flatnonzero((end >= 0) & (end < builder.invoke.max(initial=0)))
     acknowledged = acknowledged[np.argsort(end[acknowledged])]
     stops = builder.stops(len(acknowledged), end[acknowledged])
     builder.add(REALTIME, acknowledged, stops)

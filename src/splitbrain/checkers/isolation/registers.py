@@ -15,6 +15,8 @@ that need no cycle search:
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -22,7 +24,7 @@ import numpy as np
 
 from splitbrain.checkers.isolation.appends import (
     Appends,
-    Micro,
+    Coverage,
     NoTransactions,
     Transaction,
     Violation,
@@ -31,15 +33,17 @@ from splitbrain.checkers.isolation.appends import (
     read_transactions,
     reject_micro,
 )
-from splitbrain.checkers.isolation.components import Ints, Mask
-from splitbrain.checkers.isolation.graph import column
+from splitbrain.checkers.isolation.components import Ints, Mask, search, sorting, tuples
+from splitbrain.checkers.isolation.graph import TransactionColumns, column
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.history.tables import Accesses, RegisterTable
 
 INITIAL: Final = -1
 """The writer of the initial state."""
 
 _GARBAGE: Final = -1 << 62
+_NEVER: Final = 1 << 62
 _EXAMPLE: Final = '[["r", 3, null], ["w", 3, 5]]'
 _PROBLEMS: Final = {
     "r": "the value of a read must be a number, a string or null",
@@ -78,8 +82,9 @@ class Registers(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         findings: the anomalies found without a cycle search.
     """
 
-    transactions: list[Transaction]
-    failed: list[Op]
+    transactions: Sequence[Transaction]
+    failed: Sequence[Op]
+    coverage: Coverage
     keys: tuple[Any, ...]
     read_by: Ints
     read_key: Ints
@@ -100,7 +105,7 @@ def gather_registers(history: History) -> Registers:
         NoTransactions: the history does not consist of register transactions, or a value was
             written twice to one key.
     """
-    return _Reader().read(history)
+    return _Reader(history).registers()
 
 
 def written(registers: Registers, number: int, key: int) -> Any:
@@ -111,174 +116,238 @@ def written(registers: Registers, number: int, key: int) -> Any:
     return next(value for f, k, value in reversed(micros) if f == "w" and k == name)
 
 
-class _Reader:
-    def __init__(self) -> None:
-        self._appends = Appends()
-        self._key_numbers: dict[Any, int] = {}
-        self._keys: list[Any] = []
-        self._writers: list[dict[Any, int]] = []
-        """The transaction that wrote each value, by key and value, as in ``Appends.writers``."""
-        self._replaced: dict[tuple[int, Any], Any] = {}
-        """The next value that the same transaction wrote, by key and value."""
-        self._read_by: list[int] = []
-        self._read_key: list[int] = []
-        self._read_value: list[Any] = []
-        self._repeated_reads: list[int] = []
-        """Indexes of reads whose transactions had accessed the key before."""
-        self._updates: list[int] = []
-        """Indexes of reads whose transactions then wrote the key."""
-        self._write_by: list[int] = []
-        self._write_key: list[int] = []
-        self._findings: list[Violation] = []
-
-    def read(self, history: History) -> Registers:
-        key_type: type = object
-        for event, txn, micros in read_transactions(history, self._appends, _EXAMPLE):
-            key_type = self._record(event, txn, micros, key_type)
-        first_updaters: dict[tuple[int, Any], int] = {}
-        for index in self._updates:
-            key, value = self._read_key[index], self._read_value[index]
-            txn = self._read_by[index]
-            other = first_updaters.setdefault((key, value), txn)
-            if other != txn:
-                text = (
-                    f"{{0}} and {{1}} both read key {self._keys[key]} as {json_excerpt(value)} and "
-                    "then overwrote it"
-                )
-                self._add_violation(
-                    "lost-update",
-                    key,
-                    (other, txn),
-                    f"{text}, so one of them missed the other's write",
-                )
-        return self._columns()
-
-    # --- transactions -----------------------------------------------------------------------------
-
-    def _record(self, event: Op, txn: int, micros: Sequence[Micro], key_type: type) -> type:
-        writes: dict[int, Any] = {}
-        reads: dict[int, int] = {}
-        committed = event.type == "ok"
+def _accesses(history: History, appends: Appends) -> Accesses:
+    """Validate the transactions, add them to ``appends``, and return their writes and known reads."""
+    key_type: type = object
+    keys: dict[Any, int] = {}
+    values: dict[Any, int] = {}
+    rows: list[int] = []
+    for event, txn, micros in read_transactions(history, appends, _EXAMPLE):
         for micro in micros:
             if type(micro) is not list or len(micro) != 3:
                 reject_micro(event, micro, _PROBLEMS, "rw-register")
             f, name, value = micro
             if type(name) is not key_type:
                 key_type = check_key_type(event, name, key_type)
-            key = self._key_numbers.get(name)
-            if key is None:
-                key = self._key_numbers[name] = len(self._keys)
-                self._keys.append(name)
-                self._writers.append({None: INITIAL})
-            if f == "r" and (value is None or type(value) in _VALUE_TYPES):
-                if committed:
-                    self._record_read(txn, key, value, writes, reads)
-                continue
-            if f != "w" or type(value) not in _VALUE_TYPES:
+            if type(value) in _VALUE_TYPES and f in ("r", "w"):
+                number = values.setdefault(value, len(values))
+            elif value is None and f == "r":
+                number = -1
+            else:
                 reject_micro(event, micro, _PROBLEMS, "rw-register")
-            if value in self._writers[key]:
-                raise NoTransactions(
-                    f"{json_excerpt(value)} is written to key {json_excerpt(name)} twice. "
-                    "Write each value to a key only once, so that the checker can determine "
-                    "which transaction wrote it",
-                    event,
-                )
-            self._writers[key][value] = txn
-            if key in writes:
-                self._replaced[key, writes[key]] = value
-            elif key in reads:
-                self._updates.append(reads[key])
-            writes[key] = value
-        if writes and txn >= 0:
-            self._write_by += [txn] * len(writes)
-            self._write_key += writes
-        return key_type
+            key = keys.setdefault(name, len(keys))
+            if f == "w" or event.type == "ok":
+                rows += txn, f == "w", key, number
+    table = np.fromiter(rows, np.int64, len(rows)).reshape(-1, 4).T.copy()
+    return Accesses(
+        txn=table[0],
+        is_write=table[1] > 0,
+        key=table[2],
+        value=table[3],
+        keys=[*keys],
+        values=[*values],
+    )
 
-    def _record_read(
-        self, txn: int, key: int, value: Any, writes: dict[int, Any], reads: dict[int, int]
-    ) -> None:
-        """Record a read. ``reads`` has the transaction's last read of each key before writing it."""
-        read = len(self._read_by)
-        if key in writes or key in reads:
-            expected = writes[key] if key in writes else self._read_value[reads[key]]
-            if expected != value:
-                verb = "written" if key in writes else "read"
-                text = (
-                    f"{{0}} read key {self._keys[key]} as {json_excerpt(value)}, although it had "
-                    f"just {verb}"
-                )
-                self._add_violation(
-                    "internal",
-                    key,
-                    (txn,),
-                    f"{text} {json_excerpt(expected)} in the same transaction",
-                )
-            if key in writes and self._writers[key].get(value) == txn:
-                return
-            self._repeated_reads.append(read)
-        if key not in writes:
-            reads[key] = read
-        self._read_by.append(txn)
-        self._read_key.append(key)
-        self._read_value.append(value)
 
-    # --- columns ----------------------------------------------------------------------------------
+def last_reads(
+    rows: Accesses, invoke: Ints, end: Ints, follows_write: Mask
+) -> tuple[dict[Any, int], Ints, Ints]:
+    """Return ``Coverage.is_read``, and the writes that were acknowledged before their key's last read.
 
-    def _columns(self) -> Registers:
-        versions = list(zip(self._read_key, self._read_value, strict=True))
-        writers = [self._writers[key].get(value, _GARBAGE) for key, value in versions]
-        columns = writers, self._read_by, self._read_key, self._write_by, self._write_key
-        read_from, read_by, read_key, write_by, write_key = (
-            np.array(column, np.int64) for column in columns
+    The third result numbers that read for each. A read after its transaction's own write is ignored.
+    """
+    writes, reads = (
+        np.flatnonzero(rows.is_write & (rows.txn >= 0)),
+        np.flatnonzero(~rows.is_write),
+    )
+    writes = writes[end[rows.txn[writes]] >= 0]
+    key, ended, read_key, began = (
+        rows.key[writes],
+        end[rows.txn[writes]],
+        rows.key[reads],
+        invoke[rows.txn[reads]],
+    )
+    written, read, last = np.full((3, len(rows.keys)), -1)
+    np.maximum.at(written, key, ended)
+    np.maximum.at(read, read_key, began)
+    outside = np.flatnonzero(~follows_write[reads])
+    np.maximum.at(last, read_key[outside], outside)
+    first = np.full(len(last), _NEVER)
+    np.minimum.at(first, rows.key[rows.is_write], np.flatnonzero(rows.is_write))
+    keys = rows.key[np.sort(first[written >= 0])]
+    is_read = {rows.keys[number]: it for number, it in tuples(keys, (read > written)[keys])}
+    is_due = ended < np.append(began, -1)[last][key]
+    return is_read, writes[is_due], last[key[is_due]]
+
+
+class _Reader:
+    """Joins reads with writes. A *row* is a position in the columns of ``Accesses``."""
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        self._txns: Sequence[Transaction]
+        self._failed: Sequence[Op]
+        if isinstance(history, RegisterTable):
+            self._rows, self._txns = history.accesses, TransactionColumns(history)
+            self._failed = history.failed_invocations()
+            self._operations = len(self._txns)
+        else:
+            self._rows = _accesses(history, appends := Appends())
+            self._txns, self._failed = appends.transactions, appends.failed
+            self._operations = appends.operations
+        self._findings: list[Violation] = []
+        self._is_repeated, self._follows_write, self._is_own = np.zeros(
+            (3, len(self._rows.txn)), bool
         )
-        is_wrong = (read_from < INITIAL) | (read_from == read_by)
-        for read in np.flatnonzero(is_wrong).tolist():
-            self._find_wrong_read(self._read_by[read], writers[read], *versions[read])
-        for read, version in enumerate(versions) if self._replaced else ():
-            reader, writer = self._read_by[read], writers[read]
-            # A failed writer is reported as G1a
-            if version in self._replaced and 0 <= writer != reader:
-                (key, value), newer = version, json_excerpt(self._replaced[version])
-                text = (
-                    "{0} saw an intermediate state of {1}: it read key "
-                    f"{self._keys[key]} as {json_excerpt(value)},"
-                )
-                text += f" but {{1}} went on to write {newer}"
-                self._add_violation("G1b", key, (reader, writer), text)
-        is_first = np.ones(len(read_by), bool)
-        is_first[self._repeated_reads] = False
-        committed = np.fromiter((txn.end >= 0 for txn in self._appends.transactions), bool)
-        committed[read_from[read_from >= 0]] = True
-        write_committed = committed[write_by] if len(write_by) else np.zeros(0, bool)
+        """For each read: its transaction had accessed the key, written it, and written that value."""
+        self._replaced: dict[int, int] = {}
+        """The same transaction's next write of the key, by row."""
+
+    def registers(self) -> Registers:
+        rows = self._rows
+        writes, reads = np.flatnonzero(rows.is_write), np.flatnonzero(~rows.is_write)
+        sources = self._sources(writes, reads)
+        self._check_repeated_accesses()
+        reader, writer = rows.txn[reads], rows.txn[sources]
+        unwritten = np.flatnonzero(sources < 0)
+        writer[unwritten] = np.where(rows.value[reads[unwritten]] < 0, INITIAL, _GARBAGE)
+        is_wrong = (writer < INITIAL) | (writer == reader)
+        for read in np.flatnonzero(is_wrong & ~self._is_own[reads]).tolist():
+            self._find_wrong_read(reads[read], int(writer[read]))
+        is_replaced = np.zeros(len(rows.txn) + 1, bool)
+        is_replaced[list(self._replaced)] = True
+        for read in np.flatnonzero(is_replaced[sources] & ~is_wrong).tolist():
+            key, value = self._names(reads[read])
+            text = (
+                f"{{0}} saw an intermediate state of {{1}}: it read key {key} as {value}, but "
+                f"{{1}} went on to write {self._names(self._replaced[sources[read]])[1]}"
+            )
+            self._add("G1b", key, (reader[read], writer[read]), text)
+        writes = writes[rows.txn[writes] >= 0]
+        coverage = self._coverage(writer)
+        committed = column(self._txns, "end") >= 0
+        committed[writer[writer >= 0]] = True
+        writes = writes[committed[rows.txn[writes]] & ~is_replaced[writes]]
+        reads = reads[~is_wrong]
         return Registers(
-            transactions=self._appends.transactions,
-            failed=self._appends.failed,
-            keys=tuple(self._keys),
-            read_by=read_by[~is_wrong],
-            read_key=read_key[~is_wrong],
-            read_from=read_from[~is_wrong],
-            read_first=is_first[~is_wrong],
-            write_by=write_by[write_committed],
-            write_key=write_key[write_committed],
+            transactions=self._txns,
+            failed=self._failed,
+            coverage=coverage,
+            keys=tuple(rows.keys),
+            read_by=rows.txn[reads],
+            read_key=rows.key[reads],
+            read_from=writer[~is_wrong],
+            read_first=~self._is_repeated[reads],
+            write_by=rows.txn[writes],
+            write_key=rows.key[writes],
             findings=tuple(self._findings),
         )
 
-    def _find_wrong_read(self, reader: int, writer: int, key: int, value: Any) -> None:
-        text = f"{{0}} read {json_excerpt(value)} from key {self._keys[key]}"
+    def _sources(self, writes: Ints, reads: Ints) -> Ints:
+        """Return the row that wrote the value of each read, or -1."""
+        versions = self._rows.value * len(self._rows.keys) + self._rows.key
+        writes = writes[sorting(versions[writes])]
+        written, wanted = versions[writes], versions[reads]
+        if len(again := writes[1:][written[1:] == written[:-1]]):
+            key, value = self._names(again.min())
+            txn = self._rows.txn[again.min()]
+            raise NoTransactions(
+                f"{value} is written to key {json_excerpt(key)} twice. "
+                "Write each value to a key only once, so that the checker can determine "
+                "which transaction wrote it",
+                self._failed[-2 - txn]
+                if txn < 0
+                else self._history.at(max(self._txns[txn].invoke, self._txns[txn].end)),
+            )
+        found = search(written, wanted)
+        return np.where(
+            np.append(written, -1)[found] == wanted, np.append(writes, -1)[found], -1
+        )
+
+    def _check_repeated_accesses(self) -> None:
+        """Compare the accesses of each transaction that uses a key more than once."""
+        rows = self._rows
+        codes = rows.txn * len(rows.keys) + rows.key
+        order = sorting(codes)
+        same = np.flatnonzero(np.diff(codes[order]) == 0)
+        is_shared = np.zeros(len(codes), bool)
+        is_shared[order[same]] = is_shared[order[same + 1]] = True
+        shared = np.flatnonzero(is_shared)
+        columns = (it[shared] for it in (rows.txn, rows.key, rows.value, rows.is_write))
+        first_updaters: dict[tuple[int, int], int] = {}
+        for txn, accesses in groupby(tuples(shared, *columns), itemgetter(1)):
+            written: dict[int, set[int]] = {}
+            last: dict[int, tuple[int, int]] = {}
+            for row, _, key, value, is_write in accesses:
+                before, expected = last.get(key, (-1, -1))
+                if is_write and key in written:
+                    self._replaced[before] = row
+                elif is_write and before >= 0:
+                    self._find_lost_update(
+                        before, first_updaters.setdefault((key, expected), txn), txn
+                    )
+                elif before >= 0:
+                    self._is_repeated[row], self._follows_write[row] = True, key in written
+                    self._is_own[row] = value in written.get(key, ())
+                    if value != expected:
+                        self._add_internal(before, row)
+                if is_write:
+                    written.setdefault(key, set()).add(value)
+                if is_write or key not in written:
+                    last[key] = row, value
+
+    def _coverage(self, writer: Ints) -> Coverage:
+        """A write is missing if it ran between the last read and the write that this read returned."""
+        invoke, end = column(self._txns, "invoke"), column(self._txns, "end")
+        is_read, due, last = last_reads(self._rows, invoke, end, self._follows_write)
+        source = writer[last]
+        since = end[np.maximum(source, 0)]
+        is_older = (source >= 0) & (since >= 0) & (since < invoke[self._rows.txn[due]])
+        return Coverage(
+            self._operations, len(writer), is_read, int((is_older | (source == INITIAL)).sum())
+        )
+
+    def _find_lost_update(self, read: int, first: int, txn: int) -> None:
+        if first != txn:
+            key, value = self._names(read)
+            text = (
+                f"{{0}} and {{1}} both read key {key} as {value} and then overwrote it, so one "
+                "of them missed the other's write"
+            )
+            self._add("lost-update", key, (first, txn), text)
+
+    def _add_internal(self, before: int, row: int) -> None:
+        (key, value), verb = (
+            self._names(row),
+            "written" if self._rows.is_write[before] else "read",
+        )
+        text = (
+            f"{{0}} read key {key} as {value}, although it had just {verb} "
+            f"{self._names(before)[1]} in the same transaction"
+        )
+        self._add("internal", key, (self._rows.txn[row],), text)
+
+    def _find_wrong_read(self, row: int, writer: int) -> None:
+        reader, (key, value) = self._rows.txn[row], self._names(row)
+        text = f"{{0}} read {value} from key {key}"
         if writer == reader:
-            self._add_violation(
+            self._add(
                 "future-read", key, (reader,), f"{text} before it wrote that value itself"
             )
         elif writer == _GARBAGE:
-            self._add_violation(
+            self._add(
                 "garbage-read", key, (reader,), f"{text}, but no transaction wrote that value"
             )
         else:
             text += ", but that value was written by {1}, which failed"
-            self._add_violation("G1a", key, (reader, writer), text)
+            self._add("G1a", key, (reader, writer), text)
 
-    def _add_violation(self, kind: str, key: int, txns: tuple[int, ...], text: str) -> None:
-        self._findings.append(Violation(kind, self._keys[key], txns, text))
+    def _names(self, row: int) -> tuple[Any, str]:
+        """Return the key of an access, and its value as text."""
+        return self._rows.keys[self._rows.key[row]], json_excerpt(self._rows.value_at(row))
+
+    def _add(self, kind: str, key: Any, txns: tuple[int, ...], text: str) -> None:
+        self._findings.append(Violation(kind, key, tuple(map(int, txns)), text))
 
 
 # --- the order of each client's transactions --------------------------------------------------

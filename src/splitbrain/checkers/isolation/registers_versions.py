@@ -49,6 +49,8 @@ def known_graph(registers: Registers) -> GraphBuilder:
     from_write, older_is_write = writer != INITIAL, older != INITIAL
     builder.add(WR, writer[from_write], reader[from_write], read_key[from_write])
     add_times(builder, registers.transactions)
+    if not len(older):
+        return builder
     builder.add(WW, older[older_is_write], newer[older_is_write], key[older_is_write])
     keys = len(registers.keys)
     codes = writer * keys + read_key

@@ -26,10 +26,13 @@ import numpy.typing as npt
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.components import (
     Ints,
+    Mask,
     Reach,
+    layers,
     matches,
-    rows,
-    sorted_vertices,
+    offsets,
+    search,
+    sorting,
     spread,
 )
 from splitbrain.checkers.isolation.registers import (
@@ -40,7 +43,7 @@ from splitbrain.checkers.isolation.registers import (
     sessions_of,
 )
 
-_BATCH: Final = 1 << 20
+_BATCH: Final = 1 << 16
 _PAIR_BYTES: Final = 100
 """The memory needed for a pair of a read and a write to the same key."""
 
@@ -86,7 +89,7 @@ def _session_writes(registers: Registers) -> tuple[Ints, Ints]:
     wanted = (
         process[registers.read_by] * keys + registers.read_key
     ) * count + registers.read_by
-    index = np.searchsorted(codes, wanted) - 1
+    index = search(codes, wanted) - 1
     last = codes[index] if len(codes) else wanted
     matching = (index >= 0) & (last // count == wanted // count)
     return np.flatnonzero(matching), last[matching] % count
@@ -101,6 +104,20 @@ def _orders(registers: Registers, read: Ints, writer: Ints) -> Orders:
     return Orders(writer[is_other], after[is_other], key, reader)
 
 
+def _may_share_more(registers: Registers) -> Mask:
+    """Mark the reads whose writer may also have written the key of another read of that reader.
+
+    The test compares sets of keys modulo 53, which rules out most pairs of small transactions.
+    """
+    read, written = np.zeros((2, len(registers.transactions)), np.int64)
+    reader, bits = registers.read_by, 1 << registers.read_key % 53
+    np.bitwise_or.at(written, registers.write_by, 1 << registers.write_key % 53)
+    np.bitwise_or.at(read, reader, bits)
+    repeats = np.bincount(reader, bits, len(read)) != read
+    may_share: Mask = repeats[reader] | (read[reader] & written[registers.read_from] != bits)
+    return may_share
+
+
 def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
     """Find reads of keys written by a transaction that the reader also read from.
 
@@ -109,6 +126,7 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
     """
     keys, count = len(registers.keys), len(registers.transactions)
     reads_of_writes = np.flatnonzero(registers.read_from != INITIAL)
+    reads_of_writes = reads_of_writes[_may_share_more(registers)[reads_of_writes]]
     pairs, first = np.unique(
         registers.read_by[reads_of_writes] * count + registers.read_from[reads_of_writes],
         return_index=True,
@@ -116,10 +134,10 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
     reader, writer, first_read = pairs // count, pairs % count, reads_of_writes[first]
     write_codes = np.sort(registers.write_by * keys + registers.write_key)
     read_codes = registers.read_by * keys + registers.read_key
-    order = np.argsort(read_codes, kind="stable")
+    order = sorting(read_codes)
     read_codes = read_codes[order]
-    writes = np.searchsorted(write_codes, [writer * keys, (writer + 1) * keys])
-    reads = np.searchsorted(read_codes, [reader * keys, (reader + 1) * keys])
+    writes = offsets(count, registers.write_by)[[writer, writer + 1],]
+    reads = offsets(count, registers.read_by)[[reader, reader + 1],]
     fewer_writes = writes[1] - writes[0] <= reads[1] - reads[0]
 
     # Intersect the written keys with the read keys by looking up the smaller set in the larger.
@@ -173,24 +191,29 @@ def causal(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> O
     count = len(registers.transactions)
     sessions = sessions_of(registers)
     session, position = sessions.number, sessions.place
-    order = sorted_vertices(count, *before)
-    begins, edges = rows(count, before[1])
-    sources = before[0][edges]
+    layered = list(layers(count, *before))
+    rank = np.empty(count, np.int64)
+    rank[np.concatenate([rank[:0], *layered])] = np.arange(count)
+    # An edge from each transaction to itself keeps its own position in its clock.
+    sources, targets = (np.append(ends, np.arange(count)) for ends in before)
+    begins, sources = offsets(count, rank[targets]), sources[sorting(rank[targets])]
     session_count = int(session.max(initial=0)) + 1
     width = int(min(session_count, max(16, budget.bytes_max // 8 // (count + 1))))
-    columns: list[tuple[Ints, Ints, Ints, Ints]] = []
+    columns: list[tuple[Ints, Ints]] = []
     for low in range(0, session_count, width):
         clock = np.zeros((count + 1, width), np.int32)  # the last row belongs to INITIAL
-        for vertex in order:
+        own = np.flatnonzero((low <= session) & (session < low + width))
+        clock[own, session[own] - low] = position[own]
+        for layer in layered[1:]:
             if budget.exceeded():
                 raise OutOfBudget
-            first, last = begins[vertex], begins[vertex + 1]
-            if first < last:
-                clock[vertex] = clock[sources[first:last]].max(axis=0)
-            if low <= session[vertex] < low + width:
-                clock[vertex, session[vertex] - low] = position[vertex]
+            bounds = begins[rank[layer[0]] : rank[layer[-1]] + 2]
+            clocks = clock[sources[bounds[0] : bounds[-1]]]
+            clock[layer] = np.maximum.reduceat(clocks, bounds[:-1] - bounds[0])
         columns += _latest_writes(registers, (session, position), clock, low, budget)
-    return Orders(*(np.concatenate(column) for column in zip(*columns, strict=True)))
+    read, writer = map(np.concatenate, zip(*columns, strict=True))
+    order = sorting(read)
+    return _orders(registers, read[order], writer[order])
 
 
 def _latest_writes(
@@ -199,7 +222,7 @@ def _latest_writes(
     clock: npt.NDArray[np.int32],
     low: int,
     budget: Budget,
-) -> Iterator[tuple[Ints, Ints, Ints, Ints]]:
+) -> Iterator[tuple[Ints, Ints]]:
     """For each read and session, yield the session's last write to the key that reaches the reader.
 
     Writes that reach the observed write are omitted. ``clock`` holds, for each session from ``low``
@@ -211,8 +234,12 @@ def _latest_writes(
     codes = (registers.write_key * session_count + session[writer]) * stride + position[writer]
     order = np.argsort(codes)
     codes, writer = codes[order], writer[order]
-    groups = np.unique(codes // stride)
-    begin = registers.read_key * session_count + low
+    groups = codes // stride
+    groups = groups[np.diff(groups, prepend=-1) > 0]
+    group_session = groups % session_count
+    by_key = sorting(registers.read_key)  # so that each batch searches only a few writes
+    readers, sources = registers.read_by[by_key], registers.read_from[by_key]
+    begin = registers.read_key[by_key] * session_count + low
     begin, end = np.searchsorted(
         groups, [begin, begin + min(clock.shape[1], session_count - low)]
     )
@@ -224,18 +251,15 @@ def _latest_writes(
             raise OutOfBudget
         read, group = spread(begin[start:stop], end[start:stop])
         read += start
-        reader, source = registers.read_by[read], registers.read_from[read]
-        column = groups[group] % session_count
+        reader, source = readers[read], sources[read]
+        column = group_session[group]
         observed = clock[reader, column - low] - (session[reader] == column)
         latest = clock[source, column - low]
-        has_more = observed > latest
+        has_more = np.flatnonzero(observed > latest)
         read, group, latest = read[has_more], group[has_more], latest[has_more]
         write = (
             np.searchsorted(codes, groups[group] * stride + observed[has_more], side="right")
             - 1
         )
-        in_group = (write >= 0) & (codes[write] // stride == groups[group])
-        is_new = in_group & (codes[write] % stride > latest)
-        read = read[is_new]
-        after, key = registers.read_from[read], registers.read_key[read]
-        yield writer[write[is_new]], after, key, registers.read_by[read]
+        is_new = (write >= 0) & (codes[write] > groups[group] * stride + latest)
+        yield by_key[read[is_new]], writer[write[is_new]]

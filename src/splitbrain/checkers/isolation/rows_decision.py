@@ -11,6 +11,7 @@ proven only by one definite set of them that committed.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import combinations
@@ -19,6 +20,8 @@ from typing import Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
+from splitbrain.checkers.final_reads import LastAccesses
+from splitbrain.checkers.isolation.appends import Coverage
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles, graph_of
 from splitbrain.checkers.isolation.decision import SEARCHES, LevelDecider
 from splitbrain.checkers.isolation.explain import kind_of
@@ -34,11 +37,14 @@ from splitbrain.checkers.isolation.registers import OutOfBudget
 from splitbrain.checkers.isolation.rows import Chains, Select, gather_rows, order_versions
 from splitbrain.checkers.isolation.rows_explain import RowExplainer
 from splitbrain.checkers.isolation.rows_graph import RowGraph, item_versions, row_graph
+from splitbrain.checkers.isolation.rows_missing import count_missing_rows
 from splitbrain.checkers.isolation.rows_search import contradiction
 from splitbrain.checkers.isolation.rows_views import RULES, Visibility
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History
 
+ROWS_PER_SELECT_MAX = 200
+"""With larger groups, the absences that real time explains are omitted at first."""
 _ITEM_VIEWS: Final = ("cursor-stability",)
 """The levels of ``views`` that ignore absent rows."""
 _SUBSETS_OF_MAX: Final = 4
@@ -53,8 +59,19 @@ class RowDecider(LevelDecider):
         self._data = data = gather_rows(history)
         self._chains = chains = order_versions(data, data.uncertain)
         data.findings += chains.findings
-        self._graph = graph = row_graph(data, chains, data.uncertain)
-        self._explainer = RowExplainer(data, chains, graph, history)
+        accesses = LastAccesses(history, transactions=True)
+        data.coverage = Coverage(
+            data.operations, accesses.reads, accesses.final_readers(), count_missing_rows(data)
+        )
+        sizes = Counter(row.group for row in data.rows.values())
+        pairs = sum(sizes[select.condition.group] for select in data.selects)
+        self._begin(real_time=pairs > ROWS_PER_SELECT_MAX * len(data.selects))
+
+    def _begin(self, *, real_time: bool) -> None:
+        """Build the graph. With ``real_time``, only levels that respect it may be searched."""
+        data, chains, self._real_time = self._data, self._chains, real_time
+        self._graph = graph = row_graph(data, chains, data.uncertain, real_time=real_time)
+        self._explainer = RowExplainer(data, chains, graph, self._history)
         self._searched: set[str] = set()
         super().__init__(data, graph.items, self._explainer)
         self._add_predicate_cycles()
@@ -94,6 +111,10 @@ class RowDecider(LevelDecider):
 
     def decide(self, level: str) -> bool:
         try:
+            if self._real_time:
+                self._search(self._sufficient(level)[0])
+                if not self.evidence.decides([level]):
+                    self._begin(real_time=False)
             # A stronger time order constrains the search, so it finds an order sooner.
             for other in self._sufficient(level):
                 if not self.evidence.decides([level]):
@@ -138,7 +159,7 @@ class RowDecider(LevelDecider):
 
     def _decide_rule(self, level: str) -> None:
         data, evidence, rule = self._data, self.evidence, RULES[level]
-        if evidence.decides([level]) or level in self._searched:
+        if evidence.decides([level]) or level in self._searched or self._real_time:
             return
         if not self._chains.is_complete or "read-committed" not in evidence.proven:
             return
@@ -163,6 +184,8 @@ class RowDecider(LevelDecider):
             return
         self._searched.add(level)
         snapshot, time = SEARCHES[level]
+        if self._real_time and time < 2:
+            return
         proof = contradiction(self._graph, txns, snapshot, time, self._budget)
         if proof is not None:
             kind = predicate_kind(kind_of(proof))
@@ -188,7 +211,7 @@ class RowDecider(LevelDecider):
                 raise OutOfBudget
             chains = order_versions(data, data.uncertain.keys() - committed)
             if not chains.findings:
-                yield chains, row_graph(data, chains)
+                yield chains, row_graph(data, chains, real_time=self._real_time)
 
     def _likely_commits(self) -> list[int]:
         """Return the uncertain transactions that agree with the last selects of their rows."""

@@ -17,6 +17,7 @@ edges follow, one for each ``Absence``.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
@@ -68,10 +69,16 @@ class RowGraph(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return self.absences[index] if index >= 0 else None
 
 
-def row_graph(data: Rows, chains: Chains, uncertain: Collection[int] = ()) -> RowGraph:
-    """Build the graph. The ``uncertain`` transactions are not in ``chains``, but may have committed."""
+def row_graph(
+    data: Rows, chains: Chains, uncertain: Collection[int] = (), *, real_time: bool = False
+) -> RowGraph:
+    """Build the graph. The ``uncertain`` transactions are not in ``chains``, but may have committed.
+
+    With ``real_time``, a select has no absences for spans that ended before it or began after it.
+    Their number is quadratic in the size of a group, and the real-time edges imply them.
+    """
     items = _item_edges(data, chains)
-    absences, excused = _absences(data, chains, uncertain)
+    absences, excused = _absences(data, chains, uncertain, real_time)
     table = np.empty((len(absences), 4), np.int64)
     table[:, 0] = [absence.select.txn for absence in absences]
     table[:, 1] = [absence.enter.txn for absence in absences]
@@ -144,25 +151,27 @@ def item_versions(data: Rows, chains: Chains) -> Versions:
 
 
 def _absences(
-    data: Rows, chains: Chains, uncertain: Collection[int]
+    data: Rows, chains: Chains, uncertain: Collection[int], real_time: bool
 ) -> tuple[list[Absence], bool]:
     """Return the spans that each select did not read, and whether any was left out."""
-    groups: dict[int, list[tuple[int, list[Write]]]] = {}
-    for number, versions in chains.versions.items():
-        groups.setdefault(data.rows[number].group, []).append((number, versions))
+    groups: dict[int, dict[int, list[Write]]] = defaultdict(dict)
+    for number, versions in () if real_time else chains.versions.items():
+        groups[data.rows[number].group][number] = versions
     absences: list[Absence] = []
-    excused = False
-    for select in data.selects:
+    excused, txns = False, data.transactions
+    for select in _sweep(data, chains, groups) if real_time else data.selects:
         condition, reader = select.condition, select.txn
-        matches = condition.matches
+        matches, end = condition.matches, txns[reader].end
         known = {*select.own, *(number for number, _ in select.result)}
-        for number, versions in groups.get(condition.group, ()):
+        for number, versions in groups[condition.group].items():
             if number in known:
                 continue
             enter = None
             for write in versions:
-                if write.txn == reader:  # the select came first, so it read an earlier version
-                    break
+                if write.txn == reader or (
+                    real_time and not enter and txns[write.txn].invoke > end
+                ):
+                    break  # the select came first, so it read an earlier version
                 if matches(write.new):
                     enter = enter or write
                 elif enter is not None:
@@ -178,6 +187,34 @@ def _absences(
             if enter is not None:
                 absences.append(Absence(select, enter, None))
     return absences, excused
+
+
+def _sweep(
+    data: Rows, chains: Chains, groups: dict[int, dict[int, list[Write]]]
+) -> Iterator[Select]:
+    """Yield the selects, with ``groups`` holding the versions that each could read in real time.
+
+    A row is added before its insert begins. A version is removed once the next is acknowledged.
+    """
+    txns, lines = data.transactions, chains.versions
+    inserts = sorted((-txns[line[0].txn].invoke, row) for row, line in lines.items() if line)
+    acknowledgments = sorted(
+        (-txns[write.txn].end, row, position)
+        for row, line in lines.items()
+        for position, write in enumerate(line)
+        if txns[write.txn].end >= 0
+    )
+    for select in data.selects:
+        while inserts and -inserts[-1][0] < txns[select.txn].end:
+            row = inserts.pop()[1]
+            groups[data.rows[row].group][row] = lines[row]
+        while acknowledgments and -acknowledgments[-1][0] < txns[select.txn].invoke:
+            _, row, position = acknowledgments.pop()
+            group = groups[data.rows[row].group]
+            group[row] = lines[row][position:]
+            if group[row][0].new is None:
+                del group[row]
+        yield select
 
 
 def _may_leave(value: int | None, writes: Sequence[Write], condition: Condition) -> bool:

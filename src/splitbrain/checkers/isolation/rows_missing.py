@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from splitbrain.checkers.isolation.rows import Row, Rows, Select, Write, gather_rows
-from splitbrain.history.history import History
+from splitbrain.checkers.isolation.rows import Row, Rows, Select, Write
 
 
-def count_missing_rows(history: History) -> int:
+def count_missing_rows(data: Rows) -> int:
     """Count the writes that were acknowledged before the last select that should show them.
 
     A write counts only if it is missing whichever version of its row that select read.
     """
-    data = gather_rows(history)
     selects: dict[int, list[Select]] = defaultdict(list)
     for select in data.selects:
         selects[select.condition.group].append(select)

@@ -1,0 +1,204 @@
+"""Reads list-append transactions from JSON Lines straight into columns.
+
+This accepts only a file that needs no sorting, note or error message, and whose elements are
+integers. ``formats.read`` reads any other.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from bisect import bisect
+from collections import defaultdict
+from collections.abc import Callable
+from functools import cache
+from itertools import chain, count
+from pathlib import Path
+from typing import Any, Final, Literal
+
+import msgspec
+import numpy as np
+
+from splitbrain.history.event_order import is_file_order
+from splitbrain.history.history import TYPE_CODES, Mispaired, pair_events
+from splitbrain.history.jsonl import line_blocks, ops_of_lines
+from splitbrain.history.op import NEMESIS, Op, OpType
+from splitbrain.history.tables import Accesses, Ints, TableHistory
+
+
+class _Read(msgspec.Struct, array_like=True, tag="r", forbid_unknown_fields=True, gc=False):
+    key: int | str
+    value: tuple[int, ...] | None
+
+
+class _Append(
+    msgspec.Struct, array_like=True, tag="append", forbid_unknown_fields=True, gc=False
+):
+    key: int | str
+    value: int
+
+
+class _Event(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    process: int
+    type: OpType
+    f: Literal["txn"]
+    value: list[_Read | _Append]
+    index: int = -1
+    time_ns: int = -1
+    time: int = -1
+    key: None = None
+    node: str | None = None
+    error: str | None = None
+
+
+_DECODE: Final = msgspec.json.Decoder(_Event).decode_lines
+_INVOKE, _OK, _FAIL = (TYPE_CODES[name] for name in ("invoke", "ok", "fail"))
+
+
+class Irregular(Exception):
+    """The history needs the general code."""
+
+
+def require(condition: Any) -> None:
+    if not np.all(condition):
+        raise Irregular
+
+
+class _File:
+    """The columns of a file's events and micro-operations, in file order."""
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        self.keys: dict[Any, int] = defaultdict(count().__next__)
+        self.notable: list[Op] = []
+        self.others: list[int] = []
+        """The events that are not transactions."""
+        self.blocks: list[bytes] = []
+        self.starts = [0]
+        self._columns: dict[str, list[Ints]] = defaultdict(list)
+        with Path(path).open("rb", buffering=0) as file:
+            for block in line_blocks(file):
+                self._add(block)
+        require(self.starts[-1] > 0)
+
+    def column(self, name: str) -> Ints:
+        return np.concatenate(self._columns.pop(name))
+
+    def _add(self, block: bytes) -> None:
+        try:
+            events = _DECODE(block)
+        except msgspec.ValidationError:
+            events = [
+                self._event(*it) for it in enumerate(ops_of_lines(block), self.starts[-1])
+            ]
+        self.blocks.append(block)
+        self.starts.append(self.starts[-1] + len(events))
+        micros, keys = [micro for it in events for micro in it.value], self.keys
+        values = [it.value for it in micros]
+        columns = {
+            "index": [it.index for it in events],
+            "time": [it.time if it.time_ns == -1 else it.time_ns for it in events],
+            "process": [it.process for it in events],
+            "type": [TYPE_CODES[it.type] for it in events],
+            "size": [len(it.value) for it in events],
+            "key": [keys[it.key] for it in micros],
+            "length": [-1 if type(it) is int else len(it or ()) for it in values],  # type: ignore[arg-type]
+            "appended": [it for it in values if type(it) is int],
+            "read": list(chain.from_iterable([it for it in values if type(it) is tuple])),
+        }
+        for name, numbers in columns.items():
+            self._columns[name].append(
+                np.frombuffer(struct.pack(f"{len(numbers)}q", *numbers), np.int64)
+            )
+
+    def _event(self, position: int, op: Op) -> _Event:
+        if op.time_ns == -1 or op.key is not None:  # another field may hold the time
+            raise Irregular
+        if op.process == NEMESIS or op.ext is not None:
+            self.notable.append(msgspec.structs.replace(op, index=position))
+        if op.process != NEMESIS and op.f != "dump":
+            return msgspec.convert(op, _Event, from_attributes=True)
+        self.others.append(position)
+        return _Event(op.process, op.type, "txn", [], op.index, op.time_ns)
+
+
+class AppendTable(TableHistory):
+    """List-append transactions. In ``accesses``, a value is the appended element or a read's length.
+
+    Attributes:
+        elements: the results of all reads.
+        first: for each access, where its result begins in ``elements``.
+    """
+
+    def __init__(self, file: _File) -> None:
+        require(is_file_order(file.column("index").tolist(), file.column("time").tolist()))
+        require(len(set(map(type, file.keys))) == 1)
+        process, kind, size, key, length = map(
+            file.column, ("process", "type", "size", "key", "length")
+        )
+        is_txn = np.ones(len(kind), bool)
+        is_txn[file.others] = False
+        require((process >= 0) | ~is_txn)
+        partner = _partners(process, kind, [op for op in file.notable if op.process == NEMESIS])
+        require((is_txn == is_txn[partner]) | (partner < 0))
+        super().__init__(_events(file), partner, int((kind == _INVOKE).sum()), file.notable)
+
+        invoke = np.flatnonzero((kind == _INVOKE) & is_txn)
+        last = np.maximum(invoke, partner[invoke])
+        is_ok, is_failed = kind[last] == _OK, kind[last] == _FAIL
+        self.invoke, self.failed = invoke[~is_failed], invoke[is_failed]
+        self.process, self.end = process[self.invoke], np.where(is_ok, last, -1)[~is_failed]
+
+        is_write, value = length < 0, length.copy()
+        value[is_write], length[is_write] = file.column("appended"), 0
+        require(size[invoke] == size[last])
+        ends, size = np.cumsum(size), size[invoke]
+        asked = np.arange(size.sum()) + (ends[invoke] - np.cumsum(size)).repeat(size)
+        done = asked + (ends[last] - ends[invoke]).repeat(size)
+        for column in (key, is_write, value * is_write):
+            require(column[asked] == column[done])
+        txn = np.where(is_failed, -1 - np.cumsum(is_failed), np.cumsum(~is_failed) - 1).repeat(
+            size
+        )
+        known = np.flatnonzero(is_write[done] | is_ok.repeat(size))
+        done = done[known]
+        self.accesses = Accesses(
+            txn=txn[known],
+            is_write=is_write[done],
+            key=key[done],
+            value=value[done],
+            keys=[*file.keys],
+            values=(),
+        )
+        self.elements, self.first = file.column("read"), (np.cumsum(length) - length)[done]
+
+
+def read_appends(path: str | os.PathLike[str]) -> AppendTable | None:
+    try:
+        return AppendTable(_File(path))
+    except (Irregular, Mispaired, msgspec.MsgspecError, struct.error, UnicodeError, OSError):
+        return None
+
+
+def _partners(process: Ints, kind: Ints, faults: list[Op]) -> Ints:
+    """Pair the events as ``pair_events`` does."""
+    order = np.argsort(process, kind="stable")
+    order = order[process[order] != NEMESIS]
+    is_invoke = kind[order] == _INVOKE
+    follows_invoke = np.append(False, is_invoke[:-1] & (np.diff(process[order]) == 0))
+    require(is_invoke != follows_invoke)
+    partner, ends = np.full(len(kind), -1), np.flatnonzero(follows_invoke)
+    partner[order[ends]], partner[order[ends - 1]] = order[ends - 1], order[ends]
+    for op, other in zip(faults, pair_events(faults), strict=True):
+        partner[op.index] = faults[other].index if other >= 0 else -1
+    return partner
+
+
+def _events(file: _File) -> Callable[[int], Op]:
+    decoded = cache(lambda number: ops_of_lines(file.blocks[number]))
+
+    def event(index: int) -> Op:
+        number = bisect(file.starts, index) - 1
+        op: Op = decoded(number)[index - file.starts[number]]
+        return op if op.index == index else msgspec.structs.replace(op, index=index)
+
+    return event

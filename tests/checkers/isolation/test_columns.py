@@ -1,0 +1,99 @@
+"""The code that works on columns agrees with the code that works on events."""
+
+import json
+from collections import Counter
+from random import Random
+
+import msgspec
+import pytest
+
+import splitbrain as sb
+from splitbrain.checkers.isolation import appends_columns, components
+from splitbrain.checkers.isolation.levels import LEVELS
+from splitbrain.history import append_table, formats, plume
+from tests.checkers.isolation.schedules import Txn, history, random_txns
+
+SEEDS = [range(400), pytest.param(range(400, 8_000), marks=pytest.mark.deep)]
+
+
+def outcome(function, *arguments, **options):
+    try:
+        return function(*arguments, **options)
+    except sb.RequestError as error:
+        return str(error)
+
+
+def damaged(random, events):
+    event = random.choice(events)
+    micro = random.choice(event["value"])
+    match random.randrange(14):
+        case 0:
+            event[random.choice(["process", "index", "time_ns", "key", "extra"])] = 1
+        case 1:
+            micro[random.randrange(3)] = random.choice(
+                [1, "1", True, None, [1], [True], 1.0, 1 << 70]
+            )
+        case 2:
+            events.remove(event)
+        case 3:
+            events.append(
+                {**events[-1], "index": 999, "process": -1, "type": "info", "value": {}}
+            )
+        case 4 | 5 | 6 | 7:
+            reads = [it[2] for each in events for it in each["value"] if type(it[2]) is list]
+            read, start = random.choice(reads or [[]]), random.randrange(3)
+            read[start : start + random.randrange(2)] = random.sample(
+                range(6), random.randrange(2)
+            )
+    return events
+
+
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_lists(monkeypatch, tmp_path, seeds):
+    path, counts, appends = tmp_path / "file", Counter(), appends_columns._Lists.appends
+    monkeypatch.setattr(
+        appends_columns._Lists, "appends", lambda it: counts.update(["columns"]) or appends(it)
+    )
+    for seed in seeds:
+        random = Random(seed)
+        events = json.loads(msgspec.json.encode(list(history(random_txns(random, 5)))))
+        path.write_text("\n".join(map(json.dumps, damaged(random, events))))
+        options = {"txn": "list-append", "level": random.choice(LEVELS)}
+        fast = outcome(sb.check, path, **options)
+        with monkeypatch.context() as patch:
+            patch.setattr(append_table, "read_appends", lambda _: None)
+            assert fast == outcome(sb.check, path, **options), seed
+    assert counts["columns"] > len(seeds) / 5
+
+
+@pytest.mark.parametrize("seeds", SEEDS)
+def test_plume_lines(monkeypatch, tmp_path, seeds):
+    path = tmp_path / "file"
+    for seed in seeds:
+        random = Random(seed)
+        text = "".join(
+            f"{random.choice('rw')}({random.randrange(3)},"
+            f"{random.randrange(10 ** random.randrange(21))},"
+            f"{random.randrange(12)},{random.randrange(-1, 3)})\n"
+            for _ in range(4)
+        )
+        at = random.randrange(len(text))
+        path.write_text(text[:at] + random.choice(["", *"77-,)w \né"]) + text[at + seed % 2 :])
+        fast = outcome(lambda: list(formats.read(path, "plume").history))
+        with monkeypatch.context() as patch:
+            patch.setattr(plume, "_parse_plain", lambda *_: None)
+            assert fast == outcome(lambda: list(formats.read(path, "plume").history)), seed
+
+
+def test_layers_find_the_same_cycles(monkeypatch):
+    histories = [history(random_txns(Random(seed), 8)) for seed in range(100)]
+    expected = [sb.check(it, txn="list-append").stats for it in histories]
+    monkeypatch.setattr(components, "_LAYERED_EDGES", 0)
+    monkeypatch.setattr(components, "_EDGES_PER_LAYER", 3)
+    assert [sb.check(it, txn="list-append").stats for it in histories] == expected
+
+
+def test_true_is_not_the_element_one():
+    txns = [Txn(0, 0, 1, [["append", 0, 1]]), Txn(0, 2, 3, [["r", 0, [True]]])]
+    with pytest.raises(sb.RequestError, match="neither a number nor a string"):
+        sb.check(history(txns), txn="list-append")
