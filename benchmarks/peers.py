@@ -91,6 +91,9 @@ CASES = {
     "cas-register, 5 values, 30 clients, 10,000 operations": Case(
         operations=10_000, functions=CAS, values=5
     ),
+    "cas-register, 5 values, 30 clients, 10,000 operations, 1% indeterminate": Case(
+        operations=10_000, functions=CAS, values=5, crash=0.01
+    ),
 }
 
 

@@ -2,17 +2,28 @@
 
 import io
 import json
+import pickle
 import shutil
+from itertools import product
+from pathlib import Path
+from random import Random
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 import splitbrain as sb
-from splitbrain.checkers.split import parts, rounds, sampler
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.compose import compose, merge
+from splitbrain.checkers.durability import ledger_of
+from splitbrain.checkers.observations import unchecked
+from splitbrain.checkers.split import keys, parts, rounds, sampler
 from splitbrain.cli import main
+from splitbrain.harness import disk_ledger
 from splitbrain.history import streaming
 from splitbrain.results.export import export
-from splitbrain.runner.long_history import Splitting
+from splitbrain.runner import catalog
+from splitbrain.runner.long_history import Splitting, splitting_of
 from splitbrain.workloads import txn_rounds
 
 PLUGIN = """
@@ -59,6 +70,9 @@ def make_long(monkeypatch):
         monkeypatch.setattr(sampler, "SAMPLE_MAX", 500)
         monkeypatch.setattr(txn_rounds, "TRANSACTIONS", 200)
         monkeypatch.setattr(txn_rounds, "has_rounds", lambda _: True)
+        monkeypatch.setattr(keys, "BATCH_OPERATIONS", 200)
+        monkeypatch.setattr(disk_ledger, "WRITES_FIRST", 50)
+        monkeypatch.setattr(disk_ledger, "WRITES_MAX", 20)
         for name, size in {"ROUND_MIN": 100, "LOOKAHEAD": 20, "SEARCH_FROM": 300}.items():
             monkeypatch.setattr(rounds, name, size)
 
@@ -164,7 +178,9 @@ def test_late_loss_of_the_first_round_is_found(make_long, monkeypatch, tmp_path,
         assert {anomaly.kind for anomaly in checked.anomalies} <= {"lost-write"}
 
 
-@pytest.mark.parametrize(("workload", "needs_memory"), [("register", False), ("set", True)])
+@pytest.mark.parametrize(
+    ("workload", "needs_memory"), [("register", False), ("set", False), ("bank", True)]
+)
 def test_dry_run_warns_about_the_disk_and_memory(workload, needs_memory):
     arguments = [
         "run",
@@ -197,3 +213,126 @@ def test_long_edn_file_notes_a_loss_that_nil_reads_hide(make_long, tmp_path):
     result = sb.check(tmp_path / "file", model="register", independent=True)
     assert result.verdict == "valid"
     assert "the history is INVALID: key 0" in result.assumed[-1]
+
+
+STORE = Path(__file__).with_name("memory_store.py")
+SMALL_KEYS = {"ops-per-key-min": 20, "ops-per-key-max": 30}
+WEAK = {"level": "serializable"}
+OTHER_WORKLOADS = [
+    ("set", SMALL_KEYS),
+    ("bank", {}),
+    ("predicate", {}),
+    *(
+        pytest.param(*case, marks=pytest.mark.deep)
+        for case in [
+            ("set", {**SMALL_KEYS, "linearizable": False}),
+            ("register", {**SMALL_KEYS, "guarantee": "eventual", "converge-seconds": 0}),
+            ("unique-ids", {}),
+            ("bank", WEAK),
+            ("predicate", WEAK),
+            *product(
+                ("txn-set", "queue", "lock", "long-fork", "write-skew", "monotonic"), ({}, WEAK)
+            ),
+        ]
+    ),
+]
+
+
+def run_in_memory_store(directory, workload, options, endpoints):
+    return sb.run(
+        workload,
+        system="memory",
+        load=shutil.copy(STORE, directory),
+        endpoints=endpoints,
+        rate=1000,
+        time_limit=1.5,
+        seed=1,
+        results_dir=directory,
+        options={"catch-up-seconds": 0.2, **options},
+    )
+
+
+@pytest.mark.parametrize("workload", ["set", "bank", "predicate", "unique-ids"])
+def test_other_workloads_find_a_late_loss(make_long, monkeypatch, tmp_path, workload):
+    make_long()
+    monkeypatch.delattr(Splitting, "check")  # the worker process must have done it
+    result = run_in_memory_store(
+        tmp_path, workload, SMALL_KEYS if workload == "set" else {}, "forgetful"
+    )
+    assert result.invalid
+    assert f"of its {result.operations:,} operations" in result.report.read_text()
+    assert "could not be shown" not in result.report.read_text()
+
+
+def damaged(history, random):
+    """Give some operations another outcome, or make a node return old results from some time on."""
+    ends = [op for op in history if op.type == "ok"]
+    chosen = random.choice(ends[-random.choice([30, len(ends)]) :])
+    if (kind := random.randrange(4)) == 0:
+        return {chosen.index: replace(chosen, type=random.choice(["fail", "info"]))}
+    changed, first, nodes = {}, {}, random.choice([("a",), ("a", "b")])
+    for op in ends:
+        request = repr((op.f, op.key, history.at(history.invocation(op.index)).value))
+        value = first.setdefault(request, op.value)
+        is_affected = op.node in nodes and (kind > 1 or op.key == chosen.key)
+        if op.index >= chosen.index and is_affected:
+            changed[op.index] = (
+                replace(op, type="info") if kind == 3 else replace(op, value=value)
+            )
+    return changed
+
+
+@pytest.mark.parametrize(("workload", "options"), OTHER_WORKLOADS)
+def test_other_workloads_get_the_same_verdict_in_parts(make_long, tmp_path, workload, options):
+    make_long()
+    run = run_in_memory_store(tmp_path, workload, options, "a,b")
+    assert run.valid, run.sentence
+    assert "could not be shown" not in run.report.read_text()
+    splitting = splitting_of(
+        catalog.parts_of(run.spec, catalog.load([str(STORE)], catalog.builtin()))
+    )
+    pickle.dumps(splitting)
+    recorded = run.history
+    for seed in range(25):
+        history = recorded.with_ops(damaged(recorded, Random(seed)))
+        whole = compose(splitting.checkers).check(history, {}, Budget())
+        results = splitting.complete(splitting.begin(Budget()), [history], Budget()).results
+        split = merge({name: results[name] for name in splitting.checkers})
+        assert split.verdict == whole.verdict, (seed, split.summary, whole.summary)
+        assert whole.verdict != "valid" or bool(unchecked(split)) == bool(unchecked(whole)), (
+            seed
+        )
+        if durability := getattr(splitting.checkers.get("durability"), "durability", None):
+            on_disk = disk_ledger.DiskLedger(durability)
+            for op in history:
+                on_disk.observe(op)
+            assert [*on_disk.reads_to_repeat()] == [
+                *ledger_of(history, durability).reads_to_repeat()
+            ]
+
+
+@pytest.mark.parametrize("lost", [None, 0, 299])
+@pytest.mark.parametrize(
+    ("model", "write", "read"),
+    [
+        ("set", "add", "read"),
+        ("g-set", "add", "read"),
+        ("fifo-queue", "enqueue", "drain"),
+        ("total-queue", "enqueue", "drain"),
+    ],
+)
+def test_files_of_other_models_are_checked_by_key(
+    make_long, tmp_path, model, write, read, lost
+):
+    make_long()
+    steps = [(write, key, 7, 7) for key in range(300)]
+    steps += [(read, key, None, [7] * (key != lost)) for key in range(300)]
+    events = [
+        {"process": 0, "type": kind, "f": f, "key": key, "value": value}
+        for f, key, *values in steps
+        for kind, value in zip(("invoke", "ok"), values, strict=True)
+    ]
+    (tmp_path / "file").write_text("\n".join(map(json.dumps, events)))
+    result = sb.check(tmp_path / "file", model=model, report=tmp_path / "report.html")
+    assert [anomaly.key for anomaly in result.anomalies] == [lost] * (lost is not None)
+    assert result.anomalies or "3 parts, each checked separately" in result.summary

@@ -15,6 +15,7 @@ from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly
+from splitbrain.workloads.register import register
 from tests.runs import run_stored
 
 
@@ -40,7 +41,8 @@ def test_simulation_stops_deterministically_at_the_first_violation(tmp_path):
 
 
 def test_another_process_reads_the_history_as_it_grows(tmp_path):
-    test = SimpleNamespace(spec=TestSpec(workload="register", substrate="local"))
+    spec = TestSpec(workload="register", substrate="local")
+    test = SimpleNamespace(spec=spec, workload=register(spec))
     steps = [
         (0, "invoke", "write", 1), (0, "ok", "write", 1),
         (0, "invoke", "write", 2), (0, "ok", "write", 2),
@@ -49,12 +51,12 @@ def test_another_process_reads_the_history_as_it_grows(tmp_path):
     with JsonlWriter(tmp_path / "history.jsonl") as writer:
         stopper = StopOnAnomaly(test, tmp_path, lambda _state, text: pytest.fail(text))
         for index, (process, kind, f, value) in enumerate(steps):
-            assert not stopper(SimpleNamespace(has_anomaly=False))
+            assert not stopper(SimpleNamespace(has_anomaly=False, checked_s=1.0))
             writer.write(Op(index=index, process=process, type=kind, f=f, key="x", value=value))
             writer.flush()
         deadline = time.monotonic() + 60
         while (
-            not (reason := stopper(SimpleNamespace(has_anomaly=False)))
+            not (reason := stopper(SimpleNamespace(has_anomaly=False, checked_s=1.0)))
             and time.monotonic() < deadline
         ):
             time.sleep(0.05)

@@ -27,6 +27,7 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.final_reads import OTHER_PARTS
 from splitbrain.checkers.observations import (
     all_of,
     require_observed,
@@ -47,7 +48,7 @@ from splitbrain.history.op import NEMESIS, Op
 # --- data types -------------------------------------------------------------------------------
 
 
-ANY_VALUE: Final = object()
+ANY_VALUE: Final = ...
 """A placeholder for a written value that is unknown, such as that of a timed-out increment."""
 
 
@@ -232,7 +233,6 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
         final_ext: the ``ext`` that marks final reads.  If None, all reads after the last write
             count.
         name_key: formats a key for messages, such as "key 3".
-        has_rounds: whether a read with ``final_ext`` in the main phase retires its keys.
     """
 
     data_type: DataType
@@ -241,7 +241,6 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     every_node: bool = False
     final_ext: Mapping[str, Any] | None = None
     name_key: Callable[[Any], str] = "key {}".format
-    has_rounds: bool = False
 
 
 class FinalRead(msgspec.Struct, frozen=True):
@@ -270,7 +269,10 @@ class Ledger:
         reads: for each key and node, the last read that began after all faults and writes.
         newest_present: for each node, the newest write that its final reads contain.
         progress_ns: when a final read last returned a new value.
+        is_on_disk: whether it may observe events while ``reads_to_repeat`` is being consumed.
     """
+
+    is_on_disk = False
 
     def __init__(self, durability: Durability) -> None:
         self.durability = durability
@@ -302,8 +304,7 @@ class Ledger:
             self._key(key).writes.append(Write(value, invoke, end))
         if writes:
             self._quiet_since = index
-            self.reads.clear()
-            self.newest_present.clear()
+            self._after_write()
         if end is None:
             return
         if durability.data_type.tracks_nodes:
@@ -314,11 +315,21 @@ class Ledger:
             for _, key, value in accesses:
                 self._add_final_read(invoke, end, key, value)
 
+    def _after_write(self) -> None:
+        self.reads.clear()
+        self.newest_present.clear()
+
+    def _all_writes(self, key: Any) -> KeyHistory:
+        return self._key(key)
+
+    def _all_reads(self) -> Iterator[tuple[Any, dict[str | None, FinalRead]]]:
+        return iter(self.reads.items())
+
     def _key(self, key: Any) -> KeyHistory:
         return self.keys.get(key) or self.keys.setdefault(key, KeyHistory())
 
     def _add_final_read(self, invoke: Op, end: Op, key: Any, value: Any) -> None:
-        data_type, history, node = self.durability.data_type, self._key(key), invoke.node
+        data_type, history, node = self.durability.data_type, self._all_writes(key), invoke.node
         reads = self.reads.setdefault(key, {})
         previous, frozen = reads.get(node), freeze(value)
         values = previous.values if previous else frozenset()
@@ -344,7 +355,7 @@ class Ledger:
     def reads_to_repeat(self) -> Iterator[tuple[str | None, Op]]:
         """Yield the final reads that are still needed, each with the node to send it to."""
         planned: set[tuple[str | None, Any]] = set()
-        for key, reads in self.reads.items():
+        for key, reads in self._all_reads():
             if not (self.durability.every_node or any(r.missing for r in reads.values())):
                 continue
             template = next(iter(reads.values()))
@@ -353,6 +364,7 @@ class Ledger:
                     accesses = self.durability.accesses(template.end)
                     planned.update((node, other_key) for _, other_key, _ in accesses)
                     yield node, template.invoke
+                planned.discard((node, key))
 
 
 # --- the verdict ------------------------------------------------------------------------------
@@ -383,9 +395,7 @@ class DurabilityChecker:
         self.durability = durability
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        return self.decide(ledger_of(history, self.durability))
-
-    def decide(self, ledger: Ledger) -> Result:
+        ledger = ledger_of(history, self.durability, options)
         missing = list(_missing_writes(ledger))
         lost = [entry for entry in missing if entry.status == "lost"]
         undecided = sum(entry.status == "undecided" for entry in missing)
@@ -438,7 +448,7 @@ class WithoutLaggingNodes:
         self._durability = durability
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        ledger = ledger_of(history, self._durability)
+        ledger = ledger_of(history, self._durability, options)
         lagging = set()
         if {entry.status for entry in _missing_writes(ledger)} == {"lagging"}:
             lagging = {
@@ -478,10 +488,34 @@ def node_observations(
         )
 
 
-def ledger_of(history: History, durability: Durability) -> Ledger:
+class OtherParts(msgspec.Struct):
+    """What one part of a long history needs from the others. It is the option ``OTHER_PARTS``.
+
+    Attributes:
+        nodes, newest_present: as in ``Ledger``. Each part adds to the latter.
+        was_needed: whether a write was missing, so that its status depended on ``newest_present``.
+    """
+
+    nodes: Sequence[str | None] = ()
+    newest_present: dict[str | None, Write] = {}
+    was_needed: bool = False
+
+    def note_present(self, node: str | None, write: Write) -> None:
+        if self.newest_present.setdefault(node, write).invoke.index < write.invoke.index:
+            self.newest_present[node] = write
+
+
+def ledger_of(
+    history: History, durability: Durability, options: Mapping[str, Any] = {}
+) -> Ledger:
     ledger = Ledger(durability)
     for op in history:
         ledger.observe(op)
+    if others := options.get(OTHER_PARTS):
+        for node, write in ledger.newest_present.items():
+            others.note_present(node, write)
+        ledger.nodes, ledger.newest_present = dict.fromkeys(others.nodes), others.newest_present
+        others.was_needed |= any(_missing_writes(ledger))
     return ledger
 
 

@@ -21,6 +21,8 @@ from splitbrain.history.op import Op
 
 FINAL_READS: Final = "final-reads"
 """The name of the checker in a run's result, and of its counts in the history's end marker."""
+OTHER_PARTS: Final = "other-parts"
+"""The option that a part of a long history is checked with. See ``durability.OtherParts``."""
 
 FinalReadScope = Literal["", "any-node", "every-node"]
 
@@ -156,6 +158,7 @@ class FinalReadsChecker:
         summary = f"the final reads covered {counted(len(readers), 'written key')}"
         if self._scope == "every-node":
             used = {invoke.node for invoke, _ in history.invocations()}
+            used.update(options[OTHER_PARTS].nodes if OTHER_PARTS in options else ())
             unread = used - used.intersection(*readers.values())
             names = ", ".join(sorted(map(str, unread)))
             problem = f"did not serve a final read of every key ({names})"

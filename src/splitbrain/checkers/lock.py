@@ -39,7 +39,7 @@ class HoldersChecker:
         }
         spans: dict[Any, list[tuple[int, int, Op]]] = {}
         for invoke, end in acknowledged(history, "acquire"):
-            release = releases.get(end.value, len(history))
+            release = releases.get(end.value, history[-1].index + 1)
             spans.setdefault(invoke.key, []).append((end.index, release, end))
         anomalies = []
         for key, key_spans in spans.items():

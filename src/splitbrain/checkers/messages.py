@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID, Result
+from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 
 BETWEEN_NODES: Final = "messages-between-nodes"
@@ -24,7 +25,7 @@ class MessagesChecker:
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         counts = next((op.value for op in reversed(history) if op.f == "probes"), None) or {}
         between_nodes = counts.get(BETWEEN_NODES)
-        invocations = sum(1 for _ in history.invocations())
+        invocations = operation_count(history)
         if between_nodes is None or not invocations:
             return Result(verdict=VALID, summary="messages were not counted")
         per_operation = round(between_nodes / invocations, 2)

@@ -10,6 +10,7 @@ A successful ``read`` of a pair returns [on, on], with one flag for each member.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
@@ -25,7 +26,7 @@ from splitbrain.checkers.result_text import (
     step,
 )
 from splitbrain.checkers.verdict import Result
-from splitbrain.history.history import History
+from splitbrain.history.history import History, freeze
 
 
 class WriteSkewChecker:
@@ -40,14 +41,14 @@ class WriteSkewChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         reads = list(acknowledged(history, "read"))
-        anomalies = []
+        anomalies, leaves_of = [], defaultdict(list)
+        for invoke, end in acknowledged(history, "leave"):
+            leaves_of[freeze(invoke.key)].append(end)
         for invoke, end in reads:
             if not any(end.value):
-                leaves = [
-                    completion
-                    for leave, completion in acknowledged(history, "leave")
-                    if leave.key == invoke.key and completion.index < end.index
-                ][-2:]
+                leaves = [op for op in leaves_of[freeze(invoke.key)] if op.index < end.index][
+                    -2:
+                ]
                 steps = [
                     *(
                         step(

@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import MARKED
-from splitbrain.checkers.durability import Durability, Ledger
+from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.invariants import BROKEN
@@ -36,6 +36,7 @@ from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
+from splitbrain.harness.disk_ledger import DiskLedger
 from splitbrain.harness.final_operations import FinalProgress, Tracked
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, concat, lift
@@ -218,7 +219,9 @@ class _Driver:
         )
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
-        self._ledger = None if workload.durability is None else _ledger_for(workload.durability)
+        # A ledger on disk repeats reads in another order, and a simulation must replay.
+        ledger = Ledger if setup.test.spec.substrate == "sim" else DiskLedger
+        self._ledger = None if workload.durability is None else ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
         self._concurrent_ops: dict[int, Op] = {}
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
@@ -825,14 +828,6 @@ class _Driver:
     def _record_event(self, f: str, value: Any) -> None:
         op = Op(process=NEMESIS, type="info", f=f, value=value)
         self._interpreter.record_event(op, self._now())
-
-
-def _ledger_for(durability: Durability) -> Ledger:
-    if not durability.has_rounds:
-        return Ledger(durability)
-    from splitbrain.harness.round_ledger import RoundLedger  # loads SQLite
-
-    return RoundLedger(durability)
 
 
 def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> ScheduledFault:

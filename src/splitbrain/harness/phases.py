@@ -255,7 +255,7 @@ def catch_up_rounds(
     while True:
         began_ns = now_ns()
         needed = (it for it in ledger.reads_to_repeat() if it[0] in workers.values())
-        size = _BATCH_READS if ledger.durability.has_rounds else None
+        size = _BATCH_READS if ledger.is_on_disk else None
         if not (batch := list(islice(needed, size))):
             return
         yield pause_s, _on_their_nodes(batch, workers)

@@ -10,7 +10,6 @@ from typing import Final
 
 from splitbrain.contracts.settings import size_text
 from splitbrain.history import streaming
-from splitbrain.history.excerpt import Unsplittable
 from splitbrain.runner.catalog import Parts
 
 _FASTEST_HZ: Final = 10_000
@@ -39,18 +38,10 @@ def capacity_warnings(parts: Parts, store: Path) -> Iterator[str]:
             f"{estimate}, but the disk of {store} has {size_text(free)} free. Lower --rate or "
             "--time-limit, or choose another --results-dir"
         )
-    if size > _WHOLE_BYTES_MAX and not _is_checked_in_parts(parts):
+    from splitbrain.runner.long_history import is_checked_in_parts  # short runs do not need it
+
+    if size > _WHOLE_BYTES_MAX and not is_checked_in_parts(parts):
         yield (
             f"{estimate}, and this test needs several times as much memory to check it. Use "
             "--test-count with a shorter --time-limit instead"
         )
-
-
-def _is_checked_in_parts(parts: Parts) -> bool:
-    from splitbrain.runner.long_history import splitting_of
-    from splitbrain.workloads.txn_rounds import has_rounds
-
-    try:
-        return splitting_of(parts).is_by_key or has_rounds(parts.spec)
-    except Unsplittable:
-        return False

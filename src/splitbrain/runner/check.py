@@ -262,9 +262,10 @@ def _unread_result(
 ) -> Checked:
     """Return the result for a history that could not be read within the budget."""
     size = history.stat().st_size / 1e6
+    activity = "checking" if streaming.is_long(history) and not notes else "reading"
     result = Result(
         verdict=UNKNOWN,
-        summary=f"the checker ran out of {resource} while reading {history.name} ({size:,.0f} MB)",
+        summary=f"the checker ran out of {resource} while {activity} {history.name} ({size:,.0f} MB)",
         reason="budget",
     )
     _write_report(History(), result, path, options)
@@ -487,7 +488,8 @@ def _check_file(
                 budget = _budget(options, began, _BUDGET_S * _growth(file))
                 part_s = options.budget_seconds or _BUDGET_S
                 try:
-                    outcome = check_long_file(file, options, stated, catalog, budget, part_s)
+                    resolved = msgspec.structs.replace(options, independent=independent)
+                    outcome = check_long_file(file, resolved, stated, catalog, budget, part_s)
                     return _conclude(path, (), outcome, options, catalog)
                 except Unsplittable as reason:
                     notes = _whole_notes(path, reason)

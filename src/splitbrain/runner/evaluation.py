@@ -259,7 +259,7 @@ def evaluate_history(
         raise BadOperation(error.op, f"{error.problem}; {_INDEPENDENT_HINT}") from error
     if (result.verdict == INVALID or result.reason == "budget") and may_be_tuples(history):
         return _with_hint(result, _INDEPENDENT_HINT)
-    return _unless_vacuous(require_observed(result), history)
+    return unless_vacuous(require_observed(result), history)
 
 
 def _with_hint(result: Result, hint: str) -> Result:
@@ -310,7 +310,7 @@ def _parameters(catalog: Catalog, model: str) -> Mapping[str, inspect.Parameter]
     return inspect.signature(catalog.models[model]).parameters
 
 
-def _unless_vacuous(result: Result, history: History) -> Result:
+def unless_vacuous(result: Result, history: History) -> Result:
     """Change valid to unknown if the history contains nothing that could have been wrong."""
     if result.verdict != VALID and result.reason != "vacuous":
         return result

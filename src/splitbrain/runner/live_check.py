@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.errors import HostError
+from splitbrain.errors import HostError, SplitbrainError
 from splitbrain.history import streaming
 from splitbrain.history.excerpt import Unsplittable
 from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.runner.catalog import Parts
+from splitbrain.runner.catalog import Parts, builtin, load
 from splitbrain.runner.pool import WorkerExit, WorkerPool, report_status
 
 if TYPE_CHECKING:
@@ -44,9 +44,15 @@ class LiveCheck:
         if not self._has_started and self._size() > _START_SHARE * streaming.LONG_BYTES:
             self._has_started = True
             with contextlib.suppress(
-                Unsplittable, OSError, pickle.PicklingError, AttributeError
+                Unsplittable, OSError, pickle.PicklingError, AttributeError, TypeError
             ):
-                self._pool.submit(None, _follow, self._splitting(), self._file)
+                self._pool.submit(
+                    None,
+                    _follow,
+                    pickle.dumps(self._splitting()),
+                    self._parts.catalog.loaded,
+                    self._file,
+                )
         self._receive(0)
         if not self._pool.running or self._pool.status(None) is None:
             return state
@@ -85,10 +91,25 @@ class LiveCheck:
             self._outcome = outcome
 
 
-def _follow(splitting: Splitting, path: Path) -> CheckedParts | Unsplittable | None:
+def _unpickled(pickled: bytes, plugins: Sequence[str]) -> Splitting:
+    try:
+        splitting: Splitting = pickle.loads(pickled)  # noqa: S301 - from our parent
+    except ImportError:
+        load(plugins, builtin())
+        splitting = pickle.loads(pickled)  # noqa: S301
+    return splitting
+
+
+def _follow(
+    pickled: bytes, plugins: Sequence[str], path: Path
+) -> CheckedParts | Unsplittable | None:
     """Check a growing history up to its end marker. This runs in the worker process."""
+    try:
+        splitting = _unpickled(pickled, plugins)
+    except (ImportError, AttributeError, SplitbrainError):  # the main program defines the model
+        return None
     budget = Budget(math.inf)
-    check, file = splitting.begin(budget), GrowingFile(path, Op)
+    check, file = splitting.begin(budget, live=True), GrowingFile(path, Op)
 
     def blocks() -> Iterator[Sequence[Op]]:
         checked_ns, reported_s = 0, time.monotonic()
@@ -103,10 +124,9 @@ def _follow(splitting: Splitting, path: Path) -> CheckedParts | Unsplittable | N
                 time.sleep(_POLL_S)
             if time.monotonic() > reported_s + 2 * _POLL_S:  # the run receives one per poll
                 reported_s = time.monotonic()
-                checked_ns = (
-                    waiting.time_ns if (waiting := check.oldest_waiting) else checked_ns
-                )
-                report_status((checked_ns / 1e9, check.first_failure is not None))
+                if check.has_checked and (waiting := check.oldest_waiting):
+                    checked_ns = waiting.time_ns
+                report_status((checked_ns / 1e9, check.has_anomaly))
 
     try:
         return splitting.complete(check, blocks(), budget)

@@ -13,12 +13,10 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.compose import Except, merge
-from splitbrain.checkers.durability import DURABILITY, DurabilityChecker, Elements, Register
-from splitbrain.checkers.final_reads import FINAL_READS, Skipped
-from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
+from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker, Skipped
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.linearizable import model as models
-from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.messages import MessagesChecker
+from splitbrain.checkers.split.choice import kind_for
 from splitbrain.checkers.split.keys import KeyCheck
 from splitbrain.checkers.split.parts import SplitCheck
 from splitbrain.checkers.split.rounds import RoundCheck
@@ -35,7 +33,7 @@ from splitbrain.history.streaming import Blocks
 from splitbrain.runner.ambiguity import CheckedHistory, make_model_check, with_nil_note
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.check_options import CheckOptions
-from splitbrain.runner.evaluation import enforced, make_checker
+from splitbrain.runner.evaluation import enforced, make_checker, unless_vacuous
 
 
 class CheckedParts(msgspec.Struct, frozen=True):
@@ -49,44 +47,16 @@ class CheckedParts(msgspec.Struct, frozen=True):
 class Splitting(msgspec.Struct, frozen=True):
     """How to check a history in parts. The attributes are the arguments of ``SplitCheck``."""
 
+    kind: type[SplitCheck]
     checkers: Mapping[str, Checker]
     options: Mapping[str, Any]
     part_s: float
     concurrency: int = 1
     has_final_reads: bool = False
 
-    def __post_init__(self) -> None:
-        first, *others = self.checkers.values()
-        if isinstance(first, LinearizableChecker):
-            if first.order or first.witness or self.options.keys() & {"order", "witness"}:
-                raise Unsplittable("--order and --witness need all of it")
-            is_plain = (
-                type(first) is LinearizableChecker and type(first.model) is models.Register
-            )
-            is_supported = is_plain and not others
-        else:
-            is_plain = type(first) in (ListAppendChecker, RwRegisterChecker)
-            is_supported = is_plain and others in ([], [self._durability])
-        if not is_supported:
-            raise Unsplittable("its checkers need all of it at once")
-
-    @property
-    def _durability(self) -> Checker | None:
-        checker = self.checkers.get(DURABILITY)
-        if type(checker) is DurabilityChecker and type(checker.durability.data_type) in (
-            Elements,
-            Register,
-        ):
-            return checker
-        return None
-
-    @property
-    def is_by_key(self) -> bool:
-        return isinstance(next(iter(self.checkers.values())), LinearizableChecker)
-
-    def begin(self, budget: Budget) -> SplitCheck:
-        kind = KeyCheck if self.is_by_key else RoundCheck
-        return kind(self.checkers, self.options, budget, self.part_s, self.concurrency)
+    def begin(self, budget: Budget, *, live: bool = False) -> SplitCheck:
+        options = {**self.options, "live": live}
+        return self.kind(self.checkers, options, budget, self.part_s, self.concurrency)
 
     @rare_garbage_collection()
     def complete(
@@ -134,13 +104,37 @@ def splitting_of(
         for name, checker in workload.checkers.items()
     }
     checkers = {
-        n: it for n, it in checkers.items() if n != REPLICAS and type(it) is not Skipped
+        n: it
+        for n, it in checkers.items()
+        if n != REPLICAS and type(it) not in (Skipped, MessagesChecker)
     }
-    if not checkers or workload.final_reads == "every-node" or parts.spec.topology:
-        raise Unsplittable("its checkers need all of it at once")
-    part_s = part_s or RunOptions.of(parts.spec).check_seconds
-    has_final_reads = bool(workload.final_reads) and workload.final_generator is not None
-    return Splitting(checkers, options, part_s, parts.spec.concurrency, has_final_reads)
+    if parts.spec.topology:
+        raise Unsplittable("the figures of its sites need all of it")
+    kind, spec = kind_for(checkers, options), parts.spec
+    scope = (
+        ""
+        if workload.final_generator is None or FINAL_READS in checkers
+        else workload.final_reads
+    )
+    if scope and (kind not in (KeyCheck, RoundCheck) or scope == "every-node"):
+        checkers[FINAL_READS], scope = FinalReadsChecker(scope, spec.nodes), ""
+        kind = kind_for(checkers, options)
+    options = {**options, "may-lag": workload.durability is not None}
+    part_s = part_s or RunOptions.of(spec).check_seconds
+    return Splitting(kind, checkers, options, part_s, spec.concurrency, bool(scope))
+
+
+def is_checked_in_parts(parts: Parts) -> bool:
+    """Predict whether the history of a run can be split once it is long."""
+    from splitbrain.workloads.txn_rounds import has_rounds
+
+    try:
+        splitting = splitting_of(parts)
+    except Unsplittable:
+        return False
+    return has_rounds(parts.spec) or (
+        splitting.kind is not RoundCheck and "bank" not in splitting.checkers
+    )
 
 
 def check_long_file(
@@ -162,9 +156,14 @@ def check_long_file(
 
     def check(blocks: Blocks, **changes: Any) -> CheckedHistory:
         checker = make_checker(catalog, model, {**given, **changes})
-        checked = Splitting({model: checker}, {"file": True}, part_s).check(blocks, budget)
+        settings = {
+            "file": True,
+            "structured": getattr(checker, "has_structured_values", False),
+        }
+        kind = kind_for({model: checker}, settings)
+        checked = Splitting(kind, {model: checker}, settings, part_s).check(blocks, budget)
         result, garbage = (
-            checked.results[model],
+            unless_vacuous(checked.results[model], checked.excerpt),
             UndecodableChecker().check(checked.excerpt, {}, budget),
         )
         if garbage.anomalies:

@@ -5,20 +5,18 @@ simulation this process does it, at intervals of virtual time. The final verdict
 from the whole history.
 
 Registers have an incremental check. Other workloads run their checkers on the history so far, and the
-final reads then confirm what those found. ``live_check`` takes over in a long run in rounds.
+final reads then confirm what those found. ``live_check`` takes over once it has checked a part.
 """
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.compose import compose
+from splitbrain.checkers.early import early_anomaly
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
@@ -35,11 +33,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.pool import WorkerExit, WorkerPool
 
 _POLL_S: Final = 0.2
-_FINAL_STATE_CHECKERS: Final = frozenset({"convergence", "counter", "durability", "everywhere"})
-_LIKE_LAG: Final = ("lost-element", "lost-write")
-"""If replicas may lag, only the final reads can show these anomalies."""
 _PREFIX_GROWTH: Final = 1.2
-_PREFIX_EVENTS_MAX: Final = 60_000
 
 
 class _GrowingHistory:
@@ -67,29 +61,20 @@ class _Prefixes:
     def __init__(self, directory: Path, workload: Workload) -> None:
         self._file = GrowingFile(directory / "history.jsonl", Op)
         self.close = self._file.close
-        checkers = workload.checkers.items()
-        self._checker = compose({n: it for n, it in checkers if n not in _FINAL_STATE_CHECKERS})
-        self._ignored = _LIKE_LAG if workload.durability is not None else ()
-        has_rounds = workload.durability is not None and workload.durability.has_rounds
-        self._events_max = _PREFIX_EVENTS_MAX if has_rounds else math.inf
+        self._workload = workload
         self._ops: list[Op] = []
         self._checked = 0
 
     def violation(self) -> str | None:
         """Describe the first anomaly, or return None."""
-        if self._checked > self._events_max:
-            self._ops.clear()
-            return None
         while ops := self._file.read_block():
             self._ops += ops
         if len(self._ops) <= _PREFIX_GROWTH * self._checked:
             return None
         self._checked = len(self._ops)
-        with suppress(SplitbrainError):  # the final check reports it
-            for anomaly in self._checker.check(History(self._ops), {}, Budget()).anomalies:
-                if anomaly.kind not in self._ignored:
-                    return f"the history has an anomaly ({anomaly.kind})"
-        return None
+        checkers, may_lag = self._workload.checkers, self._workload.durability is not None
+        anomaly = early_anomaly(checkers, History(self._ops), Budget(), may_lag=may_lag)
+        return None if anomaly is None else f"the history has an anomaly ({anomaly.kind})"
 
 
 def _check_for(directory: Path, workload: Workload) -> _GrowingHistory | _Prefixes:
@@ -159,7 +144,8 @@ class StopOnAnomaly:
     def __init__(
         self, test: Test, directory: Path, note: Callable[[Progress, str], None]
     ) -> None:
-        self._note, self._has_crashed = note, False
+        self._note, self._has_ended = note, False
+        self._keeps_history = not has_registers(test.workload)
         self._check: _GrowingHistory | _Prefixes | AnomalyWatch
         if test.spec.substrate == "sim":
             self._check = _check_for(directory, test.workload)
@@ -169,10 +155,13 @@ class StopOnAnomaly:
 
     def __call__(self, state: Progress) -> str:
         """Return the reason to stop the run, or ""."""
+        if state.checked_s and self._keeps_history and not self._has_ended:
+            self._has_ended = True
+            self.close()
         try:
-            text = None if self._has_crashed else self._check.violation()
+            text = None if self._has_ended else self._check.violation()
         except EOFError:
-            text, self._has_crashed = None, True
+            text, self._has_ended = None, True
             self._note(
                 state, "the check for --stop-on-anomaly crashed; the run continues without it"
             )

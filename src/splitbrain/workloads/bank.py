@@ -1,11 +1,13 @@
 """The ``bank`` workload, which transfers money between accounts and checks the total balance.
 
 An account that has never been written has the opening balance, so no setup is needed. Each read
-returns all accounts, and about half of the reads use a scan.
+returns all accounts, and about half of the reads use a scan. A long run regularly opens a new bank,
+whose number is the key of its operations.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from splitbrain.checkers.bank import BankChecker
@@ -17,6 +19,7 @@ from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
+from splitbrain.workloads import txn_rounds
 from splitbrain.workloads.clients import of_kind
 from splitbrain.workloads.durability import (
     with_durability,
@@ -55,27 +58,31 @@ def bank(spec: TestSpec) -> Workload:
     """
     options, guarantee = BankOptions.of(spec), Guarantee.of(spec)
     accounts, opening, overdraft = options.accounts, options.opening, options.overdraft
-    names = [f"bank-{number:08d}" for number in range(accounts)]
+    has_rounds = txn_rounds.has_rounds(spec)
 
-    async def balance(txn: Txn, number: int, *, locking: bool) -> int:
-        stored = await read(txn, names[number], locking=locking, kind=int)
+    def name_of(op: Op, account: int) -> str:
+        return f"bank-{(op.key or 0) * accounts + account:08d}"
+
+    async def balance(txn: Txn, name: str, *, locking: bool) -> int:
+        stored = await read(txn, name, locking=locking, kind=int)
         return opening if stored is None else int(stored)
 
     async def transfer(txn: Txn, op: Op, locking: bool) -> Any:
         source, target, amount = op.value["from"], op.value["to"], op.value["amount"]
-        source_balance = await balance(txn, source, locking=locking) - amount
+        source_balance = await balance(txn, name_of(op, source), locking=locking) - amount
         if source_balance < 0 and not overdraft:
             raise Definite(
                 "overdraft",
                 f"the transfer would overdraw account {source}, whose balance is "
                 f"{source_balance + amount}",
             )
-        target_balance = await balance(txn, target, locking=locking) + amount
-        await txn.put(names[source], source_balance)
-        await txn.put(names[target], target_balance)
+        target_balance = await balance(txn, name_of(op, target), locking=locking) + amount
+        await txn.put(name_of(op, source), source_balance)
+        await txn.put(name_of(op, target), target_balance)
         return op.value
 
     async def read_all(txn: Txn, op: Op, locking: bool) -> Any:
+        names = [name_of(op, account) for account in range(accounts)]
         if op.index % 2:
             stored = dict(await txn.scan(names[0], names[-1] + "\0"))
         else:
@@ -84,23 +91,25 @@ def bank(spec: TestSpec) -> Workload:
         return {str(n): opening if b is None else b for n, b in enumerate(balances)}
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
+        key = keys[0] if has_rounds else None
         if stream.random() < options.read_share:
-            return "read", None, None, unique
+            return "read", key, None, unique
         source = stream.randrange(accounts)
         target = (source + 1 + stream.randrange(accounts - 1)) % accounts
         value = {"from": source, "to": target, "amount": stream.randint(1, 5)}
-        return "transfer", None, value, unique
+        return "transfer", key, value, unique
 
     checker = BankChecker(accounts, opening, negative=overdraft, level=guarantee.level)
     workload = transactional(
         "bank",
         steps(options, transfer=transfer, read=read_all),
         spec=spec,
-        generator=SlidingTxns(draw=draw, width=1),
+        generator=SlidingTxns(draw=draw, width=1, life=txn_rounds.TRANSACTIONS),
         final_generator=FinalTxns(
-            read=lambda keys: ("read", None, None),
-            keys_of=lambda op: (0,),
+            read=lambda keys: ("read", keys[0] if has_rounds else None, None),
+            keys_of=lambda op: (op.key or 0,),
             nodes=len(spec.nodes),
+            chunk=1,
         ),
         functions=("transfer", "read"),
         checkers={"bank": checker},
@@ -118,26 +127,44 @@ def _with_balance_checks(
         return without_durability(workload, f"{guarantee.level} allows lost updates")
     if guarantee.allows_lost_updates or not guarantee.needs_durability_check:
         return workload
-
-    def accesses(op: Op) -> list[Access]:
-        if op.f == "transfer":
-            amount = op.value["amount"]
-            return [("w", op.value["from"], -amount), ("w", op.value["to"], amount)]
-        if op.f != "read" or not op.value:
-            return []
-        # The bank checker reports a wrong total, which does not prove that a transfer was lost.
-        is_usable = allows_skew or sum(op.value.values()) == accounts * opening
-        return [("r", int(n), held if is_usable else None) for n, held in op.value.items()]
-
-    def known_accesses(op: Op) -> list[Access]:
-        return [access for access in accesses(op) if access[2] is not None]
-
-    name, allows_skew = "account {}".format, guarantee.allows("read-skew")
+    total = None if guarantee.allows("read-skew") else accounts * opening
     if guarantee.reads_are_current:  # otherwise some transfers explain almost any balance
+        values = partial(SumValues, opening)
         workload = with_read_values(
-            workload, spec, lambda: SumValues(opening), known_accesses, name
+            workload, spec, values, partial(_known_accesses, total), _account_name
         )
-    return with_durability(workload, spec, Balance(opening), accesses, name)
+    return with_durability(
+        workload, spec, Balance(opening), partial(_accesses, total), _account_name
+    )
+
+
+def _accesses(total: int | None, op: Op) -> list[Access]:
+    def account(number: int) -> Any:
+        return number if op.key is None else (op.key, number)
+
+    if op.f == "transfer":
+        amount = op.value["amount"]
+        return [
+            ("w", account(op.value["from"]), -amount),
+            ("w", account(op.value["to"]), amount),
+        ]
+    if op.f != "read" or not op.value:
+        return []
+    # The bank checker reports a wrong total, which does not prove that a transfer was lost.
+    is_usable = total is None or sum(op.value.values()) == total
+    return [("r", account(int(n)), held if is_usable else None) for n, held in op.value.items()]
+
+
+def _known_accesses(total: int | None, op: Op) -> list[Access]:
+    return [access for access in _accesses(total, op) if access[2] is not None]
+
+
+def _account_name(account: Any) -> str:
+    return (
+        "bank {}: account {}".format(*account)
+        if isinstance(account, tuple)
+        else f"account {account}"
+    )
 
 
 WORKLOADS = {"bank": bank}

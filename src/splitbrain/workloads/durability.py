@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -49,8 +50,6 @@ def with_durability(
     data_type: DataType,
     accesses: Callable[[Op], Iterable[Access]],
     name_key: Callable[[Any], str] = "key {}".format,
-    *,
-    has_rounds: bool = False,
 ) -> Workload:
     """Add the durability check to a workload. ``Durability`` describes the arguments."""
     options = DurabilityOptions.of(spec)
@@ -66,7 +65,6 @@ def with_durability(
         every_node=is_transactional and not spec.timestamps,
         final_ext=FINAL if is_transactional else None,
         name_key=name_key,
-        has_rounds=has_rounds,
     )
     checkers = {**workload.checkers, DURABILITY: DurabilityChecker(durability)}
     return msgspec.structs.replace(workload, durability=durability, checkers=checkers)
@@ -105,5 +103,8 @@ def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:
 
 def single_key(write: str) -> Callable[[Op], Iterable[Access]]:
     """Return the ``accesses`` function for a workload of single-key reads and writes."""
-    kinds = {"read": "r", write: "w"}
-    return lambda op: [(kinds[op.f], op.key, op.value)] if op.f in kinds else []
+    return partial(_single_access, {"read": "r", write: "w"})
+
+
+def _single_access(kinds: Mapping[str, str], op: Op) -> list[Access]:
+    return [(kinds[op.f], op.key, op.value)] if op.f in kinds else []

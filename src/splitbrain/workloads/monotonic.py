@@ -7,6 +7,7 @@ real-time order.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from splitbrain.checkers.durability import ANY_VALUE, Access, Counter, Register
@@ -77,7 +78,7 @@ def monotonic(spec: TestSpec) -> Workload:
     lossy = guarantee.allows_lost_updates
     data_type = Register(ordered=guarantee.orders_writes) if lossy else Counter()
     name = "counter {}".format
-    workload = with_read_values(workload, spec, lambda: SumValues(0), _increments, name)
+    workload = with_read_values(workload, spec, partial(SumValues, 0), _increments, name)
     return with_durability(workload, spec, data_type, _accesses, name)
 
 

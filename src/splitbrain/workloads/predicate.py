@@ -30,6 +30,7 @@ from splitbrain.workloads.keys import hot_key_count
 from splitbrain.workloads.txn_client import ANSWERS, Guarantee, TxnClient, txn_options
 from splitbrain.workloads.txn_keys import FinalTxns
 from splitbrain.workloads.txn_micros import MicroOptions
+from splitbrain.workloads.txn_rounds import in_rounds
 
 _VALUES: Final = 10
 """The number of values. A row gets each at most once, which bounds its number of versions."""
@@ -111,6 +112,9 @@ class _RowTxns(msgspec.Struct, frozen=True):
                 known = (value for value in (row.committed, new) if value is not None)
                 rows[number] = replace(row, committed=max(known, key=row.values.index))
         return replace(self, rows=rows)
+
+    def starting_at(self, key: int) -> _RowTxns:
+        return replace(self, count=key * self.options.key_life)
 
 
 def _condition(kind: str, stream: Stream) -> list[Any]:
@@ -231,16 +235,18 @@ def predicate(spec: TestSpec) -> Workload:
 
     checks_durability = not guarantee.reads_are_current
     checker = PredicateChecker(guarantee.level).for_run(durability=checks_durability)
+    final = FinalTxns(
+        read=lambda groups: ("txn", None, [["select", [g, "all"], None] for g in groups]),
+        keys_of=_groups,
+        nodes=0,
+    )
+    generator, final_generator = in_rounds(spec, options, _RowTxns(options), final)
     workload = Workload(
         name="predicate",
         vocabulary="txn",
         extension="predicate",
-        generator=_RowTxns(options),
-        final_generator=FinalTxns(
-            read=lambda groups: ("txn", None, [["select", [g, "all"], None] for g in groups]),
-            keys_of=_groups,
-            nodes=0,
-        ),
+        generator=generator,
+        final_generator=final_generator,
         client=lambda opener: TxnClient(opener, act),
         checkers={"isolation": checker},
         functions=("txn",),

@@ -88,6 +88,9 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         return self
 
+    def starting_at(self, key: int) -> SlidingTxns:
+        return replace(self, age=0, first=key)
+
 
 def sliding_txns(draw: DrawTxn, options: TxnWindow) -> SlidingTxns:
     return SlidingTxns(

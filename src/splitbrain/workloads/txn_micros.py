@@ -143,13 +143,8 @@ def _workload(name: str, spec: TestSpec) -> Workload:
         return await session.transact(body, txn_opts, foot)
 
     draw = _draw_mini(options.read_share) if name == "mini" else _draw(name, options)
-    work, final, has_rounds = (
-        sliding_txns(draw, options),
-        final_reads(spec),
-        txn_rounds.has_rounds(spec),
-    )
-    generator, final_generator = (
-        txn_rounds.in_rounds(work, final) if has_rounds else (work, final)
+    generator, final_generator = txn_rounds.in_rounds(
+        spec, options, sliding_txns(draw, options), final_reads(spec)
     )
     workload = transactional(
         name,
@@ -164,7 +159,7 @@ def _workload(name: str, spec: TestSpec) -> Workload:
     methods = () if name == "txn-kv" else (("whole", "transact"),)
     workload = msgspec.structs.replace(workload, methods=methods)
     data_type = Elements() if name == "append" else Register(ordered=guarantee.orders_writes)
-    durable = with_durability(workload, spec, data_type, _accesses, has_rounds=has_rounds)
+    durable = with_durability(workload, spec, data_type, _accesses)
     if _checks_durability(name, guarantee):
         return durable
     if spec.timestamps:

@@ -9,7 +9,7 @@ so that the run's final reads only have to return the same values.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.op import Op
-from splitbrain.workloads.txn_keys import FinalTxns, SlidingTxns
+from splitbrain.workloads.txn_keys import FinalTxns, TxnWindow
 
 TRANSACTIONS = 10_000
 """The size of a round."""
@@ -34,9 +34,18 @@ def has_rounds(spec: TestSpec) -> bool:
     return spec.time_limit_s > _SHORT_S and not is_few
 
 
-def in_rounds(work: SlidingTxns, final: FinalTxns) -> tuple[Generator, Generator]:
-    """Return the workload's two generators for a run in rounds."""
-    final = replace(final, round_keys=TRANSACTIONS // work.life + work.width)
+class Work(Generator, Protocol):
+    def starting_at(self, key: int) -> Work:
+        """Return the generator that uses only this key and higher ones."""
+
+
+def in_rounds(
+    spec: TestSpec, window: TxnWindow, work: Work, final: FinalTxns
+) -> tuple[Generator, Generator]:
+    """Return the workload's two generators, which are unchanged unless the run is long."""
+    if not has_rounds(spec):
+        return work, final
+    final = replace(final, round_keys=TRANSACTIONS // window.key_life + window.keys)
     closing = replace(final, nodes=0, retries=_RETRIES)
     return _Rounds(work, closing, closing, TRANSACTIONS), final
 
@@ -47,12 +56,14 @@ class _Rounds(msgspec.Struct, frozen=True):
     Attributes:
         closing: the closing reads of this round. ``blank`` is their state at its start.
         remaining, open: how many transactions of this round have yet to begin, and to end.
+        first: the lowest key of this round.
     """
 
-    work: SlidingTxns
+    work: Work
     closing: Generator
     blank: FinalTxns
     remaining: int
+    first: int = 0
     open: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
@@ -60,18 +71,18 @@ class _Rounds(msgspec.Struct, frozen=True):
             offer = self.work.op(test, ctx)
             if not isinstance(offer, Emit):
                 return offer
-            assert isinstance(offer.next, SlidingTxns)
             return Emit(
                 offer.op,
-                _Rounds(
-                    offer.next, self.closing, self.blank, self.remaining - 1, self.open + 1
+                replace(
+                    self, work=offer.next, remaining=self.remaining - 1, open=self.open + 1
                 ),
             )
         offer = PENDING if self.open else self.closing.op(test, ctx)
         if offer is None:
-            size = self.blank.round_keys
-            work = replace(self.work, age=0, first=(self.work.first // size + 1) * size)
-            return _Rounds(work, self.blank, self.blank, TRANSACTIONS).op(test, ctx)
+            first = self.first + self.blank.round_keys
+            return _Rounds(
+                self.work.starting_at(first), self.blank, self.blank, TRANSACTIONS, first
+            ).op(test, ctx)
         return (
             Emit(offer.op, replace(self, closing=offer.next))
             if isinstance(offer, Emit)
@@ -82,4 +93,9 @@ class _Rounds(msgspec.Struct, frozen=True):
         if event.type == "invoke":
             return self
         closing = self.closing.update(test, ctx, event)
-        return _Rounds(self.work, closing, self.blank, self.remaining, max(0, self.open - 1))
+        return replace(
+            self,
+            work=self.work.update(test, ctx, event),
+            closing=closing,
+            open=max(0, self.open - 1),
+        )

@@ -7,6 +7,7 @@ that lock what they read, must prevent it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from splitbrain.checkers.durability import Access, Register
@@ -94,7 +95,7 @@ def write_skew(spec: TestSpec) -> Workload:
         return workload
     data_type = Register("on", ordered=guarantee.orders_writes)
     name = "pair {0[0]}: doctor {0[1]}".format
-    workload = with_read_values(workload, spec, lambda: Values("on"), _accesses, name)
+    workload = with_read_values(workload, spec, partial(Values, "on"), _accesses, name)
     return with_durability(workload, spec, data_type, _accesses, name)
 
 

@@ -1,6 +1,7 @@
 """Checks a long history in independent parts, in memory that does not grow with its length.
 
-``parts`` has the method, and ``keys`` and ``rounds`` define the parts of registers and transactions.
+``parts`` has the method. ``keys``, ``rounds`` and ``objects`` define the parts of registers, of
+transactions and of other data.
 ``sampler`` keeps what the other checkers and the report need. docs/guides/long-runs.md explains why
 the verdict is that of the whole history.
 """

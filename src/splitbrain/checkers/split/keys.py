@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
@@ -23,23 +23,19 @@ WAITING_MAX = 100_000
 BATCH_OPERATIONS = 10_000
 
 
-class KeyCheck(SplitCheck):
+class ByKey(SplitCheck):
     noun = "key"
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._model = self._checkers[self._name].model
         self._waiting: dict[Any, list[Operation]] = {}
-        self._engines: set[str] = set()
-        self._is_observed = not self._options.get("file")
 
     @property
     def oldest_waiting(self) -> Op | None:
         return next((operations[0][0] for operations in self._waiting.values()), None)
 
     def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
-        keys = [invoke.key for invoke, _ in operations]
-        keys += [invoke.key for invoke in self.sampler.open.values() if invoke.key is not None]
+        keys = self._keys(operations)
         for key in dict(zip(map(type, keys), keys, strict=True)).values():
             self._archive.require_plain(key)
         waiting = self._waiting
@@ -49,6 +45,35 @@ class KeyCheck(SplitCheck):
         self._retire([key for key in waiting if key not in in_use], is_quiet=True)
         if sum(map(len, waiting.values())) > WAITING_MAX:
             self._retire(list(waiting), is_quiet=False)
+
+    def _keys(self, operations: list[Operation]) -> list[Any]:
+        """Return the key of each operation, followed by the keys of the open ones."""
+        open_keys = (op.key for op in self.sampler.open.values() if op.key is not None)
+        return [*[invoke.key for invoke, _ in operations], *open_keys]
+
+    def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
+        raise NotImplementedError
+
+    def _batches(self, parts: Iterator[int]) -> Iterator[tuple[list[int], list[Operation]]]:
+        """Load several parts at a time."""
+        numbers: list[int] = []
+        batch: list[Operation] = []
+        for part, operations in self._unsettled(parts):
+            numbers.append(part)
+            batch += operations
+            if len(batch) >= BATCH_OPERATIONS:
+                yield numbers, batch
+                numbers, batch = [], []
+        if batch:
+            yield numbers, batch
+
+
+class KeyCheck(ByKey):
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._model = self._checkers[self._name].model
+        self._engines: set[str] = set()
+        self._is_observed = not self._options.get("file")
 
     def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
         """Move keys to the archive. Only those without an open operation can be checked."""
@@ -102,14 +127,8 @@ class KeyCheck(SplitCheck):
         return result
 
     def _check_again(self) -> None:
-        batch: list[Operation] = []
         parts = map(self._archive.parts_in, (State.INVALID, State.UNCHECKED))
-        for _, operations in self._unsettled(chain(*parts)):
-            batch += operations
-            if len(batch) >= BATCH_OPERATIONS:
-                self._report(self._name, self._check(batch), batch)
-                batch = []
-        if batch:
+        for _, batch in self._batches(chain(*parts)):
             self._report(self._name, self._check(batch), batch)
 
     def _valid(self) -> Mapping[str, Result]:

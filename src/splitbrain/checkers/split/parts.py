@@ -1,4 +1,4 @@
-"""The method that ``keys`` and ``rounds`` share.
+"""The method that ``keys``, ``objects`` and ``rounds`` share.
 
 A part is checked as soon as it seems complete, and then *retired* to the archive, together with
 values that each of its keys may hold. A later read of such a value keeps the part valid. Any other
@@ -79,7 +79,8 @@ class SplitCheck:
 
     Args:
         checkers: the checkers by name. The first one decides when a part may be retired.
-        options: the options for the checkers. With ``file``, each part is also validated.
+        options: the options for the checkers. With ``file``, each part is also validated, unless
+            it has ``structured`` values.
         part_s: the time limit for one part.
 
     Attributes:
@@ -88,7 +89,7 @@ class SplitCheck:
 
     noun: str
     """What a part is."""
-    transactions = False
+    transactions = has_checked = False
 
     def __init__(
         self,
@@ -119,7 +120,7 @@ class SplitCheck:
         self._advance(self.sampler.add(self._buffer) + self.sampler.end(), is_last=True)
         self._failed_checks = 0
         self._check_again()
-        if self.first_failure and not self._failures[self._name].invalid:
+        if self.first_failure and not any(it.invalid for it in self._failures.values()):
             self._failures[self._name].add(
                 self.first_failure
             )  # its second check ran out of time
@@ -136,6 +137,10 @@ class SplitCheck:
         read = self._archive.keys_read(self._final_index or -1, "unread")
         summary = f"the final reads covered {counted(read.expected, 'written key')}"
         return require_observed(Result(verdict=VALID, summary=summary), read)
+
+    @property
+    def has_anomaly(self) -> bool:
+        return self.first_failure is not None
 
     @property
     def oldest_waiting(self) -> Op | None:
@@ -171,19 +176,31 @@ class SplitCheck:
             else:
                 yield part, self._archive.operations(part)
 
-    def _history(self, operations: list[Operation]) -> Excerpt:
-        history = Excerpt([*events_of(operations), *self.sampler.phases.values()])
-        if self._options.get("file"):
+    def _history(
+        self, operations: list[Operation], nemesis_events: Sequence[Op] = ()
+    ) -> Excerpt:
+        history = Excerpt(
+            [*events_of(operations), *(nemesis_events or self.sampler.phases.values())]
+        )
+        if self._options.get("file") and not self._options.get("structured"):
             find_contradictions(history, transactions=self.transactions)
         return history
 
     def _check(self, operations: list[Operation], **options: Any) -> Result:
         """Run the first checker on complete parts."""
         history = self._history(operations)
+        return self._run(self._checkers[self._name], history, operations, options)
+
+    def _run(
+        self,
+        checker: Checker,
+        history: Excerpt,
+        operations: list[Operation],
+        options: Mapping[str, Any],
+    ) -> Result:
         budget = self._budget.part(self._part_s * max(1, len(history) / _PART_EVENTS))
-        checker = self._checkers[self._name]
-        result: Result = checker.check(history, {**self._options, **options}, budget)
-        self._assumed = result.assumed
+        result = checker.check(history, {**self._options, **options}, budget)
+        self._assumed, self.has_checked = result.assumed, True
         if result.reason == "budget":  # a history with many hard parts must still get a verdict
             self._part_s = min(self._part_s, max(_PART_MIN_S, self._part_s / 2))
         if result.verdict == INVALID:

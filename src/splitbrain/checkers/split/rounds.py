@@ -16,8 +16,9 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.durability import DURABILITY, Write, ledger_of, node_observations
-from splitbrain.checkers.isolation.checker import ListAppendChecker
+from splitbrain.checkers.durability import DURABILITY, OtherParts, Write, node_observations
+from splitbrain.checkers.final_reads import OTHER_PARTS
+from splitbrain.checkers.isolation.checker import ListAppendChecker, PredicateChecker
 from splitbrain.checkers.isolation.decision import Evidence, result_of
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
 from splitbrain.checkers.observations import successful_reads
@@ -52,8 +53,7 @@ class RoundCheck(SplitCheck):
         """The first invocation and the last event of each round, without the reads that joined it."""
         self._stats: dict[int, Mapping[str, Any]] = {}
         self._committed = self._acknowledged = 0
-        self._newest_present: dict[str | None, Write] = {}
-        """For each node, a write of the latest round whose data its final reads contain."""
+        self._others = OtherParts()
         self._lagging: Counter[str] = Counter()
 
     @property
@@ -126,7 +126,7 @@ class RoundCheck(SplitCheck):
         self._stats[part] = result.stats
         self._bounds[part] = operations[0][0], max(map(_last_index, operations))
         self._acknowledged += sum(
-            micro[0] != "r" for _, end in _succeeded(operations) for micro in end.value
+            micro[0] != "r" for _, end in _succeeded(operations) for micro in _steps(end.value)
         )
 
     def _join(self, late: list[tuple[int, Operation]]) -> None:
@@ -139,18 +139,14 @@ class RoundCheck(SplitCheck):
             self._archive.add_operations(part, operations)
             self._note_accesses(operations)
             for invoke, end in _succeeded(operations):
-                for _, key, value in end.value:
+                for _, key, value in _steps(end.value):
                     retired = self._archive.retired(key)
                     if retired is None or _digest(value) not in retired.may_hold:
                         self._archive.reopen(part)
                     elif value and invoke.index > (self._final_index or 0):
-                        self._note_present(
+                        self._others.note_present(
                             invoke.node, Write(None, self._bounds[part][0], None)
                         )
-
-    def _note_present(self, node: str | None, write: Write) -> None:
-        if self._newest_present.setdefault(node, write).invoke.index < write.invoke.index:
-            self._newest_present[node] = write
 
     def _final_values(self, operations: list[Operation], result: Result) -> Mapping[Any, Any]:
         """Return values that no write of a valid round follows, so that reading them adds no cycle."""
@@ -158,9 +154,18 @@ class RoundCheck(SplitCheck):
             return {}
         if isinstance(self._checkers[self._name], ListAppendChecker):
             return _complete_lists(operations)
-        current = (level for level in _CURRENT_LEVELS if level in result.stats["holds"])
-        is_current = any(self._level in weaker(level) for level in current)
-        return _current_registers(operations) if is_current else {}
+        if not self._is_current(result):
+            return {}
+        has_rows = isinstance(self._checkers[self._name], PredicateChecker)
+        return _current_values(
+            operations, (_indeterminate if has_rows else _observed_indeterminate)(operations)
+        )
+
+    def _is_current(self, result: Result) -> bool:
+        """Whether a valid round also satisfies the level in real time."""
+        return any(
+            self._level in weaker(it) for it in _CURRENT_LEVELS if it in result.stats["holds"]
+        )
 
     def _check_again(self) -> None:
         # Later rounds come first, because their data shows that a node is not merely lagging.
@@ -174,27 +179,26 @@ class RoundCheck(SplitCheck):
             self._report(self._name, result, operations)
             if DURABILITY in self._checkers:
                 self._check_durability(operations)
-            if self._level in _SESSION_LEVELS and result.verdict == VALID:
+            if (
+                self._level in _SESSION_LEVELS
+                and result.verdict == VALID
+                and not self._is_current(result)
+            ):
                 values = self._final_values(operations, result)
                 has_stale_read |= any(
                     key not in values or values[key] != value
                     for invoke, end in _succeeded(operations)
                     if invoke.index > self._bounds[part][1]
-                    for _, key, value in end.value
+                    for _, key, value in _steps(end.value)
                 )
         if has_stale_read and not self._failed_checks:
             raise Unsplittable(f"a late read may be stale, which links rounds at {self._level}")
 
     def _check_durability(self, operations: list[Operation]) -> None:
-        checker = self._checkers[DURABILITY]
-        ledger = ledger_of(self._history(operations), checker.durability)
-        for node, write in ledger.newest_present.items():
-            self._note_present(node, write)
-        ledger.nodes, ledger.newest_present = (
-            dict.fromkeys(self.sampler.nodes),
-            self._newest_present,
+        self._others.nodes = self.sampler.nodes
+        result = self._checkers[DURABILITY].check(
+            self._history(operations), {OTHER_PARTS: self._others}, self._budget
         )
-        result = checker.decide(ledger)
         self._failed_checks += result.verdict == INVALID
         self._lagging.update(result.stats.get("lagging", {}))
         self._report(DURABILITY, result, operations)
@@ -245,8 +249,23 @@ class RoundCheck(SplitCheck):
 def _micros(operation: Operation) -> Any:
     invoke, end = operation
     if end is not None and end.type == "ok":
-        return end.value
-    return invoke.value or (end and end.value) or ()
+        return _steps(end.value)
+    return _steps(invoke.value or (end and end.value) or ())
+
+
+def _steps(micros: Any) -> Any:
+    """Return the steps of a row transaction as reads and writes of groups, and others unchanged."""
+    try:
+        if not micros or type(micros[0][1]) is not list:
+            return micros
+        return [
+            ("w", key[0], value)
+            if f != "select"
+            else ("r", key[0], sorted(value or ()) + [key] * (key[1] != "all"))
+            for f, key, value in micros
+        ]
+    except (TypeError, ValueError, LookupError):
+        raise Unsplittable("it has a malformed transaction") from None
 
 
 def _only_reads(micros: Iterable[Sequence[Any]]) -> bool:
@@ -265,12 +284,16 @@ def _digest(value: Any) -> str:
     return hashlib.blake2b(msgspec.json.encode(value), digest_size=12).hexdigest()
 
 
+def _indeterminate(operations: list[Operation]) -> list[Any]:
+    return [_micros(it) for it in operations if it[1] is None or it[1].type == "info"]
+
+
 def _observed_indeterminate(operations: list[Operation]) -> list[Any]:
     """Return the micro-operations of the indeterminate transactions whose writes were read."""
-    unknown = [_micros(it) for it in operations if it[1] is None or it[1].type == "info"]
+    unknown = _indeterminate(operations)
     read: dict[Any, set[Any]] = {key: set() for micros in unknown for _, key, _ in micros}
     for _, end in _succeeded(operations) if unknown else ():
-        for f, key, value in end.value:
+        for f, key, value in _steps(end.value):
             if f == "r" and key in read:
                 read[key].update(value if isinstance(value, list) else (value,))
     return [
@@ -291,17 +314,17 @@ def _complete_lists(operations: list[Operation]) -> dict[Any, Any]:
     }
 
 
-def _current_registers(operations: list[Operation]) -> dict[Any, Any]:
+def _current_values(operations: list[Operation], indeterminate: list[Any]) -> dict[Any, Any]:
     """Return the values that were read after all writes to their keys, in real time."""
     written: dict[Any, int] = {}
     reads: dict[Any, tuple[int, Any]] = {}
     for invoke, end in _succeeded(operations):
-        for f, key, value in end.value:
+        for f, key, value in _steps(end.value):
             if f == "r":
                 reads[key] = invoke.index, value
             else:
                 written[key] = max(end.index, written.get(key, -1))
-    for f, key, _ in chain(*_observed_indeterminate(operations)):
+    for f, key, _ in chain(*indeterminate):
         if f != "r":  # it may have taken effect after any read of this key
             reads.pop(key, None)
     return {key: value for key, (begin, value) in reads.items() if begin > written.get(key, -1)}

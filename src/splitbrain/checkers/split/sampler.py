@@ -88,6 +88,10 @@ class Sampler:
         """The nodes that clients have used."""
         return list(dict.fromkeys(signature[1] for signature in self._counts))
 
+    @property
+    def nemesis_events(self) -> list[Op]:
+        return [self._kept[index] for index in self._nemesis_indexes]
+
     def add(self, ops: Iterable[Op]) -> list[Operation]:
         """Add the next events, and return the workload's operations that they complete."""
         operations: list[Operation] = []

@@ -1,0 +1,112 @@
+"""Checks independent objects, such as sets, queues, locks or banks, a few at a time.
+
+Their checkers need each object's final reads, so the verdict comes from a pass over the archive at
+the end. With the option ``live``, each object is also searched for anomalies when it is retired.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
+from typing import Any, Final
+
+from splitbrain.checkers.compose import compose
+from splitbrain.checkers.durability import OtherParts
+from splitbrain.checkers.early import early_anomaly
+from splitbrain.checkers.final_reads import OTHER_PARTS
+from splitbrain.checkers.observations import observed_too_little
+from splitbrain.checkers.split.archive import State
+from splitbrain.checkers.split.keys import ByKey
+from splitbrain.checkers.split.totals import Totals
+from splitbrain.checkers.verdict import INVALID, Result
+from splitbrain.history.excerpt import Operation, Unsplittable
+from splitbrain.history.history import freeze
+
+_EARLY_S: Final = 10.0
+_BUCKETS: Final = 1024
+
+
+class ObjectCheck(ByKey):
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._totals = {name: Totals() for name in self._checkers}
+        self._has_early_anomaly = False
+
+    @property
+    def has_anomaly(self) -> bool:
+        return self._has_early_anomaly
+
+    def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
+        own = [it for it in operations if it[0].key is not None or it[0].f != "dump"]
+        super()._advance(own, is_last=is_last)
+
+    def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
+        archive, new = self._archive, []
+        for key in keys:
+            operations = self._waiting.pop(key)
+            if retired := archive.retired(key):
+                part = retired.part
+            else:
+                archive.retire(key, part := archive.add_part(State.VALID), ())
+                new += operations
+            archive.add_operations(part, operations)
+        if is_quiet:
+            self._check_early(new)
+
+    def _check_early(self, operations: list[Operation]) -> None:
+        if operations and self._options.get("live") and not self._has_early_anomaly:
+            self.has_checked = True
+            history, budget = self._history(operations), self._budget.part(_EARLY_S)
+            self._has_early_anomaly = bool(
+                early_anomaly(self._checkers, history, budget, may_lag=self._options["may-lag"])
+            )
+
+    def _check_again(self) -> None:
+        if not self._archive.parts:
+            raise Unsplittable("it has no operations")
+        others = OtherParts(self.sampler.nodes)
+        self._decide(iter(range(1, self._archive.parts + 1)), others, is_last=False)
+        self._decide(self._archive.parts_in(State.UNCHECKED), others, is_last=True)
+
+    def _decide(self, parts: Iterator[int], others: OtherParts, *, is_last: bool) -> None:
+        checker, faults = compose(self._checkers), self.sampler.nemesis_events
+        for numbers, batch in self._batches(parts):
+            others.was_needed = False
+            merged = self._run(
+                checker, self._history(batch, faults), batch, {OTHER_PARTS: others}
+            )
+            if others.was_needed and not is_last and merged.verdict != INVALID:
+                for part in numbers:  # later parts may show that the node is not merely lagging
+                    self._archive.reopen(part)
+                continue
+            for name, result in merged.checkers.items():
+                self._totals[name].add(result)
+                if not observed_too_little(result):
+                    self._report(name, result, batch)
+
+    def _valid(self) -> Mapping[str, Result]:
+        return {name: totals.result() for name, totals in self._totals.items()}
+
+
+class ResultCheck(ObjectCheck):
+    """For checkers that compare only operations with equal results, such as ``unique-ids``."""
+
+    noun = "part"
+
+    def _keys(self, operations: list[Operation]) -> list[Any]:
+        return [
+            _hash(freeze(end.value) if end and end.type == "ok" else invoke.index) % _BUCKETS
+            for invoke, end in operations
+        ]
+
+    def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
+        self._check_early(list(chain.from_iterable(map(self._waiting.__getitem__, keys))))
+        super()._retire(keys, is_quiet=False)
+
+
+def _hash(value: Any) -> int:
+    """Hash a frozen value in the same way in every process."""
+    if isinstance(value, tuple):
+        return sum(map(_hash, value))
+    return zlib.crc32(ascii(hash(value) if isinstance(value, int | float) else value).encode())
