@@ -22,7 +22,7 @@ TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
     "Errors": "RequestError CannotError Unsupported HarnessError",
     "Systems": "ProgramSystem Program together EndpointSystem NamespacedSystem SqlSystem Dialect "
-    "System Fault Limit stand_in",
+    "Stack Service System Fault Limit stand_in",
     "Routine operations": "operation maintenance",
     "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied",
     "Assertions in simulated programs": "always sometimes",

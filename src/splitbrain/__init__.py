@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from splitbrain.systems.sessions import Versioned
     from splitbrain.systems.sql.sql_system import SqlSystem
     from splitbrain.systems.sql.table import Dialect
+    from splitbrain.systems.stack.definition import Service, Stack
     from splitbrain.systems.together import together
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
@@ -100,8 +101,10 @@ __all__ = [
     "Result",
     "RunResult",
     "SequentialObject",
+    "Service",
     "Shape",
     "SqlSystem",
+    "Stack",
     "Step",
     "Stream",
     "System",
@@ -168,6 +171,8 @@ _HOMES = {
     "Result": "splitbrain.checkers.verdict",
     "RunResult": "splitbrain.runner.result",
     "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
+    "Service": "splitbrain.systems.stack.definition",
+    "Stack": "splitbrain.systems.stack.definition",
     "Shape": "splitbrain.contracts.fault",
     "SqlSystem": "splitbrain.systems.sql.sql_system",
     "Step": "splitbrain.checkers.verdict",

@@ -6,6 +6,7 @@ a checker needs.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -119,6 +120,24 @@ def effect_of(band: Band) -> str:
     if True in effects:
         return "effective"
     return "masked" if proofs and not effects else "unproven"
+
+
+def faults_by_service(
+    bands: Iterable[Band], services: Mapping[str, Sequence[str]]
+) -> dict[str, list[str]]:
+    """Return the faults that were proven to affect each service, or one of its links."""
+    faults: dict[str, set[str]] = {name: set() for name in services}
+    for band in bands if services else ():
+        proven = (str(it.get("target")) for it in observations(band) if it.get("effective"))
+        ends = (
+            set(re.split("->|[/,]", ",".join(proven)))
+            if effect_of(band) == "effective"
+            else set()
+        )
+        for name, nodes in services.items():
+            if ends & {name, *nodes}:
+                faults[name].add(band.fault)
+    return {name: sorted(each) for name, each in faults.items()}
 
 
 def reaches_no_majority(node: str, cut: Iterable[Sequence[str]], nodes: Sequence[str]) -> bool:

@@ -36,6 +36,7 @@ from splitbrain.checkers.bands import (
     Band,
     effect_of,
     fault_bands,
+    faults_by_service,
     inside,
     merge,
     observations,
@@ -95,6 +96,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
         workers: the workers that must succeed after the last heal, or None for all.
         ends: whether every operation must complete or time out without the harness aborting it.
         nodes: the names of the testbed's nodes.
+        services: the nodes of each service of a stack.
         bound: whether an operation can be served only by the node that it names.
         waves: whether faults overlapped on purpose, so that some mask others.  ``unproven_share``
             then applies to all faults together, and up to a quarter of the kinds may never have
@@ -118,6 +120,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     workers: frozenset[int] | None = None
     ends: bool = False
     nodes: tuple[str, ...] = ()
+    services: Mapping[str, Sequence[str]] = {}
     bound: bool = False
     waves: bool = False
     is_scripted: bool = False
@@ -162,6 +165,7 @@ class Earned:
             "incomplete_sequences": incomplete,
             "never_served": never_served,
             "never_sent": self._never_sent(history),
+            "services": faults_by_service(bands, expect.services),
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,

@@ -62,6 +62,9 @@ class ClientProxy(Protocol):
     def route(self, worker: int) -> Route:
         """Return the route of a worker."""
 
+    def redirect(self, worker: int, address: str) -> None:
+        """Lead all connections of a worker to one address, whichever server it requests."""
+
     async def execute(self, worker: int, op: Op, call: Call) -> Op:
         """Execute a worker's operation under the active client faults."""
 

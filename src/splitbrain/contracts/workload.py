@@ -12,7 +12,7 @@ from splitbrain.checkers.final_reads import FinalReadScope
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator
-from splitbrain.errors import Undetermined
+from splitbrain.errors import HarnessError, Undetermined
 from splitbrain.history.op import Op
 
 T = TypeVar("T")
@@ -228,6 +228,10 @@ class Taken(Undetermined):
     """
 
     def __init__(self, code: str, elements: Sequence[Any], detail: str = "") -> None:
+        if not isinstance(code, str):
+            raise HarnessError(
+                f"Taken takes a code and then the elements, but its code is {code!r}"
+            )
         super().__init__(code, detail)
         self.elements = elements
 

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.clients import ClientProxy
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
@@ -133,6 +134,7 @@ class Setup:
         self.run = run
         self._recorder = recorder
         spec = test.spec
+        self._services = services_of(test.system, spec)
         self._election_s = test.system.election_timeout_s(spec)
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
@@ -208,6 +210,8 @@ class Setup:
 
     async def _diagnose_links(self) -> str:
         """Return the likely reason why the nodes cannot reach each other, if the testbed has one."""
+        if self._services:  # unused links and short connections are normal between services
+            return ""
         diagnose = getattr(self.testbed, "diagnose_links", None)
         return (diagnose and await self._try_step("examining the links", diagnose)) or ""
 
@@ -228,6 +232,8 @@ class Setup:
         workers: dict[int, Worker] = {}
         for thread in range(test.spec.concurrency):
             node = nodes[thread % len(nodes)]
+            if self._client_proxy and any(service.is_proxy for service in self._services):
+                self._client_proxy.redirect(thread, self.testbed.client_address(node))
             worker = ClientWorker(
                 thread, on_finished, on_failure, factory, node, self._client_proxy
             )

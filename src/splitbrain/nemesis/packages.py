@@ -76,7 +76,7 @@ class FaultNemesis:
         stops = [f"stop-{name}" for name, each in self._injectors.items() if not each.one_shot]
         self.functions = frozenset({*starts, *stops, HEAL_ALL})
         self._follows_leader = RotationOptions.of(context.run.spec).follow_leader
-        self._waiting_faults = WaitingFaults(context.run)
+        self._waiting_faults = WaitingFaults(context.run, context.system)
         self._missed_faults: set[tuple[str, str]] = set()
         """Faults whose trigger point was never reached, and which therefore need no stop."""
         self._strike_count = 0

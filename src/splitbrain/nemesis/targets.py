@@ -188,6 +188,18 @@ class SystemFaults:
         """Whether no node is about to become busy."""
         return True
 
+    def named_nodes(self, spec: TestSpec, name: str) -> Sequence[str]:
+        """Return the nodes for which a name stands in a sequence."""
+        return (name,)
+
+    def spared_nodes(self, spec: TestSpec) -> Collection[str]:
+        """Return the nodes that no fault may target."""
+        return ()
+
+    def trigger_nodes(self, spec: TestSpec, injection: Injection) -> Sequence[str]:
+        """Return the nodes whose events may trigger a fault."""
+        return spec.nodes
+
     async def nodes_in_use(self, run: RunContext) -> Sequence[str]:
         """Return the nodes that clients are currently using, or nothing if that is unknown."""
         return ()

@@ -34,7 +34,7 @@ from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
 from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, split_points
-from splitbrain.nemesis.targets import LEADER_ROLES, exchange_names, resolve_roles
+from splitbrain.nemesis.targets import LEADER_ROLES, SystemFaults, exchange_names, resolve_roles
 
 if TYPE_CHECKING:
     from splitbrain.nemesis.event_watch import EventWatch
@@ -129,7 +129,8 @@ def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
 class WaitingFaults:
     """The faults of a run that are waiting for a trigger point."""
 
-    def __init__(self, run: RunContext) -> None:
+    def __init__(self, run: RunContext, system: SystemFaults | None = None) -> None:
+        self._system = system or SystemFaults()
         self._run = run
         self._end_ns = run.testbed.time_ns() + round(run.spec.time_limit_s * 1e9)
         self._timeouts: dict[tuple[str, str], asyncio.Timeout] = {}
@@ -195,7 +196,11 @@ class WaitingFaults:
         run, parameters = self._run, injection.parameters
         recorded_node = parameters.get("node")
         is_any_node = not recorded_node or bool(parameters.get("any_node"))
-        nodes = run.spec.nodes if is_any_node else (str(recorded_node),)
+        nodes = (
+            self._system.trigger_nodes(run.spec, injection)
+            if is_any_node
+            else (str(recorded_node),)
+        )
         watch = self._watch(injection, nodes, within_s, kills)
         self._watches[injection.fault, injection.id] = watch
         async with self._following_leaders(injection):

@@ -294,6 +294,9 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
         return f"the clock of {targets} jumped {direction} by {span(abs(delta_ms) * 1e6)}"
     if band.fault == "client-pause" and "ttls" in band.parameters and not targets:
         return "a client that held a lock was paused"
+    if "/" in targets and band.fault in ("lost-reply", "late-request"):
+        effect = "lost their responses" if band.fault == "lost-reply" else "were delivered late"
+        return f"some calls from {targets.replace('/', ' to ')} {effect}"
     name = _CLIENT_EFFECTS.get(band.fault) or band.fault.replace("-", " ")
     return f"{name} on {targets}" if targets else name
 

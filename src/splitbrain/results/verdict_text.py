@@ -177,6 +177,7 @@ def verdict_text(
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:
         lines += _injected_lines(bands_of(history, faults))
+        lines += _service_lines(result)
         lines += _played_lines(result)
         lines += _labeled("assumed", result.assumed)
         lines += [("skipped", text) for text in unchecked(result)]
@@ -596,7 +597,9 @@ def _fault_lines(
 
     def fault_text(band: Application) -> str:
         # If the injection never completed, its targets are still roles such as ``leader``.
-        targets = tuple(target for target in band.targets if target in nodes or not nodes)
+        targets = tuple(
+            target for target in band.targets if target in nodes or "/" in target or not nodes
+        )
         text = describe(msgspec.structs.replace(band, targets=targets), nodes)
         text += band.leader_clause if targets == band.targets else ""
         gap_ns = first_ns - band.until_ns(last_ns)
@@ -687,6 +690,14 @@ def _injected_lines(bands: Sequence[Application]) -> list[Line]:
     if event_count := sum(bool(band.event) for band in bands if band.fault in effective):
         text += f", {event_count} of them triggered by an event"
     return [("faults", text), *_event_lines(bands)]
+
+
+def _service_lines(result: Result) -> list[Line]:
+    """List the faults that reached each service of a stack."""
+    stats = result.checkers["earned"].stats if "earned" in result.checkers else {}
+    services = stats.get("services", {}) if stats.get("faults") else {}
+    texts = [f"{name}: {', '.join(faults) or 'no fault'}" for name, faults in services.items()]
+    return _labeled("services", texts, len(texts))
 
 
 def _played_lines(result: Result) -> list[Line]:

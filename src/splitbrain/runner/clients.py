@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from splitbrain.contracts.clients import ClientProxy, DriverOptions
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.contracts.testbed import RunInfo
@@ -40,7 +41,8 @@ def prepare(
         faults.nemeses.get(name) or faults.injectors.get(name) for name in fault_names(spec)
     )
     injectors = [each for fault in named if fault for each in (fault, *fault.members)]
-    if not any(injector.needs_client_proxy for injector in injectors):
+    is_redirected = any(service.is_proxy for service in services_of(system, spec))
+    if not is_redirected and not any(injector.needs_client_proxy for injector in injectors):
         return None
     return partial(ClientRoutes.start, answers=workload.answers, has_retries=has_retries)
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.contracts.test import RunContext, Test
 from splitbrain.env.random import Random
@@ -109,7 +110,11 @@ class _Rehearsal:
         pacer: Any = _Pacer(self._testbed)
         random = Random(spec.seed)
         try:
-            await self._test.system.start(spec, self._testbed, random.child("system"), pacer)
+            running = await self._test.system.start(
+                spec, self._testbed, random.child("system"), pacer
+            )
+            if isinstance(running, RunningComposite):
+                await running.launch_all()
         except SplitbrainError:
             raise
         except Exception as error:  # noqa: BLE001 - a system may call its nodes while it starts

@@ -75,6 +75,7 @@ def worst_exit(codes: list[int]) -> int:
 def expectation(parts: Parts) -> Expectation:
     """Return the conditions that a run must meet to be valid."""
     from splitbrain.checkers.earned import Expectation
+    from splitbrain.contracts.services import services_of
     from splitbrain.nemesis.rotation import RotationOptions
     from splitbrain.nemesis.trigger_points import required_triggers
     from splitbrain.runner.faults import faults_of
@@ -83,7 +84,10 @@ def expectation(parts: Parts) -> Expectation:
     faults = faults_of(spec, system, parts.catalog.families)
     packages = {
         fault: name
-        for name, nemesis in faults.nemeses.items()
+        # A fault can be in several groups, and counts for the requested one.
+        for name, nemesis in sorted(
+            faults.nemeses.items(), key=lambda it: it[0] in spec.nemesis
+        )
         if nemesis.members or name in parts.catalog.families
         for fault in nemesis.faults
     }
@@ -118,6 +122,7 @@ def expectation(parts: Parts) -> Expectation:
         workers=workers,
         ends=options.require_recovery,
         nodes=spec.nodes,
+        services={each.name: each.nodes for each in services_of(system, spec)},
         bound=bool(system.bound),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),

@@ -15,6 +15,7 @@ from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.option import Option
+from splitbrain.contracts.services import Composite, unwrap
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import System, with_defaults
 from splitbrain.errors import (
@@ -76,7 +77,7 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         foreign: whether to include the faults of other systems that the system cannot use, so that
             a request for one of them is rejected with a reason.
     """
-    system = with_defaults(system)
+    stack, system = unwrap(system), with_defaults(system)
     local = bundled_faults(system.faults_of)
     borrows = bool(system.admin_actions) and not system.faults_of
     everything = bundled_faults() if foreign or borrows else local
@@ -90,11 +91,16 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         }
         return {**faults, **local_faults, **borrowed, **routines}
 
-    return FaultSet(
+    faults = FaultSet(
         merge(everything.nemeses, local.nemeses),
         merge(everything.injectors, local.injectors),
         local.system,
     )
+    if isinstance(stack, Composite):
+        from splitbrain.nemesis.stacks.faults import stack_faults
+
+        return stack_faults(stack, faults)
+    return faults
 
 
 def described_faults(systems: Mapping[str, Any]) -> FaultSet:
@@ -226,7 +232,7 @@ def roles_and_shapes(
 
 def _systems_with(own: SystemFaults, words: Iterable[str]) -> Collection[SystemFaults]:
     has_all = set(words) <= {*ROLES, *SHAPES, *own.roles, *own.shapes}
-    return [own] if has_all else list(_SYSTEM_FAULTS.values())
+    return [own] if has_all or own.roles else list(_SYSTEM_FAULTS.values())
 
 
 def _option_words(spec: TestSpec) -> Mapping[str, tuple[str, ...] | None]:

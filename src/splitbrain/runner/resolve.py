@@ -16,6 +16,7 @@ from splitbrain.contracts.fault import (
     Fault,
     minority_kinds,
 )
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
     NO_CHECK,
@@ -96,14 +97,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     spec = _with_level(spec, system, consistency)
     workload = make_workload(spec, catalog)
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
-    needed = (workload.vocabulary, workload.extension or workload.vocabulary)
-    if missing := [name for name in needed if name not in system.vocabularies]:
-        alternatives = ", ".join(_workloads_for(spec, system, catalog)) or "a custom workload"
-        raise Unsupported(
-            f"{spec.system} does not support the workload {spec.workload!r}, which needs "
-            f"{missing[0]!r} operations; choose {alternatives}"
-        )
-    reject_missing_methods(system, workload)
+    _require_operations(spec, system, workload, catalog)
     _reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in system.checks:
@@ -198,6 +192,24 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
+
+
+def _require_operations(
+    spec: TestSpec, system: System, workload: Workload, catalog: Catalog
+) -> None:
+    """Reject a workload that the system's clients cannot run."""
+    needed = (workload.vocabulary, workload.extension or workload.vocabulary)
+    if not system.vocabularies and services_of(system, spec):
+        raise RequestError(
+            f"the stack {spec.system} has no client. Add client=... to it; see docs/guides/stacks.md"
+        )
+    if missing := [name for name in needed if name not in system.vocabularies]:
+        alternatives = ", ".join(_workloads_for(spec, system, catalog)) or "a custom workload"
+        raise Unsupported(
+            f"{spec.system} does not support the workload {spec.workload!r}, which needs "
+            f"{missing[0]!r} operations; choose {alternatives}"
+        )
+    reject_missing_methods(system, workload)
 
 
 def _check_options(spec: TestSpec, catalog: Catalog) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.errors import UnknownName, Unsupported
@@ -53,6 +54,9 @@ class SequenceSupport:
         kinds = {
             kind for kind, limit in fault_model_of(system, spec).items() if limit.size is None
         }
+        for service in services_of(system, spec):
+            if service.is_entry:  # bundled sequences strike the nodes that clients use
+                kinds &= service.model.keys()
         self._kinds = available & kinds.union(
             *(it.kinds for it in (*named.values(), *promised))
         )

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.option import split_list, standard_options
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -79,7 +80,15 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     # Create the system first, so that an unknown system is reported before an unknown schedule.
     spec = with_variant(spec, catalog)
     system = make_system(spec, catalog)
-    if not existing_nodes:
+    service_nodes = tuple(node for each in services_of(system, spec) for node in each.nodes)
+    if (
+        service_nodes
+        and not existing_nodes
+        and node_count in (DEFAULTS["nodes"], len(service_nodes))
+    ):
+        concurrency = concurrency_of(values["concurrency"], len(system.client_nodes(spec)))
+        spec = msgspec.structs.replace(spec, nodes=service_nodes, concurrency=concurrency)
+    elif not existing_nodes:
         spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
     spec = with_checks(spec, system)
     if values["operations"] is None:
@@ -324,7 +333,7 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
         parts += ["--system", spec.system]
     added_nodes = system.further_nodes(spec)
     nodes = tuple(name for name in spec.nodes if name not in added_nodes)
-    if nodes != default.nodes:
+    if nodes != default.nodes and not services_of(system, spec):
         parts += ["--nodes", str(len(nodes))]
     if spec.topology:
         parts += ["--topology", spec.topology]

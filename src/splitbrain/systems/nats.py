@@ -280,6 +280,9 @@ class Nats(ProgramSystem):
             if name in reported
         ]
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        return f"nats://{addresses[0]}"
+
     async def serves(self, address: str) -> bool:
         with outcome(Definite):
             async with await _connect(address) as connection:

@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
 from splitbrain.contracts.revisions import reporting
+from splitbrain.contracts.services import Composite
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Inhabited, Links, Node, Program, Testbed
@@ -380,10 +381,13 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
 
     Classes that define ``__getattr__`` cannot be checked in advance.
     """
-    if not isinstance(system, ProgramSystem):
-        return
     vocabulary = workload.vocabulary
-    client = client_factory(type(system), vocabulary)
+    if isinstance(system, Composite):
+        client = system.clients.get(vocabulary)
+    elif isinstance(system, ProgramSystem):
+        client = client_factory(type(system), vocabulary)
+    else:
+        return
     if client is None and isinstance(getattr(type(system), "client", None), Mapping):
         raise RequestError(
             f"system {system.name!r} declares support for the {vocabulary!r} set of "

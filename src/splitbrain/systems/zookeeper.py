@@ -221,6 +221,9 @@ class ZooKeeper(ProgramSystem):
             Setting(name, wanted[name], reported[name]) for name in wanted if name in reported
         ]
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        return ",".join(addresses)
+
     async def serves(self, address: str) -> bool:
         return b"Mode: " in await _server_status(address)
 

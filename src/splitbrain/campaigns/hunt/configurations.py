@@ -23,6 +23,7 @@ from splitbrain.campaigns.hunt.plan import Inventory, Plan, lead_workloads
 from splitbrain.campaigns.hunt.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.scope import Scope
 from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
@@ -124,6 +125,7 @@ class Target:
             calm_runs=0 if needs_faults else calm_runs,
             has_disk_calls=make_system(lead, self._catalog).needs_mounts,
             faults=self.faults,
+            is_stack=bool(services_of(make_system(lead, self._catalog), lead)),
         )
         return ProgramChooser(seed, self.configuration(Choice(0)), Plan(inventory))
 
@@ -206,6 +208,8 @@ class Target:
             if settings.get(setting):
                 return (substrate,)
         system, spec = self._simulated_system()
+        if services_of(system, spec):
+            return ("local",)  # only its proxies can lose the replies between services
         if settings.get("client_program") or isinstance(system, ProgramSystem):
             return "local", "netns"
         try:

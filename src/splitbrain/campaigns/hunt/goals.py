@@ -60,4 +60,14 @@ class Faults(msgspec.Struct, frozen=True):
         return "each kind of fault"
 
 
-Goal = Smoke | FullLoad | Sequences | Faults
+class EachService(msgspec.Struct, frozen=True):
+    """A run in which one fault strikes the services of a stack in turn."""
+
+    workload: str
+    fault: str
+
+    def __str__(self) -> str:
+        return "each service"
+
+
+Goal = Smoke | FullLoad | EachService | Sequences | Faults

@@ -1,7 +1,7 @@
 """The order of the runs in a hunt of a program.
 
 1. a short run without faults, which catches a broken plugin
-2. full load without faults
+2. full load without faults, and for a stack, the main faults on each service
 3. each fault sequence that applies, with the strongest workloads
 4. each kind of fault
 5. variations of the sequences, alternating with random runs
@@ -16,7 +16,14 @@ from itertools import chain, zip_longest
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.goals import Faults, FullLoad, Goal, Sequences, Smoke
+from splitbrain.campaigns.hunt.goals import (
+    EachService,
+    Faults,
+    FullLoad,
+    Goal,
+    Sequences,
+    Smoke,
+)
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.scope import Scope
 from splitbrain.checkers.plays import NO_NEW_CALL
@@ -35,6 +42,7 @@ _FIRST_PLAYS = 2
 """In the first pass, a sequence that needs its own cluster is played this many times."""
 _LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases", "long-timeouts"})
 _FAULTS_PER_RUN = 4
+_STACK_FAULTS = ("kill", "lost-reply", "partition", "pause", "late-request")
 _NEW_POINTS_WEIGHT = 3
 """How much more often a sequence is varied while it keeps finding new crash points."""
 
@@ -47,6 +55,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         calm_runs: the number of runs at full load. With 0, every run must have faults.
         has_disk_calls: whether sequences can step through crash points.
         faults: the kinds of faults that the hunt draws.
+        is_stack: whether the system has services, which only random faults reach in turn.
     """
 
     sizes: Mapping[str, Mapping[str, int]]
@@ -54,6 +63,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     calm_runs: int
     has_disk_calls: bool
     faults: Sequence[str]
+    is_stack: bool = False
 
 
 def lead_workloads(scope: Scope) -> list[str]:
@@ -85,6 +95,10 @@ class Plan:
         if inventory.calm_runs:
             yield Smoke(first)
         yield from (FullLoad(first, is_varied=n > 0) for n in range(inventory.calm_runs))
+        if inventory.is_stack:
+            yield from (
+                EachService(first, it) for it in _STACK_FAULTS if it in inventory.faults
+            )
         costly = list(self._sequence_goals(first)) if others else []
         cheap = self._sequence_goals(others[0] if others else first)
         early = [goal for goal in costly if self._depends_on_workload(goal)]

@@ -9,10 +9,19 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.distributions import FAULT_OPTIONS
 from splitbrain.campaigns.hunt.draws import RETRY_TIMEOUT_T, Draws, Hints
-from splitbrain.campaigns.hunt.goals import Faults, FullLoad, Goal, Sequences, Smoke
+from splitbrain.campaigns.hunt.fault_draws import SILENT
+from splitbrain.campaigns.hunt.goals import (
+    EachService,
+    Faults,
+    FullLoad,
+    Goal,
+    Sequences,
+    Smoke,
+)
 from splitbrain.campaigns.hunt.scope import WORKLOADS
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.option import Options
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
@@ -33,6 +42,7 @@ _ATTEMPTS = 24
 _SURVEYED_CLUSTERS = 10
 _ALWAYS = "always"
 _SMOKE_S, _SMOKE_RATE_HZ = 2.0, 50.0
+_SERVICE_T, _SILENT_T, _SERVICE_RATE_HZ = 6.0, 3.0, 200.0
 _NEW_KEYS = MicroOptions.named(key_life=3)
 _MANY_KEYS = KeyCount.named(keys=50)
 _RETRIES = DriverOptions.named(driver_retries=True)
@@ -56,6 +66,8 @@ class PlanDraws(Draws):
             with contextlib.suppress(RequestError, Unsupported):
                 if isinstance(goal, Smoke | FullLoad):
                     spec = self._calm(goal, spec, system, choices, hints)
+                elif isinstance(goal, EachService):
+                    spec = self._on_each_service(goal.fault, spec, system)
                 elif isinstance(goal, Faults):
                     possible = self._scope.faults_for(spec)
                     names = _possible_names(goal, possible, attempt)
@@ -208,6 +220,17 @@ class PlanDraws(Draws):
         return self._with_pace(
             self._with_schedule(spec, system, choices), system, choices, hints
         )
+
+    def _on_each_service(self, fault: str, spec: TestSpec, system: System) -> TestSpec:
+        """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""
+        election_s = system.election_timeout_s(spec)
+        interval_s = spec.nemesis_interval_s or election_s * (
+            _SILENT_T if fault in SILENT else 1
+        )
+        nemesis = tuple(dict.fromkeys((fault, *self._scope.named_faults)))
+        spec = replace(spec, nemesis=nemesis, nemesis_interval_s=interval_s)
+        length_s = _SERVICE_T * election_s * len(services_of(system, spec))
+        return self._paced(self._with_defaults(spec, FAULT_OPTIONS), _SERVICE_RATE_HZ, length_s)
 
     def _sequenced(
         self, goal: Sequences, spec: TestSpec, system: System, hints: Hints

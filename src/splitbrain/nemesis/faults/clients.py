@@ -32,7 +32,6 @@ from splitbrain.nemesis.ledger import HOLDS, Harm
 from splitbrain.substrates.proxy import TrapReport, TrapSpec
 from splitbrain.substrates.proxy.routes import ClientRoutes
 
-_TARGET: Final = "clients"
 _POLL_S: Final = 0.05
 _ENDINGS: Final = ("mixed", "close", "stall")
 _LAST_EXCHANGE_PROBABILITY: Final = 0.5
@@ -45,8 +44,10 @@ _TTLS: Final = (1.5, 2.0)
 """The range of a random pause, as a multiple of the lease."""
 
 
-class _Active:
+class ActiveFault:
     """One injection, from its start until its last effect has ended."""
+
+    target = "clients"
 
     def __init__(self, injection: Injection, start_event: int) -> None:
         self.injection = injection
@@ -110,7 +111,7 @@ class _ClientFault(FaultInjector):
         assert isinstance(routes, ClientRoutes)
         return routes
 
-    def _activate(self, injection: Injection) -> _Active:
+    def _activate(self, injection: Injection) -> ActiveFault:
         raise NotImplementedError
 
     def aim(self, injection: Injection, node: str) -> None:
@@ -149,7 +150,7 @@ class _ClientFault(FaultInjector):
             effective, masked = None, other_fault
         return [
             Proof(
-                target=_TARGET,
+                target=entry.start_data.target,
                 effective=effective,
                 masked=masked,
                 observed=observed,
@@ -184,16 +185,14 @@ class _Caught(msgspec.Struct):
     took_ms: float
 
 
-class _Traps(_Active):
+class _Traps(ActiveFault):
     """Arms a trap for each operation.
 
     Most traps only count the operation's exchanges. That number determines which exchange the next
     trap for an operation of the same shape catches.
     """
 
-    def __init__(
-        self, fault: _MessageFault, injection: Injection, routes: ClientRoutes
-    ) -> None:
+    def __init__(self, fault: MessageFault, injection: Injection, routes: ClientRoutes) -> None:
         super().__init__(injection, fault.ledger.event_count)
         run = fault.context.run
         self._fault = fault
@@ -302,7 +301,7 @@ def _as_unknown(completion: Op) -> Op:
     return msgspec.structs.replace(completion, type="info", error=error, ext=None)
 
 
-class _MessageFault(_ClientFault):
+class MessageFault(_ClientFault):
     """Holds the request or the reply of some operations.
 
     Attributes:
@@ -328,7 +327,7 @@ class _MessageFault(_ClientFault):
         }
         return Injection(self.name, (), parameters, aimed=True)
 
-    def _activate(self, injection: Injection) -> _Active:
+    def _activate(self, injection: Injection) -> ActiveFault:
         return _Traps(self, injection, self._routes)
 
     def describe(self, reports: Sequence[TrapReport]) -> str:
@@ -336,7 +335,7 @@ class _MessageFault(_ClientFault):
         raise NotImplementedError
 
 
-class LostReply(_MessageFault):
+class LostReply(MessageFault):
     """Lets the request of an operation reach the server, and drops the response.
 
     The fault affects the fraction ``share`` of the operations, but at most half of the clients at a
@@ -371,7 +370,7 @@ class LostReply(_MessageFault):
         }
         return Injection(self.name, (), parameters, aimed=True)
 
-    def _activate(self, injection: Injection) -> _Active:
+    def _activate(self, injection: Injection) -> ActiveFault:
         injection.parameters.setdefault("ending", "mixed")
         return super()._activate(injection)
 
@@ -379,7 +378,7 @@ class LostReply(_MessageFault):
         return f"the server's response to {counted(len(reports), 'operation')} was dropped"
 
 
-class LateRequest(_MessageFault):
+class LateRequest(MessageFault):
     """Holds the request of an operation until the client has given up, and then delivers it.
 
     The fault affects the fraction ``share`` of the operations, but at most half of the clients at a
@@ -422,7 +421,7 @@ class _Holder(msgspec.Struct):
     expired_after_s: float | None = None
 
 
-class _Pauses(_Active):
+class _Pauses(ActiveFault):
     """Pauses the next clients that acquire a lock.
 
     Holding a client's connections stops its renewals, in whichever task, thread or process they
@@ -534,7 +533,7 @@ class ClientPause(_ClientFault):
         parameters = {"count": 1, "ttls": round(stream.uniform(*_TTLS), 2)}
         return Injection(self.name, (), parameters, aimed=True)
 
-    def _activate(self, injection: Injection) -> _Active:
+    def _activate(self, injection: Injection) -> ActiveFault:
         return _Pauses(self, injection, self._routes)
 
 

@@ -105,6 +105,9 @@ class SequenceFaults:
 
     def _check_fault_model(self, injection: Injection) -> None:
         run, fault = self._run, self.injectors[injection.fault]
+        for node in self.context.system.spared_nodes(run.spec):
+            if node in injection.targets:
+                raise Abandoned(f"the service of {node} has faults=False")
         if fault.kind in minority_kinds(run.limits):
             held = {
                 node

@@ -403,7 +403,9 @@ class Play:
             for meant in difflib.get_close_matches(name, sorted(known), 1, _MISSPELLING):
                 raise self._mistake(f"passes {name} to {fault}, whose parameter is {meant}")
         injection.parameters |= parameters
-        if names := self._names(nodes):
+        roles = tuple(it for it in nodes if isinstance(it, str) and {*it} & {":", "/"})
+        is_known = roles == nodes and {*roles} <= {*self._faults.context.system.roles}
+        if names := roles if is_known else self._names(nodes):
             injection.targets = names
         elif self._faults.injectors[injection.fault].kind and injection.targets:
             injection.targets = names = (self._stream.choice(self.nodes),)
@@ -455,6 +457,8 @@ class Play:
 
     def _names(self, groups: Iterable[Nodes]) -> tuple[str, ...]:
         names = [name for it in groups for name in ((it,) if isinstance(it, str) else it)]
+        named_nodes = self._faults.context.system.named_nodes
+        names = [node for name in names for node in named_nodes(self._run.spec, name)]
         for name in names:
             if name not in self._run.spec.nodes:
                 raise self._mistake(f"refers to {name!r}, which is not the name of a node")

@@ -20,8 +20,10 @@ The client link ``("client", j)`` is the forward direction of the proxy in front
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -33,7 +35,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.local.probes import BareProbes, probe_client, probe_link
-from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState, TrapReport, TrapSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.links import (
     CLIENT,
@@ -155,6 +157,7 @@ class LocalNet(RealNet):
         self._states: Mapping[Link, LinkState] = dict.fromkeys(self._ports, LinkState())
         self.has_had_faults = False
         self._probe_count = 0
+        self._trap_ids = itertools.count(1)
         self._bare_probes = BareProbes()
         self._readings: dict[tuple[str, int], Mapping[str, Any]] = {}
 
@@ -172,6 +175,13 @@ class LocalNet(RealNet):
         if mode == "mixed":
             mode = "hold" if self._random.fraction("cut-mode", id) < 0.5 else "reset"
         await self._add(id, LinkFault(links=tuple(links), reset=mode == "reset"), mode)
+
+    async def arm(self, links: Cut, trap: TrapSpec) -> Callable[[], Awaitable[TrapReport]]:
+        """Arm a trap on the main ports of these links, and return the function that disarms it."""
+        assert self._proxies is not None
+        trap_id = next(self._trap_ids)
+        await self._proxies.arm(trap_id, [proxy_name(link, "") for link in links], trap)
+        return partial(self._proxies.disarm, trap_id)
 
     def _check_shape(self, shape: Shape) -> None:
         for name in ("loss", "duplicate", "reorder", "corrupt"):
@@ -319,6 +329,8 @@ class LocalNet(RealNet):
             port = self._ports.get(link)
             if port is None:
                 return None
+            if link[1] == a and await _refuses_connections(self._nodes[a]):
+                return 2 * total_ms  # such as a worker, which only calls others
             took_ms = await self._bare_probes.one_way_ms(self._nodes[link[1]], port, timeout_s)
             if took_ms is None:
                 return None
@@ -332,6 +344,16 @@ class LocalNet(RealNet):
     def port(self, link: Link, to: str = "") -> int | None:
         """Return the proxy port for a link to the node's port named ``to``, or None."""
         return self._ports_by_name.get(link, {}).get(to)
+
+
+async def _refuses_connections(node: RealNode[Any]) -> bool:
+    try:
+        async with asyncio.timeout(_GRACE_S):
+            _, writer = await asyncio.open_connection(*split_address(node.address))
+    except OSError as error:
+        return isinstance(error, ConnectionRefusedError) and node.state().status == "running"
+    writer.close()
+    return False
 
 
 def _distance_faults(spec: TestSpec, links: Iterable[Link]) -> Sequence[LinkFault]:

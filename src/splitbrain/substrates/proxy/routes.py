@@ -13,6 +13,7 @@ from typing import Final
 from splitbrain.contracts.clients import Call, Route
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.history.op import Op
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState, TrapReport, TrapSpec
 from splitbrain.substrates.proxy.client import Proxies
 
@@ -44,6 +45,7 @@ class ClientRoutes:
         self._answers = answers
         self._ports: defaultdict[int, dict[str, int]] = defaultdict(dict)
         """For each worker, the listening port of each of its links."""
+        self._redirects: dict[int, tuple[str, int]] = {}
         self._opening = asyncio.Lock()
         self._connected_workers: set[int] = set()
         self._holds = Counter[int]()
@@ -62,7 +64,11 @@ class ClientRoutes:
     def route(self, worker: int) -> Route:
         return partial(self._link_address, worker)
 
+    def redirect(self, worker: int, address: str) -> None:
+        self._redirects[worker] = split_address(address)
+
     async def _link_address(self, worker: int, host: str, port: int) -> tuple[str, int]:
+        host, port = self._redirects.get(worker, (host, port))
         ports, name = self._ports[worker], f"worker {worker}->{host}:{port}"
         if host in (_HOST, "localhost") and port in ports.values():
             return host, port  # the address has already been routed

@@ -242,6 +242,7 @@ class ProcessHost(Host):
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
+                process_group=0,
             )
         except OSError as error:
             raise HostError(
@@ -253,9 +254,12 @@ class ProcessHost(Host):
                 out, err = await process.communicate()
         except BaseException:
             with contextlib.suppress(ProcessLookupError):
-                process.kill()
+                os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
             raise
+        if process.returncode:  # a failed command leaves no children behind
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
         return ExecResult(code=process.returncode or 0, out=out, err=err)
 
     async def put(self, path: str, content: bytes) -> None:

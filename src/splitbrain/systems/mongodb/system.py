@@ -206,6 +206,10 @@ class MongoDB(NamespacedSystem):
         except Undetermined as error:
             raise Definite(error.code, error.detail) from error  # so that it is repeated
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        query = "" if addresses[1:] else "?directConnection=true"
+        return f"mongodb://{','.join(addresses)}/{query}"
+
     async def serves(self, address: str) -> bool:
         hello = await self._admin.run(address, "isMaster")
         return bool(hello["ismaster"] or hello.get("secondary"))

@@ -252,6 +252,9 @@ class MySql(WithVariants, DatabaseSystem):
         is_selected = BinariesOptions.of(spec).binaries
         return "oracle-mysql" if is_selected or not find_program("mariadbd") else ""
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        return "" if addresses[1:] else f"mysql://{USER}:{self._password}@{addresses[0]}"
+
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
         return 1, 3
 

@@ -158,6 +158,10 @@ class Postgres(WithVariants, DatabaseSystem):
         self._password = secrets.token_urlsafe(16)
         self.login = {"PGUSER": USER, "PGPASSWORD": self._password, "PGDATABASE": "postgres"}
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        query = "?target_session_attrs=read-write" if addresses[1:] else ""
+        return f"postgresql://{USER}:{self._password}@{','.join(addresses)}/postgres{query}"
+
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
         """Prefer a single server, which starts quickly and withstands the most faults."""
         return 1, 1, 1, 3

@@ -124,6 +124,9 @@ class RabbitMQ(DatabaseSystem):
             else ""
         )
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        return f"amqp://{_USER}:{self._password}@{addresses[0]}/"
+
     def validate(self, spec: TestSpec) -> None:
         """Reject an invalid test before anything is started.
 

@@ -156,6 +156,9 @@ class Redis(DatabaseSystem):
         self._password = secrets.token_urlsafe(16)
         self.login = {"REDISCLI_AUTH": self._password}
 
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        return "" if addresses[1:] else f"redis://:{self._password}@{addresses[0]}"
+
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
         """Prefer a single server, because a failover may lose acknowledged writes."""
         return 1, 1, 3

@@ -1,0 +1,96 @@
+"""How the runner, the harness and the faults see a system that consists of named services."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol, runtime_checkable
+
+import msgspec
+
+from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import RunningSystem, System
+from splitbrain.contracts.testbed import Testbed
+
+
+class ServiceView(msgspec.Struct, frozen=True, kw_only=True):
+    """One service in one test.
+
+    Attributes:
+        spec: the test as the service's system sees it, with only its own nodes.
+        model: the faults that random schedules may inject on its nodes.
+        is_spared: whether no fault may target its nodes, even on request.
+        calls: the services whose addresses it receives.
+        is_replicated: whether its nodes connect to each other.
+        is_entry: whether the clients connect to it.
+        is_proxy: whether it forwards the connections of another service's clients.
+    """
+
+    name: str
+    system: System
+    spec: TestSpec
+    model: Mapping[Fault, Limit]
+    is_spared: bool
+    calls: tuple[str, ...]
+    is_replicated: bool
+    is_entry: bool
+    is_proxy: bool
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return self.spec.nodes
+
+
+class Composite(System):
+    """A system that consists of services.
+
+    Attributes:
+        systems: the system of each service.
+        clients: the user's client for each vocabulary.
+        targets: the names that faults can target, besides the generic roles.
+    """
+
+    systems: Mapping[str, System]
+    clients: Mapping[str, Any]
+    targets: tuple[str, ...]
+
+    def services(self, spec: TestSpec) -> Sequence[ServiceView]:
+        raise NotImplementedError
+
+
+class RunningComposite:
+    """A started ``Composite``."""
+
+    def service(self, name: str) -> tuple[RunningSystem, Testbed]:
+        """Return a started service, and a testbed that has only its nodes."""
+        raise NotImplementedError
+
+    async def launch_all(self) -> None:
+        """Start every service without waiting for any, as a dry run does."""
+        raise NotImplementedError
+
+
+@runtime_checkable
+class HasUrl(Protocol):
+    """A system whose servers applications do not reach over plain HTTP."""
+
+    def connection_url(self, addresses: Sequence[str]) -> str:
+        """Return the URL for these servers, or "" if one URL cannot stand for several."""
+
+
+def unwrap(value: Any) -> Any:
+    """Return the system or running system behind the adapter for a client program."""
+    is_adapter = type(value).__module__.startswith("splitbrain.systems.client_program")
+    return getattr(value, "inner", value) if is_adapter else value
+
+
+def services_of(system: System, spec: TestSpec) -> Sequence[ServiceView]:
+    """Return the services of a stack, or nothing for any other system."""
+    system = unwrap(system)
+    return system.services(spec) if isinstance(system, Composite) else ()
+
+
+def service_of(target: str, services: Sequence[ServiceView]) -> ServiceView | None:
+    """Return the service in a target such as ``db``, ``db:leader``, ``db-1`` or ``db/queue``."""
+    name = target.partition(":")[0].partition("/")[0]
+    return next((each for each in services if name == each.name or name in each.nodes), None)

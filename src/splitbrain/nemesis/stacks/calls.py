@@ -1,0 +1,234 @@
+"""Partitions, lost replies and late requests between two services."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from typing import Final, cast
+
+from splitbrain.checkers.result_text import counted
+from splitbrain.contracts.clients import Call
+from splitbrain.contracts.fault import Cut, Injection, Proof
+from splitbrain.contracts.services import service_of
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.env.random import Stream
+from splitbrain.history.op import Op
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.faults.clients import ActiveFault, LateRequest, LostReply, MessageFault
+from splitbrain.nemesis.faults.partition import (
+    FOUR_NODE_SHAPES,
+    ONE_WAY_SHAPES,
+    SHAPES,
+    Partition,
+    cut_between,
+    undialled,
+)
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
+from splitbrain.substrates.local.links import LocalNet
+from splitbrain.substrates.proxy import TrapSpec
+
+_CLIENTS: Final = "clients"
+_POLL_S: Final = 0.05
+_CATCH_S: Final = 0.2
+"""How long a trap has to catch a reply, besides the time for which it withholds it."""
+_HOLD_T: Final = 2.5
+"""For how many election timeouts a request is held, so that its caller may give up."""
+_SKIP_MAX: Final = 12
+"""A trap lets up to this many exchanges pass, so that it reaches each step of a transaction."""
+
+
+class _BetweenServices(FaultInjector):
+    @property
+    def _targets(self) -> StackTargets:
+        return cast("StackTargets", self.context.system)
+
+    async def _calls(self, fault: str, targets: Collection[str]) -> dict[str, Cut]:
+        """Return the links of each ``caller/callee`` that matches the targets, if any are given.
+
+        A shared environment gives every command every address, so unused links are omitted.
+        """
+        spec = self.run.spec
+        services = self._targets.services(spec)
+        nodes = {each.name: each.nodes for each in services}
+        named = {it.name for t in targets if "/" not in t and (it := service_of(t, services))}
+        calls = {
+            f"{caller.name}/{callee}": cut_between(caller.nodes, nodes[callee], both_ways=False)
+            for caller in (services if targets else self._targets.eligible(spec, fault))
+            for callee in caller.calls
+            if not caller.is_spared
+            if not targets
+            or f"{caller.name}/{callee}" in targets
+            or named & {caller.name, callee}
+        }
+        all_links = tuple(link for links in calls.values() for link in links)
+        unused = set(await undialled(self.run.testbed.net, all_links))
+        return {name: links for name, links in calls.items() if set(links) - unused} or calls
+
+    def _named_targets(self, injection: Injection) -> list[str]:
+        services = self._targets.services(self.run.spec)
+        return [
+            it
+            for it in self._targets.requested(self.run, injection)
+            if service_of(it, services)
+        ]
+
+
+class StackPartition(Partition, _BetweenServices):
+    """Separates a caller from a service, a target from all other nodes, or a service's replicas."""
+
+    def draw(self, stream: Stream) -> Injection:
+        injection = super().draw(stream)
+        injection.targets = ("one",)  # so that the option ``targets`` applies
+        return injection
+
+    def aim(self, injection: Injection, node: str) -> None:
+        FaultInjector.aim(self, injection, node)
+
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        if injection.parameters.keys().isdisjoint(("cut", "grudge")):
+            shape = injection.parameters.pop("shape", "random-halves")
+            if targets := self._named_targets(injection):
+                cut = await self._around(injection, targets)
+            else:
+                cut = await self._next_cut(injection, shape)
+            injection.parameters["cut"] = cut
+        return await super().start(injection)
+
+    async def _around(self, injection: Injection, targets: Sequence[str]) -> Cut:
+        pairs = [target for target in targets if "/" in target]
+        calls = [await self._calls(self.name, [pair]) for pair in pairs]
+        links = [link for each in calls for cut in each.values() for link in cut]
+        group: list[str] = []
+        for target in targets:
+            group += (
+                ()
+                if target in pairs
+                else await self._targets.nodes(self.run, injection, target)
+            )
+        rest = [node for node in self.run.spec.nodes if node not in group]
+        return (*links, *((b, a) for a, b in links), *cut_between(group, rest))
+
+    async def _next_cut(self, injection: Injection, shape: str) -> Cut:
+        calls = await self._calls(self.name, ())
+        eligible = self._targets.eligible(self.run.spec, self.name)
+        clusters = {each.name: each for each in eligible if each.is_replicated}
+        name = self._targets.in_turn(self.run, injection, [*calls, *clusters])
+        if links := calls.get(name):
+            return links if shape in ONE_WAY_SHAPES else (*links, *((b, a) for a, b in links))
+        run = narrowed(self.run, clusters[name])
+        if shape in FOUR_NODE_SHAPES and len(run.spec.nodes) < 4:
+            shape = "isolate-leader"
+        leader = next(iter(await run.running.primaries()), None)
+        return SHAPES[shape](
+            run.spec.nodes, run.random.stream("partition", injection.id), leader
+        )
+
+
+class _CallTraps(ActiveFault):
+    """Catches one exchange after another on the links between two services."""
+
+    def __init__(self, fault: MessageFault, injection: Injection, links: Cut) -> None:
+        super().__init__(injection, fault.ledger.event_count)
+        self.target = ", ".join(injection.targets)
+        self._fault, self._links = fault, links
+        self._count = 0
+        self.tasks.append(asyncio.create_task(self._catch()))
+
+    async def execute(self, worker: int, op: Op, call: Call) -> Op:
+        return await call()
+
+    async def _catch(self) -> None:
+        run, holds, parameters = self._fault.run, self._fault.holds, self.injection.parameters
+        net, stream = (
+            cast("LocalNet", run.testbed.net),
+            run.random.stream("calls", self.injection.id),
+        )
+        after_ms, ending = parameters["after_ms"], parameters.get("ending", "mixed")
+        skip_max = _SKIP_MAX
+        while not self.is_stopping:
+            stalls = ending == "stall" or (ending == "mixed" and stream.random() < 0.25)
+            is_long = stalls or holds == "request"
+            spec = TrapSpec(
+                holds=holds, skip=stream.randint(0, skip_max), after_ms=after_ms, stalls=stalls
+            )
+            disarm = await net.arm(self._links, spec)
+            try:
+                await asyncio.sleep(
+                    _HOLD_T * run.election_s if is_long else _CATCH_S + after_ms / 1000
+                )
+            finally:
+                report = await disarm()
+            while not report.is_over:
+                await asyncio.sleep(_POLL_S)
+                report = await disarm()
+            self._count += report.answered or report.rejected
+            skip_max = min(_SKIP_MAX, skip_max + 1 if report.caught else report.exchanges // 2)
+
+    def observation(self) -> tuple[bool | None, str]:
+        if not self._count:
+            return None, "no call that the fault could catch got a response"
+        calls = counted(self._count, "call")
+        if self._fault.holds == "reply":
+            return True, f"the server's response to {calls} was dropped"
+        return True, f"the server received the request of {calls} late"
+
+
+class _CallFault(MessageFault, _BetweenServices):
+    """Affects the calls of each service, and those of splitbrain's clients, in turn."""
+
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        starts = (each for each in spec.schedule if each.f == f"start-{cls.name}")
+        targets = {
+            *(RotationOptions.of(spec).targets or ()),
+            *(t for it in starts for t in it.targets),
+        }
+        named = targets.intersection(system.targets) - {*system.client_nodes(spec)}  # type: ignore[attr-defined]
+        if named and not _has_link_proxies(spec):
+            return f"can target {min(named)} only with the proxies of --on local"
+        return super().missing(spec, system)
+
+    def draw(self, stream: Stream) -> Injection:
+        return Injection(self.name, ("one",), super().draw(stream).parameters)
+
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        """Without targets, or with the entry's nodes, the fault affects the clients as usual."""
+        if not set(injection.targets) <= set(self.run.client_nodes):
+            targets = self._named_targets(injection)
+            calls = (
+                await self._calls("partition", targets)
+                if _has_link_proxies(self.run.spec)
+                else {}
+            )
+            names = [*calls] if targets and calls else [*calls, _CLIENTS]
+            name = self._targets.in_turn(self.run, injection, names)
+            injection.targets = () if name == _CLIENTS else (name,)
+        return await super().start(injection)
+
+    async def resolve_targets(
+        self, injection: Injection, *, record_leader: bool = False
+    ) -> tuple[str, ...]:
+        return injection.targets
+
+    def _activate(self, injection: Injection) -> ActiveFault:
+        if "/" not in "".join(injection.targets):
+            return super()._activate(injection)
+        ends = (
+            self._targets.named_nodes(self.run.spec, it)
+            for it in injection.targets[0].split("/")
+        )
+        return _CallTraps(self, injection, cut_between(*ends, both_ways=False))
+
+
+def _has_link_proxies(spec: TestSpec) -> bool:
+    return spec.substrate == "local" and spec.options.get("proxies") is not False
+
+
+class StackLostReply(_CallFault, LostReply):
+    legend = "replies lost"
+
+
+class StackLateRequest(_CallFault, LateRequest):
+    legend = "requests delivered late"

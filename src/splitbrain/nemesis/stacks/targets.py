@@ -1,0 +1,159 @@
+"""The targets of faults in a stack.
+
+A generic role such as ``minority`` applies within one service. The services that withstand a fault
+take turns, so that even a short run reaches each of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from splitbrain.contracts.fault import Fault, Injection
+from splitbrain.contracts.services import (
+    Composite,
+    RunningComposite,
+    ServiceView,
+    service_of,
+    unwrap,
+)
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.test import RunContext
+from splitbrain.errors import RequestError, Unsupported
+from splitbrain.harness.phases import scheduled_id
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.targets import (
+    LEADER_ROLES,
+    LEAST_NODES,
+    ROLES,
+    SystemFaults,
+    resolve_roles,
+)
+
+SERVICE_ROLES: Final = ("leader", "follower", "one", "minority", "majority", "all")
+_LEAST_NODES: Final = {**LEAST_NODES, "minority": 2}
+
+
+def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
+    """Reject a target that is protected from faults, or that has too few nodes."""
+    scheduled = (target for fault in spec.schedule for target in fault.targets)
+    for target in (*(RotationOptions.of(spec).targets or ()), *scheduled):
+        named = service_of(target, services)
+        if named and named.is_spared:
+            raise RequestError(
+                f"cannot target {target}, because the service {named.name!r} has faults=False. "
+                f"For faults on the calls to it, target CALLER/{named.name}"
+            )
+        least = _LEAST_NODES.get(target.rpartition(":")[2], 1)
+        if not any(
+            len(it.nodes) >= least and not it.is_spared
+            for it in ([named] if named else services)
+        ):
+            raise Unsupported(
+                f"the target {target} needs a service with at least {least} nodes. Set nodes= for "
+                "the service, or choose another target"
+            )
+
+
+def narrowed(run: RunContext, service: ServiceView) -> RunContext:
+    """Return the run as the faults and routine operations of one service see it."""
+    if isinstance(stack := unwrap(run.running), RunningComposite):  # it is not in a dry run
+        running, testbed = stack.service(service.name)
+        run = replace(run, running=running, testbed=testbed)
+    serving = tuple(service.system.client_nodes(service.spec))
+    return replace(run, spec=service.spec, limits=service.model, serving=serving)
+
+
+class StackTargets(SystemFaults):
+    """Resolves services and roles to nodes.
+
+    Args:
+        kinds: for each generic fault, the kind that a service must withstand.
+        independent: the faults that resolve their own targets.
+    """
+
+    def __init__(
+        self, system: Composite, kinds: Mapping[str, Fault | None], independent: Collection[str]
+    ) -> None:
+        self.services = system.services
+        self.roles = system.targets  # type: ignore[misc]
+        self._kinds, self._independent = kinds, independent
+        self._turns = Counter[tuple[str, str]]()
+
+    def in_turn(self, run: RunContext, injection: Injection, names: Sequence[str]) -> str:
+        """Choose the name that this fault has chosen least often."""
+        shuffled = run.random.stream("service", injection.id).shuffled(names)
+        name = min(shuffled, key=lambda each: self._turns[injection.fault, each])
+        self._turns[injection.fault, name] += 1
+        return name
+
+    def eligible(self, spec: TestSpec, fault: str) -> list[ServiceView]:
+        """Return the services that withstand a fault. If none does, it was requested anyway."""
+        kind = self._kinds.get(fault)
+        if kind == Fault.CLIENT_LINKS:
+            return [each for each in self.services(spec) if each.is_entry]
+        exposed = [each for each in self.services(spec) if not each.is_spared]
+        return [each for each in exposed if kind in each.model] or exposed
+
+    def named_nodes(self, spec: TestSpec, name: str) -> Sequence[str]:
+        return next((each.nodes for each in self.services(spec) if each.name == name), (name,))
+
+    def spared_nodes(self, spec: TestSpec) -> Collection[str]:
+        return {node for each in self.services(spec) if each.is_spared for node in each.nodes}
+
+    def trigger_nodes(self, spec: TestSpec, injection: Injection) -> Sequence[str]:
+        if any(service_of(target, self.services(spec)) for target in injection.targets):
+            return spec.nodes
+        return [node for each in self.eligible(spec, injection.fault) for node in each.nodes]
+
+    def requested(self, run: RunContext, injection: Injection) -> tuple[str, ...]:
+        """Return the targets, except nodes outside the fault model that a random schedule chose."""
+        spec = run.spec
+        if spec.sequences or injection.id in map(scheduled_id, spec.schedule):
+            return injection.targets
+        allowed = {node for each in self.eligible(spec, injection.fault) for node in each.nodes}
+        allowed.update(RotationOptions.of(spec).targets or ())
+        return tuple(it for it in injection.targets if it in allowed or it not in spec.nodes)
+
+    async def resolve(self, run: RunContext, injection: Injection) -> None:
+        if injection.fault in self._independent:
+            return
+        if injection.targets or (
+            injection.fault in self._kinds and "links" not in injection.parameters
+        ):
+            targets = self.requested(run, injection) or ("one",)
+            groups = await asyncio.gather(*(self.nodes(run, injection, it) for it in targets))
+            injection.targets = tuple(dict.fromkeys(node for nodes in groups for node in nodes))
+
+    async def nodes(self, run: RunContext, injection: Injection, target: str) -> Sequence[str]:
+        """Return the nodes of one target."""
+        service = service_of(target, self.services(run.spec))
+        if target in run.spec.nodes or not (service or target in ROLES):
+            return (target,)
+        role = target.partition(":")[2] or "all"
+        if service is None:
+            service, role = self._service_for(run, injection, target)
+        own_run = narrowed(run, service)
+        needs_leader = service.is_replicated and role in LEADER_ROLES
+        leaders = await own_run.running.primaries() if needs_leader else ()
+        return resolve_roles(own_run, replace(injection, targets=(role,)), leaders)
+
+    def _service_for(
+        self, run: RunContext, injection: Injection, role: str
+    ) -> tuple[ServiceView, str]:
+        """Choose a service for a role. A random role gives way if the service is too small."""
+        spec, least = run.spec, _LEAST_NODES.get(role, 1)
+        services = self.eligible(spec, injection.fault)
+        if RotationOptions.of(spec).targets or injection.id in map(scheduled_id, spec.schedule):
+            large = [
+                it for it in self.services(spec) if len(it.nodes) >= least and not it.is_spared
+            ]
+            names = {each.name for each in services}
+            services = [each for each in large if each.name in names] or large or services
+        by_name = {each.name: each for each in services}
+        service = by_name[self.in_turn(run, injection, list(by_name))]
+        return service, role if len(service.nodes) >= least else "one"

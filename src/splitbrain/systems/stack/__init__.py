@@ -1,0 +1,1 @@
+"""Stacks: systems that consist of named services. See docs/guides/stacks.md."""

@@ -1,0 +1,165 @@
+"""Turns the commands of a stack into programs, with the addresses that each node must use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.services import HasUrl
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.contracts.testbed import Program, Testbed
+from splitbrain.errors import RequestError, UnknownName
+from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
+from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem
+from splitbrain.systems.stack.definition import (
+    Stack,
+    environment_of,
+    listens,
+    nodes_of,
+    placeholders_of,
+)
+from splitbrain.systems.stack.templates import (
+    NODE_PLACEHOLDERS,
+    SERVICE_FIELDS,
+    expand,
+    words_of,
+)
+
+_RESTART_LOOP: Final = """\
+trap 'kill $child; wait; exit 0' TERM
+while :; do
+    "$@" & child=$!
+    wait $child
+    status=$?
+    [ $status = 126 ] || [ $status = 127 ] && exit $status
+    echo "-- exited with status $status; restarting"
+    sleep 0.2
+done"""
+_IN_DIRECTORY: Final = 'cd "$1" && shift && exec env "$@"'
+
+
+class CommandSystem(ProgramSystem):
+    """The system of a service that is only a command. The stack starts its nodes."""
+
+    name = "command"
+    vocabularies = frozenset()
+    asked_who_leads = timestamps = False
+    fault_model = {  # noqa: RUF012
+        kind: limit
+        for kind, limit in ProgramSystem.fault_model.items()
+        if kind != Fault.DISK_SLOW
+    }
+
+    def validate(self, spec: TestSpec) -> None:
+        """Accept any test."""
+
+
+def _url(system: System, addresses: Sequence[str]) -> str:
+    if isinstance(system, HasUrl):
+        return system.connection_url(addresses)
+    return f"http://{addresses[0]}"
+
+
+def check_placeholders(stack: Stack, systems: Mapping[str, System], name: str) -> None:
+    """Raise RequestError if a placeholder of a service has no value."""
+    known = [*NODE_PLACEHOLDERS, *systems]
+    for each in (*placeholders_of(stack, name), *placeholders_of(stack, name, setup=True)):
+        other, dot, field = each.partition(".")
+        if other not in systems:
+            if each not in known:
+                raise UnknownName("placeholder", each, known)
+            continue
+        fields = [f"{other}.{it}" for it in (*SERVICE_FIELDS, *systems[other].ports)]
+        if dot and each not in fields:
+            raise UnknownName("placeholder", each, fields)
+        if not listens(stack, other):
+            raise RequestError(
+                f"{{{each}}} has no value, because {other} does not use {{port}}"
+            )
+        if not field and not _url(systems[other], ["host:1"] * stack.services[other].nodes):
+            raise RequestError(
+                f"one URL cannot stand for all nodes of {other}. Replace {{{other}}} with some "
+                f"of {', '.join(fields)}"
+            )
+
+
+class Commands:
+    """The commands of one run."""
+
+    def __init__(
+        self, stack: Stack, systems: Mapping[str, System], spec: TestSpec, testbed: Testbed
+    ) -> None:
+        self._stack, self._systems, self._testbed = stack, systems, testbed
+        self._directory = stack.directory if spec.substrate in ON_THIS_MACHINE else ""
+
+    def program(self, name: str, node: str) -> Program:
+        service = self._stack.services[name]
+        argv = tuple(self._expand(node, word) for word in words_of(service.command))
+        environment = self._environment(name, node)
+        if self._directory:
+            environment[WORKING_DIRECTORY] = self._directory
+        return Program(
+            name=name,
+            argv=("sh", "-c", _RESTART_LOOP, name, *argv) if service.restart else argv,
+            environment=environment,
+            files={path: self._content(node, each) for path, each in service.files.items()},
+            image=service.image,
+        )
+
+    def setup(self, name: str, node: str) -> tuple[str, ...]:
+        variables = map("=".join, self._environment(name, node).items())
+        argv = (self._expand(node, word) for word in words_of(self._stack.services[name].setup))
+        return ("sh", "-c", _IN_DIRECTORY, "setup", self._directory or ".", *variables, *argv)
+
+    def _environment(self, name: str, node: str) -> dict[str, str]:
+        variables = environment_of(self._stack, name)
+        return {key: self._expand(node, text) for key, text in variables.items()}
+
+    def _content(self, node: str, content: str | bytes | Path) -> bytes:
+        if isinstance(content, Path):
+            return Path(self._stack.directory, content).read_bytes()
+        return self._expand(node, content).encode() if isinstance(content, str) else content
+
+    def _expand(self, node: str, text: str) -> str:
+        return expand(text, partial(self._value, node))
+
+    def _value(self, name: str, placeholder: str) -> str:
+        service, _, field = placeholder.partition(".")
+        if service in self._systems:
+            return self._service_value(name, service, field)
+        node = self._testbed.node(name)
+        host, port = split_address(node.address)
+        return {
+            "host": host,
+            "port": str(port),
+            "node": name,
+            "data": node.data_dir,
+            "config": node.config_dir,
+            "python": node.python,
+        }[placeholder]
+
+    def _service_value(self, caller: str, service: str, field: str) -> str:
+        system, nodes = self._systems[service], nodes_of(self._stack, service)
+        own, links = self._testbed.node(caller), self._testbed.links(caller)
+        if field in system.ports:
+            return ",".join(links.at(field).get(node, own.ports[field]) for node in nodes)
+        addresses = [links.get(node, own.address) for node in nodes]
+        if field == "addresses":
+            return ",".join(addresses)
+        if isinstance(system, CommandSystem):  # spread the callers over equal nodes
+            addresses = [addresses[(int(caller.rpartition("-")[2]) - 1) % len(nodes)]]
+        host, port = split_address(addresses[0])
+        login = urlsplit(_url(system, addresses[:1]))
+        return {
+            "": _url(system, addresses),
+            "host": host,
+            "port": str(port),
+            "user": unquote(login.username or ""),
+            "password": unquote(login.password or ""),
+        }[field]

@@ -1,0 +1,200 @@
+"""Starts the services of a stack in order, and opens the sessions of its clients."""
+
+from __future__ import annotations
+
+import asyncio
+import graphlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, cast
+
+from splitbrain.contracts.clients import proxied
+from splitbrain.contracts.services import Composite, RunningComposite, ServiceView
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.testbed import Links, Testbed
+from splitbrain.env import Pacer
+from splitbrain.env.random import Random
+from splitbrain.env.tasks import end_tasks
+from splitbrain.errors import HarnessError, NodeFailed
+from splitbrain.systems.program import Running, session_of
+from splitbrain.systems.stack.commands import Commands, CommandSystem
+from splitbrain.systems.stack.definition import Stack, listens
+
+_GRACE_S: Final = 0.5
+"""How long a command without a port must keep running to be considered ready."""
+_OUTPUT_LINES: Final = 20
+
+
+class _ServiceTestbed:
+    """A testbed in which a service's system sees only its own nodes."""
+
+    def __init__(self, testbed: Testbed, service: ServiceView) -> None:
+        self._testbed, self._ports = testbed, service.system.ports
+        self.nodes = {name: testbed.node(name) for name in service.nodes}
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._testbed, name)
+
+    def links(self, node: str) -> Links:
+        def own(addresses: Mapping[str, str]) -> dict[str, str]:
+            return {name: address for name, address in addresses.items() if name in self.nodes}
+
+        links = self._testbed.links(node)
+        return Links(own(links), {port: own(links.at(port)) for port in self._ports})
+
+
+class _Worker(Running):
+    """A started command that does not listen."""
+
+    async def ready(self) -> None:
+        await asyncio.sleep(_GRACE_S)
+        self.raise_crash()
+
+
+class RunningStack(RunningComposite):
+    """Implements ``RunningSystem``. Services wait for each other, so ``ready`` starts them."""
+
+    def __init__(
+        self,
+        stack: Stack,
+        system: Composite,
+        spec: TestSpec,
+        testbed: Testbed,
+        *,
+        random: Random,
+        pacer: Pacer,
+    ) -> None:
+        self._stack, self._system, self._spec, self._testbed = stack, system, spec, testbed
+        self._random, self._pacer = random, pacer
+        self._services = {each.name: each for each in system.services(spec)}
+        self._entry = next(each for each in self._services.values() if each.is_entry)
+        self._commands = Commands(stack, system.systems, spec, testbed)
+        self._running: dict[str, RunningSystem] = {}
+        self._steps: dict[str, str] = {}
+        """What each service that is starting has not done yet."""
+        after = {name: service.after for name, service in stack.services.items()}
+        self._order = tuple(graphlib.TopologicalSorter(after).static_order())
+
+    @property
+    def awaited(self) -> str:
+        return "; ".join(f"service {name!r} {step}" for name, step in self._steps.items())
+
+    def service(self, name: str) -> tuple[RunningSystem, Testbed]:
+        return self._running[name], self._testbed_of(name)
+
+    def _testbed_of(self, name: str) -> Testbed:
+        return cast("Testbed", _ServiceTestbed(self._testbed, self._services[name]))
+
+    async def ready(self) -> None:
+        done = {name: asyncio.Event() for name in self._order}
+        tasks = [asyncio.create_task(self._bring_up(name, done)) for name in self._order]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            await end_tasks(tasks)
+        for crash in self._testbed.crashes():
+            raise NodeFailed(crash.node, crash.reason, crash.log)
+
+    async def _bring_up(self, name: str, done: Mapping[str, asyncio.Event]) -> None:
+        service = self._stack.services[name]
+        for other in service.after:
+            await done[other].wait()
+        self._steps[name] = (
+            "does not listen at {host}:{port}" if service.command else "is still starting"
+        )
+        await self._launch(name)
+        await self._running[name].ready()
+        if service.setup:
+            self._steps[name] = "has not finished its setup"
+            await self._set_up(name)
+        del self._steps[name]
+        done[name].set()
+
+    async def launch_all(self) -> None:
+        for name in self._order:
+            await self._launch(name)
+
+    async def _launch(self, name: str) -> None:
+        service, testbed = self._services[name], self._testbed_of(name)
+        system, random = service.system, self._random.child(name)
+        if not isinstance(system, CommandSystem):
+            self._running[name] = await system.start(service.spec, testbed, random, self._pacer)
+            return
+        make = Running if listens(self._stack, name) else _Worker
+        self._running[name] = make(system, service.spec, testbed)
+        for node in service.nodes:
+            await testbed.node(node).start(self._commands.program(name, node))
+
+    async def _set_up(self, name: str) -> None:
+        node = self._services[name].nodes[0]
+        result = await self._testbed.node(node).exec(
+            self._commands.setup(name, node), timeout_s=RunOptions.of(self._spec).ready_seconds
+        )
+        if result.code:
+            lines = (result.out + result.err).decode(errors="replace").splitlines()
+            reason = f"the setup of service {name!r} exited with status {result.code}"
+            raise NodeFailed(node, reason, tuple(lines[-_OUTPUT_LINES:]))
+
+    async def kv(self, node: str) -> Any:
+        return await self._session("kv", node)
+
+    def __getattr__(self, vocabulary: str) -> Callable[[str], Awaitable[Any]]:
+        if vocabulary.startswith("_") or vocabulary not in self._system.vocabularies:
+            raise AttributeError(f"a stack has no attribute {vocabulary!r}")
+        return partial(self._session, vocabulary)
+
+    async def _session(self, vocabulary: str, node: str) -> Any:
+        if client := self._system.clients.get(vocabulary):
+            address = await proxied(self._testbed.client_address(node))
+            return await session_of(
+                partial(client, address, self._system.op_timeout_s(self._spec))
+            )
+        name = self._entry.name
+        if behind := self._stack.services[
+            name
+        ].proxy_for:  # the worker's route leads to the proxy
+            name, node = behind, self._services[behind].nodes[0]
+        return await getattr(self._running[name], vocabulary)(node)
+
+    async def primaries(self) -> Sequence[str]:
+        return await self._running[self._entry.name].primaries()
+
+    async def _query(self, name: str, method: str, *arguments: str) -> Any:
+        """Call an optional method of a running system."""
+        query = getattr(self._running[name], method, None)
+        return query and await query(*arguments)
+
+    async def server_versions(self) -> Sequence[str]:
+        return [
+            f"{name}: {version}"
+            for name in self._services
+            for version in await self._query(name, "server_versions") or ()
+        ]
+
+    async def settings(self) -> Mapping[str, str]:
+        return {
+            f"{name}.{key}": value
+            for name in self._services
+            for key, value in (await self._query(name, "settings") or {}).items()
+        }
+
+    async def server_time(self, node: str) -> float | None:
+        return cast(
+            "float | None", await self._query(node.rpartition("-")[0], "server_time", node)
+        )
+
+    async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        raise HarnessError(f"a stack has no admin action {action!r}")
+
+    async def probes(self) -> Mapping[str, int]:
+        return {}
+
+    async def stop(self) -> None:
+        """Stop the commands first, so that they do not log the loss of their servers."""
+        commands = [name for name in self._running if self._stack.services[name].command]
+        try:
+            await asyncio.gather(*(self._running.pop(name).stop() for name in commands))
+        finally:
+            await asyncio.gather(*(each.stop() for each in self._running.values()))

@@ -1,0 +1,290 @@
+"""The ``System`` of a stack, which combines the declarations of its services' systems."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.checkers.queue import PROMISES
+from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
+from splitbrain.contracts.services import Composite, ServiceView, service_of
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import RunningSystem, System, explanation_of
+from splitbrain.contracts.testbed import Testbed
+from splitbrain.env import Pacer
+from splitbrain.env.random import Random
+from splitbrain.errors import NotInstalled, RequestError, Unsupported
+from splitbrain.nemesis.faults.routines import routine_faults
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.stacks.targets import SERVICE_ROLES, check_targets
+from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.stack.commands import CommandSystem, check_placeholders
+from splitbrain.systems.stack.definition import Stack, calls_of, entry_of, nodes_of
+from splitbrain.systems.stack.running import RunningStack
+
+_SUBSTRATES: Final = ("local", "netns", "docker")
+_UNSUPPORTED_OPTIONS: Final = (
+    "endpoints",
+    "compose",
+    "containers",
+    "binaries",
+    "upgrade-binaries",
+)
+_CLIENT_ATTRIBUTES: Final = (
+    "vocabularies", "retried_vocabularies", "isolation", "timestamps", "proxied_clients", "login",
+)  # fmt: skip
+
+
+@contextlib.contextmanager
+def _naming(service: str) -> Iterator[None]:
+    """Add the service's name to an error in the test's description."""
+    try:
+        yield
+    except (RequestError, Unsupported, NotInstalled) as error:
+        kind = next(
+            it for it in (NotInstalled, Unsupported, RequestError) if isinstance(error, it)
+        )
+        raise kind(f"service {service!r}: {error}") from error
+
+
+class StackSystem(Composite):
+    """A stack, with a new system object for each of its services.
+
+    Args:
+        make: creates a service's system from its ``system`` argument, its own options and its spec.
+    """
+
+    needs_mounts = proxied_clients = True
+    timestamps = False
+
+    def __init__(
+        self,
+        stack: Stack,
+        spec: TestSpec,
+        make: Callable[[Any, Mapping[str, Any], TestSpec], System],
+    ) -> None:
+        self.name, self._stack, self._entry = spec.system, stack, entry_of(stack)
+        self._calls = {name: calls_of(stack, name) for name in stack.services}
+        self._nodes = tuple(node for name in stack.services for node in nodes_of(stack, name))
+        self._testbed: Testbed | None = None
+        systems: dict[str, System] = {}
+        for name, service in stack.services.items():
+            with _naming(name):
+                systems[name] = (
+                    CommandSystem()
+                    if service.command
+                    else make(service.system, service.options, self._narrowed(spec, name))
+                )
+        self.systems = systems
+        self.ports = self._joined("ports")
+        self.failure_log_lines = self._joined("failure_log_lines")
+        self.expected_log_lines = self._joined("expected_log_lines")
+        self.needs = {k: v for system in systems.values() for k, v in system.needs.items()}
+        self.asked_who_leads = systems[self._entry].asked_who_leads
+        self.targets = (
+            *systems,
+            *self._nodes,
+            *(f"{name}:{role}" for name in systems for role in SERVICE_ROLES),
+            *(f"{name}/{callee}" for name in systems for callee in self._calls[name]),
+        )
+        self._choose_clients()
+        self.in_memory = Fault.KILL not in self.withstands(spec)
+        """Hunts then omit rolling restarts."""
+
+    def _joined(self, attribute: str) -> tuple[str, ...]:
+        values = (
+            each for system in self.systems.values() for each in getattr(system, attribute)
+        )
+        return tuple(dict.fromkeys(values))
+
+    def _choose_clients(self) -> None:
+        client = self._stack.client or {}
+        self.clients = client if isinstance(client, Mapping) else {"kv": client}
+        self.vocabularies = frozenset(self.clients)
+        self._client_service = ""
+        """The service whose system provides the clients, unless the user does."""
+        if not self.clients:
+            self._client_service = self._stack.services[self._entry].proxy_for or self._entry
+            for attribute in _CLIENT_ATTRIBUTES:
+                setattr(self, attribute, getattr(self.systems[self._client_service], attribute))
+
+    def _narrowed(self, spec: TestSpec, name: str) -> TestSpec:
+        options = {**self._stack.services[name].options, **spec.options}
+        options.pop("client-program", None)
+        if options.pop("targets", None) in ("follower", f"{name}:follower"):
+            options["targets"] = "follower"  # some fault models depend on it
+        return replace(spec, nodes=nodes_of(self._stack, name), options=options)
+
+    def _spec_of(self, spec: TestSpec, name: str) -> TestSpec:
+        system = self.systems[name]
+        spec = replace(self._narrowed(spec, name), system=system.name)
+        if name == self._client_service:
+            return spec
+        if "kv" in system.vocabularies or not system.vocabularies:
+            return replace(spec, workload="register", vocabulary="kv", level="")
+        vocabulary = min(system.vocabularies)
+        return replace(spec, workload=vocabulary, vocabulary=vocabulary, level="")
+
+    def services(self, spec: TestSpec) -> Sequence[ServiceView]:
+        return [self._view(self._spec_of(spec, name), name) for name in self.systems]
+
+    def _view(self, spec: TestSpec, name: str) -> ServiceView:
+        service, system = self._stack.services[name], self.systems[name]
+        if service.faults is True:
+            model = system.withstands(spec)
+        else:
+            model = {Fault(kind): Limit() for kind in service.faults or ()}
+        is_replicated = service.nodes > 1 and not service.command
+        excluded = set(system.impossible(spec))
+        if not (is_replicated or self._calls[name]):
+            excluded |= BETWEEN_NODES
+        return ServiceView(
+            name=name,
+            system=system,
+            spec=spec,
+            model={
+                kind: limit
+                for kind, limit in model.items()
+                if kind not in excluded and (limit.nodes != "minority" or service.nodes > 2)
+            },
+            is_spared=not service.faults,
+            calls=self._calls[name],
+            is_replicated=is_replicated,
+            is_entry=name == self._entry,
+            is_proxy=bool(service.proxy_for) and name == self._entry and not self.clients,
+        )
+
+    def validate(self, spec: TestSpec) -> None:
+        if spec.substrate not in _SUBSTRATES:
+            raise Unsupported(
+                f"a stack cannot run on {spec.substrate}. Use --on local, netns or docker"
+            )
+        if spec.nodes != self._nodes or spec.topology:
+            raise RequestError(
+                f"the stack {self.name} has the nodes {', '.join(self._nodes)}. Remove --nodes, "
+                "--topology, --compose and --container, and set nodes= for a service instead"
+            )
+        if not Path(self._stack.directory).is_dir():
+            raise RequestError(f"the stack's directory {self._stack.directory} does not exist")
+        services = self.services(spec)
+        check_targets(spec, services)
+        for service in services:
+            with _naming(service.name):
+                self._validate_service(service)
+
+    def _validate_service(self, service: ServiceView) -> None:
+        system, spec = service.system, service.spec
+        check_placeholders(self._stack, self.systems, service.name)
+        for option in filter(spec.options.get, _UNSUPPORTED_OPTIONS):
+            raise Unsupported(f"option {option} is not supported in a stack. Remove it")
+        for file in self._stack.services[service.name].files.values():
+            if isinstance(file, Path) and not Path(self._stack.directory, file).is_file():
+                raise RequestError(f"{file} in files is not a file")
+        if not system.needs_mounts or system.further_nodes(spec):
+            raise Unsupported(
+                f"{system.name} cannot be a service, because it does not run exactly one ordinary "
+                "program on each of its nodes"
+            )
+        if service.is_proxy and not self.proxied_clients:
+            raise Unsupported("the clients of the service in proxy_for cannot be redirected")
+        system.validate(spec)
+
+    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
+        """Return the faults that some service withstands, and that all named targets withstand."""
+        services = self.services(spec)
+        model: dict[Fault, Limit] = {}
+        for service in services:
+            model |= {
+                k: v for k, v in service.model.items() if model.get(k, Limit()) == Limit()
+            }
+        for target in RotationOptions.of(spec).targets or ():
+            if named := service_of(target, services):
+                # A fault on the links of a single server affects only its callers.
+                links = () if named.is_replicated and ":" in target else BETWEEN_NODES
+                model = {k: v for k, v in model.items() if k in named.model or k in links}
+        return model
+
+    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
+        services = self.services(spec)
+        reasons = {k: v for it in services for k, v in it.system.impossible(it.spec).items()}
+        if all(each.is_spared for each in services):
+            return dict.fromkeys(Fault, "every service of the stack has faults=False")
+        if any(each.calls and not each.is_spared for each in services):
+            return {kind: why for kind, why in reasons.items() if kind not in BETWEEN_NODES}
+        if any(each.is_replicated and not each.is_spared for each in services):
+            return reasons
+        why = "no service that faults may affect has the address of another node"
+        return {**reasons, **dict.fromkeys(BETWEEN_NODES, why)}
+
+    def further_faults(self, spec: TestSpec) -> Sequence[str]:
+        """Return the routine operations. A database's other promises do not bind an application."""
+        return [
+            name
+            for each in self.services(spec)
+            if self._stack.services[each.name].faults is True
+            for name in each.system.further_faults(each.spec)
+            if name in routine_faults(each.system)
+        ]
+
+    def election_timeout_s(self, spec: TestSpec) -> float:
+        return max(each.system.election_timeout_s(each.spec) for each in self.services(spec))
+
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return max(each.system.op_timeout_s(each.spec) for each in self.services(spec))
+
+    def client_nodes(self, spec: TestSpec) -> Sequence[str]:
+        return self.systems[self._entry].client_nodes(self._spec_of(spec, self._entry))
+
+    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
+        return (len(self._nodes),)
+
+    def level(self, spec: TestSpec) -> str:
+        if self._stack.level in PROMISES and spec.workload != "queue":
+            return ""
+        if self._stack.level or not (name := self._client_service):
+            return self._stack.level
+        return self.systems[name].level(self._spec_of(spec, name))
+
+    def explain(
+        self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
+    ) -> str:
+        """Cite a service only if faults were aimed at it, or if its own clients were used."""
+        services = self.services(spec)
+        targets = (*(RotationOptions.of(spec).targets or ()), *_scheduled_targets(spec))
+        cited = (service_of(name, services) for name in (self._client_service, *targets))
+        for service in filter(None, cited):
+            prefix = f"{service.name}."
+            own = settings and {
+                key.removeprefix(prefix): value
+                for key, value in settings.items()
+                if key.startswith(prefix)
+            }
+            if text := explanation_of(service.system, service.spec, kind, own):
+                return f"in {service.name}, {text}"
+        if kind == NODE_CRASH:
+            return (
+                "if a supervisor restarts this program in production, set restart=True for it"
+            )
+        return ""
+
+    async def serves(self, address: str) -> bool:
+        """Apply the readiness check of the service that listens at an address."""
+        assert self._testbed is not None
+        node = next(it for it in self._nodes if self._testbed.client_address(it) == address)
+        system = self.systems[node.rpartition("-")[0]]
+        return isinstance(system, ProgramSystem) and await system.serves(address)
+
+    async def start(
+        self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
+    ) -> RunningSystem:
+        self._testbed = testbed
+        return RunningStack(self._stack, self, spec, testbed, random=random, pacer=pacer)
+
+
+def _scheduled_targets(spec: TestSpec) -> list[str]:
+    return [target for fault in spec.schedule for target in fault.targets]
