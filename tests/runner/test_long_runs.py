@@ -336,3 +336,19 @@ def test_files_of_other_models_are_checked_by_key(
     result = sb.check(tmp_path / "file", model=model, report=tmp_path / "report.html")
     assert [anomaly.key for anomaly in result.anomalies] == [lost] * (lost is not None)
     assert result.anomalies or "3 parts, each checked separately" in result.summary
+
+
+@pytest.mark.parametrize("is_long", [False, True])
+def test_queues_that_were_never_read_are_reported(make_long, tmp_path, is_long):
+    if is_long:
+        make_long()
+    steps = [("enqueue", 0), ("dequeue", 0), *(("enqueue", key) for key in range(1, 600))]
+    events = [
+        {"process": 0, "type": kind, "f": f, "key": key, "value": 7}
+        for f, key in steps
+        for kind in ("invoke", "ok")
+    ]
+    (tmp_path / "file").write_text("\n".join(map(json.dumps, events)))
+    result = sb.check(tmp_path / "file", model="fifo-queue")
+    assert result.verdict == "valid"
+    assert unchecked(result)[0].startswith("599 of 600 keys")

@@ -160,7 +160,7 @@ def _parse_any(block: str, first_line: int, path: str | os.PathLike[str]) -> _Li
                 number,
                 f"invalid line {line.strip()[:60]!r}: expected "
                 "r(key,value,session,transaction) or w(key,value,session,transaction), with "
-                "integer fields and transaction -1 for an abort",
+                "integer fields of up to 20 digits and transaction -1 for an abort",
             )
     width = len(_Lines._fields)
     lines, is_write, *fields = (_column(numbers[offset::width]) for offset in range(width))

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import sqlite3
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from splitbrain.errors import HostError
 
 _PAGE_ROWS: Final = 1_000
+
+
+def _cannot_write(error: Exception) -> HostError:
+    return HostError(
+        f"cannot write the temporary file of a long history: {error}. Set TMPDIR to a "
+        "directory with enough space"
+    )
 
 
 class Scratch:
@@ -27,10 +34,14 @@ class Scratch:
         try:
             return self._connection.execute(statement, arguments).fetchall()
         except sqlite3.OperationalError as error:
-            raise HostError(
-                f"cannot write the temporary file of a long history: {error}. Set TMPDIR to a "
-                "directory with enough space"
-            ) from error
+            raise _cannot_write(error) from error
+
+    def insert(self, statement: str, rows: Iterable[Sequence[Any]]) -> int:
+        """Execute a statement for each row, and return the number of rows that it added."""
+        try:
+            return self._connection.executemany(statement, rows).rowcount
+        except sqlite3.OperationalError as error:
+            raise _cannot_write(error) from error
 
     def scan(self, query: str, *arguments: Any) -> Iterator[Any]:
         """Yield the rows of ``SELECT rowid, ... WHERE ...``. The table may change in between."""

@@ -678,7 +678,8 @@ def _valid_opening(result: Result) -> tuple[str, list[Line]]:
     ]
     clauses = _clauses(summaries[0]) if summaries else []
     title, rest = _take_headline(clauses, "all checks passed")
-    return title, _labeled("checked", dict.fromkeys(filter(None, [*rest, *summaries[1:]])))
+    others = (text.removesuffix(f"; {rest[-1]}") if rest else text for text in summaries[1:])
+    return title, _labeled("checked", dict.fromkeys(filter(None, [*rest, *others])))
 
 
 def _injected_lines(bands: Sequence[Application]) -> list[Line]:

@@ -199,8 +199,7 @@ def _last_empty_dequeues(operations: Sequence[_Operation], context: Context) -> 
             changed[end.index] = msgspec.structs.replace(end, f="drain", type="ok", value=[])
     if changed:
         context.notes.append(
-            "the history has no drain, so a final dequeue that found the queue empty is "
-            "treated as one"
+            "a queue has no drain, so a final dequeue that found it empty is treated as one"
         )
     return changed
 

@@ -177,6 +177,9 @@ class LinearizableChecker:
         if keys.order_field is None and not settings.file:
             keys.order_field = declared_order(history)
         keys.is_observed = not settings.file
+        keys.unobserved = (
+            set() if settings.file and not getattr(model, "observing", True) else None
+        )
         try:
             keys.parts = model.split(history)
             keys.decide(budget.part(budget.remaining_s() * (1 - EXPLAIN_SHARE)))
@@ -237,7 +240,9 @@ class LinearizableChecker:
                 f"{subject} follows the {model.name} model and starts as {initial_state}",
             ),
             undecided=tuple(f"key {name}: {why}" for name, why in undecided),
-            observations=_observations(keys, model) if verdict == VALID else (),
+            observations=_observations(keys, model)
+            if verdict == VALID or (reason == "vacuous" and keys.unobserved)
+            else (),
         )
         result.remember(keys.parts, model, partial(decide, engine=engine), keys.endings())
         return result
@@ -260,6 +265,9 @@ def _observations(keys: _Keys, model: Model) -> tuple[Observation, ...]:
     decided = all_of(
         "keys", len(keys.parts), len(keys.undecided()), "were not decided", "budget"
     )
+    if keys.unobserved is not None:
+        problem = f"had no operation that observed {_observable(model)}"
+        return decided, all_of("keys", len(keys.parts), len(keys.unobserved), problem)
     return (decided, keys_read_by(keys.parts, reads)) if reads else (decided,)
 
 
@@ -323,10 +331,12 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
             "rather than a version. Remove --order, or set ordered_by in a custom model"
         )
     if keys.operations and not keys.is_observed:
-        what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
-        text = f"no successful operation observed {what}"
-        return "vacuous", text
+        return "vacuous", f"no successful operation observed {_observable(model)}"
     return None
+
+
+def _observable(model: Model) -> str:
+    return "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
 
 
 def _anomalies(keys: _Keys, model: Model, budget: Budget) -> tuple[Anomaly, ...]:
@@ -364,6 +374,7 @@ class _Keys:
         versions_used: the number of calls whose version was checked.
         versions_skipped: the number of calls whose version was ignored.
         is_observed: whether some call is known to depend on the state.
+        unobserved: the keys without such a call, if they are counted.
     """
 
     def __init__(self, model: Model, engine: str, key_seconds: float) -> None:
@@ -373,6 +384,7 @@ class _Keys:
         self.broken: dict[Any, int] = {}
         self.misordered: dict[Any, Anomaly] = {}
         self.order_field: str | None = None
+        self.unobserved: set[Any] | None = None
         self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
         self.was_stopped = self.keep_orders = self.keep_states = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
@@ -518,8 +530,11 @@ class _Keys:
                 dict.fromkeys(calls[number].invoke.index for number in outcome.needed)
             ),
         )
-        if outcome.verdict == VALID and not self.is_observed:
-            self.is_observed = observes_state(calls, self.model)
+        if outcome.verdict == VALID and (self.unobserved is not None or not self.is_observed):
+            if observes_state(calls, self.model):
+                self.is_observed = True
+            elif self.unobserved is not None:
+                self.unobserved.add(key)
         if outcome.verdict != UNKNOWN:
             del self._calls[key]
             self._suspended.pop(key, None)

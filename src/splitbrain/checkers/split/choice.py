@@ -32,7 +32,7 @@ from splitbrain.checkers.queue import QueueChecker
 from splitbrain.checkers.read_values import ReadValuesChecker
 from splitbrain.checkers.set_full import SetFullChecker
 from splitbrain.checkers.split.keys import KeyCheck
-from splitbrain.checkers.split.objects import ObjectCheck, ResultCheck
+from splitbrain.checkers.split.objects import IdCheck, ObjectCheck, ResultCheck
 from splitbrain.checkers.split.parts import SplitCheck
 from splitbrain.checkers.split.rounds import RoundCheck
 from splitbrain.checkers.staleness import StalenessChecker
@@ -70,7 +70,7 @@ def kind_for(checkers: Mapping[str, Checker], options: Mapping[str, Any]) -> typ
     if type(first) in isolation and types[1:] == [DurabilityChecker] * (DURABILITY in checkers):
         return RoundCheck
     if types in ([UniqueIdsChecker], [EchoChecker]):
-        return ResultCheck
+        return IdCheck if types == [UniqueIdsChecker] else ResultCheck
     if checkers and all(map(_is_by_key, checkers.values())):
         return ObjectCheck
     raise Unsplittable("its checkers need all of it at once")

@@ -22,6 +22,7 @@ from splitbrain.checkers.split.totals import Totals
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.history import freeze
+from splitbrain.history.scratch import Scratch
 
 _EARLY_S: Final = 10.0
 _BUCKETS: Final = 1024
@@ -103,6 +104,20 @@ class ResultCheck(ObjectCheck):
     def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
         self._check_early(list(chain.from_iterable(map(self._waiting.__getitem__, keys))))
         super()._retire(keys, is_quiet=False)
+
+
+class IdCheck(ResultCheck):
+    """During a run, also compares each new ID with those that are already in the archive."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._seen = Scratch("CREATE TABLE ids (id TEXT PRIMARY KEY) WITHOUT ROWID;")
+
+    def _check_early(self, operations: list[Operation]) -> None:
+        if operations and self._options.get("live") and not self._has_early_anomaly:
+            ids = [(ascii(end.value),) for _, end in operations if end and end.type == "ok"]
+            new_count = self._seen.insert("INSERT OR IGNORE INTO ids VALUES (?)", sorted(ids))
+            self.has_checked, self._has_early_anomaly = True, new_count < len(ids)
 
 
 def _hash(value: Any) -> int:
