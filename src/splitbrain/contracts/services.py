@@ -54,6 +54,14 @@ class Composite(System):
     clients: Mapping[str, Any]
     targets: tuple[str, ...]
 
+    def select_nodes(self, spec: TestSpec) -> tuple[str, ...]:
+        """Return the nodes of a new test, given those that the command line implies."""
+        raise NotImplementedError
+
+    async def open_session(self, spec: TestSpec, vocabulary: str, address: str) -> Any:
+        """Create one of the user's ``clients``."""
+        raise NotImplementedError
+
     def services(self, spec: TestSpec) -> Sequence[ServiceView]:
         raise NotImplementedError
 

@@ -354,7 +354,7 @@ def make_system(spec: TestSpec, catalog: Catalog) -> System:
     """Create the spec's system, using the client program if the spec names one."""
     from splitbrain.contracts.system import with_defaults
     from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
-    from splitbrain.systems.stack.definition import Stack
+    from splitbrain.systems.stack.definition import ComposeStack, Stack
 
     # A simulation pickles the system, and pickle finds classes by the name of their module. Another
     # catalog may have loaded a file with the same name since.
@@ -364,6 +364,10 @@ def make_system(spec: TestSpec, catalog: Catalog) -> System:
         from splitbrain.systems.stack.system import StackSystem
 
         made = StackSystem(made, spec, partial(_make_service, catalog))
+    elif isinstance(made, ComposeStack):
+        from splitbrain.systems.stack.compose import ComposeSystem
+
+        made = ComposeSystem(made, spec)
     system = with_defaults(made)
     if hidden := catalog.overridden_options & _NEWER_SYSTEM_OPTIONS:
         object.__setattr__(system, "_plugin_options", hidden)
@@ -375,13 +379,15 @@ def _make_service(
 ) -> System:
     """Create the system of a stack's service from a name or a class, and check its options."""
     from splitbrain.contracts.system import with_defaults
-    from splitbrain.systems.stack.definition import Stack
+    from splitbrain.systems.stack.definition import ComposeStack, Stack
 
     for name, value in options.items():
         if name not in catalog.options:
             raise UnknownName("option", name, catalog.options, loaded=spec.load)
         catalog.options[name].check(name, value)
-    if isinstance(catalog.systems.get(system) if isinstance(system, str) else system, Stack):
+    if isinstance(
+        catalog.systems.get(system) if isinstance(system, str) else system, Stack | ComposeStack
+    ):
         raise RequestError("a stack cannot be a service. List its services instead")
     if not isinstance(system, str):
         return with_defaults(system() if callable(system) else system)

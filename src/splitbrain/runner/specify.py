@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.option import split_list, standard_options
-from splitbrain.contracts.services import services_of
+from splitbrain.contracts.services import Composite, services_of, unwrap
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -79,17 +79,9 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     # Create the system first, so that an unknown system is reported before an unknown schedule.
     spec = with_variant(spec, catalog)
-    system = make_system(spec, catalog)
-    service_nodes = tuple(node for each in services_of(system, spec) for node in each.nodes)
-    if (
-        service_nodes
-        and not existing_nodes
-        and node_count in (DEFAULTS["nodes"], len(service_nodes))
-    ):
-        concurrency = concurrency_of(values["concurrency"], len(system.client_nodes(spec)))
-        spec = msgspec.structs.replace(spec, nodes=service_nodes, concurrency=concurrency)
-    elif not existing_nodes:
-        spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
+    spec, system = _with_system(
+        spec, catalog, values["concurrency"], exists=bool(existing_nodes)
+    )
     spec = with_checks(spec, system)
     if values["operations"] is None:
         spec = _with_simulator_version(spec, system, catalog)
@@ -123,6 +115,27 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         script_ready_ns=ready_ns,
     )
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
+
+
+def _with_system(
+    spec: TestSpec, catalog: Catalog, concurrency: int | str, *, exists: bool
+) -> tuple[TestSpec, System]:
+    """Create the system, and let it adjust the nodes. ``exists`` is true for containers and hosts."""
+    system = make_system(spec, catalog)
+    if isinstance(stack := unwrap(system), Composite):
+        spec = msgspec.structs.replace(spec, nodes=stack.select_nodes(spec))
+        system = make_system(spec, catalog)
+        workers = concurrency_of(concurrency, len(system.client_nodes(spec)))
+        spec = msgspec.structs.replace(spec, concurrency=workers)
+    elif not exists:
+        spec = msgspec.structs.replace(spec, nodes=(*spec.nodes, *system.further_nodes(spec)))
+    if exists and spec.substrate == "docker":
+        from splitbrain.substrates.docker.substrate import require_ports
+
+        require_ports(
+            spec, system.client_nodes(spec) if services_of(system, spec) else spec.nodes
+        )
+    return spec, system
 
 
 def _with_simulator_version(spec: TestSpec, system: System, catalog: Catalog) -> TestSpec:

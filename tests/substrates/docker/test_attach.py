@@ -364,11 +364,8 @@ BOTH = {"one": "10.0.0.2", "two": "10.1.0.2"}
         ),
         (container(status="restarting"), container(), "in the state 'restarting'"),
         (container({"two": "10.1.0.2"}), container(), "no network in common .a: two; b: one"),
-        (container(BOTH), container(BOTH), "share more than one network .one, two"),
         (container({"six": "10.2.0.2"}), container({"six": "10.2.0.3"}), "has IPv6"),
         (container({"far": "10.3.0.2"}), container({"far": "10.3.0.3"}), "the overlay driver"),
-        (container(ports=("80/tcp", "81/tcp")), container(), "one TCP port .exposed: 80, 81"),
-        (container(ports=("53/udp",)), container(), "one TCP port .exposed: none"),
     ],
 )
 def test_unsuitable_containers_are_rejected_with_a_reason(

@@ -170,7 +170,7 @@ UNDIALLED = "neither node ever connected to the other through its `links` addres
 
 
 async def undialled(net: Net, links: Cut) -> Collection[tuple[str, str]]:
-    """Return the links that no program uses. Only substrates with proxies report any."""
+    """Return the links that no program uses, as far as the substrate can observe that."""
     find_undialled = getattr(net, "undialled", None)
     return () if find_undialled is None else await find_undialled(links)
 

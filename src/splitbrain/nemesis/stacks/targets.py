@@ -61,7 +61,9 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
 
 def narrowed(run: RunContext, service: ServiceView) -> RunContext:
     """Return the run as the faults and routine operations of one service see it."""
-    if isinstance(stack := unwrap(run.running), RunningComposite):  # it is not in a dry run
+    if isinstance(
+        stack := unwrap(run.running), RunningComposite
+    ):  # not in Compose or a dry run
         running, testbed = stack.service(service.name)
         run = replace(run, running=running, testbed=testbed)
     serving = tuple(service.system.client_nodes(service.spec))

@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -83,9 +84,12 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         container: the container's ID.
-        network: the network that all the nodes share.
+        network: the network through which clients reach it.
+        ips: its address on each of its networks.
         ip: the container's address on that network, or empty while it is stopped.
-        port: the port that its program listens on.
+        port: the port that its program listens on, or 0 if it has none or several.
+        exposed: its TCP ports.
+        has_finished: whether it has exited with status 0.
         state: ``running``, ``paused`` or ``stopped``.
         restart_policy: the restart policy, such as ``always``, or empty if there is none.
     """
@@ -97,6 +101,9 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     ip: str
     port: int
     state: str
+    ips: Mapping[str, str]
+    exposed: Sequence[int]
+    has_finished: bool
     restart_policy: str = ""
 
 
@@ -107,7 +114,7 @@ def find_targets(client: DockerClient, options: DockerOptions) -> tuple[Target, 
 
     Raises:
         UnknownName: there is no such container or project.
-        RequestError: a container is listed twice, or its port cannot be determined.
+        RequestError: a container is listed twice.
         HostError: the project has no containers, or a container cannot be used as a node.
     """
     with engine_errors("cannot list the Docker containers"):
@@ -199,26 +206,40 @@ def make_targets(
         port: the port of all nodes, or 0 to use the port that each container exposes.
 
     Raises:
-        RequestError: a port cannot be determined.
-        HostError: a container cannot be used as a node, or the containers do not share exactly one
-            network.
+        HostError: a container or a network is not suitable.
     """
+    users = Counter(name for details in details_by_node.values() for name in _networks(details))
+    targets = []
     for node, details in details_by_node.items():
         _check(node, details)
-    network = _shared_network(details_by_node, networks)
-    return tuple(
-        Target(
-            node=node,
-            container=str(details["Id"]),
-            name=str(details["Name"]).lstrip("/"),
-            network=network,
-            ip=str(_networks(details)[network].get("IPAddress") or ""),
-            port=port or _port_of(node, details),
-            state=_STATES[details["State"]["Status"]],
-            restart_policy=_restart_policy(details),
+        ips, state = _ips(details), details["State"]
+        network = min(ips, key=lambda it: (bool(networks[it].get("Internal")), -users[it], it))
+        for name in ips:
+            if name == network or users[name] > 1:
+                _check_network(name, networks[name])
+        exposed = _tcp_ports(details["Config"].get("ExposedPorts") or ())
+        published = _tcp_ports(details["HostConfig"].get("PortBindings") or ())
+        targets.append(
+            Target(
+                node=node,
+                container=str(details["Id"]),
+                name=str(details["Name"]).lstrip("/"),
+                network=network,
+                ip=ips[network],
+                ips=ips,
+                port=port or next((it[0] for it in (exposed, published) if len(it) == 1), 0),
+                exposed=exposed or published,
+                state=_STATES[state["Status"]],
+                has_finished=state["Status"] == "exited" and state.get("ExitCode") == 0,
+                restart_policy=_restart_policy(details),
+            )
         )
-        for node, details in details_by_node.items()
-    )
+    if len(targets) > 1 and max(users.values()) == 1:
+        listing = "; ".join(f"{each.node}: {', '.join(sorted(each.ips))}" for each in targets)
+        raise HostError(
+            f"the containers have no network in common ({listing}). Connect them to a bridge network"
+        )
+    return tuple(targets)
 
 
 def _check(node: str, details: Details) -> None:
@@ -242,7 +263,7 @@ def _check(node: str, details: Details) -> None:
             "docker compose"
         )
     mode = str(details["HostConfig"].get("NetworkMode", ""))
-    if mode in ("host", "none") or mode.startswith("container:"):
+    if mode in ("host", "none") or mode.startswith("container:") or not _networks(details):
         raise HostError(
             f"the container for {node} uses network mode {mode}, so it has no network of its "
             "own and cannot be partitioned. Connect it to a bridge network that all nodes "
@@ -254,35 +275,11 @@ def _networks(details: Details) -> Mapping[str, Details]:
     return details["NetworkSettings"].get("Networks") or {}
 
 
-def _shared_network(
-    details_by_node: Mapping[str, Details], networks: Mapping[str, Details]
-) -> str:
-    """Return the one network that all containers share, on which links will be cut."""
-    networks_of_nodes = [set(_networks(details)) for details in details_by_node.values()]
-    common = sorted(set.intersection(*networks_of_nodes))
-    if not common:
-        listing = "; ".join(
-            f"{node}: {', '.join(sorted(_networks(details))) or 'none'}"
-            for node, details in details_by_node.items()
-        )
-        raise HostError(
-            f"the containers have no network in common ({listing}). Connect them all to one "
-            "bridge network"
-        )
-    for number, (node, node_networks) in enumerate(
-        zip(details_by_node, networks_of_nodes, strict=True)
-    ):
-        for other, other_networks in zip(
-            list(details_by_node)[number + 1 :], networks_of_nodes[number + 1 :], strict=True
-        ):
-            if len(node_networks & other_networks) > 1:
-                raise HostError(
-                    f"{node} and {other} share more than one network "
-                    f"({', '.join(sorted(node_networks & other_networks))}), so their "
-                    "traffic could bypass a partition. Connect them through only one network"
-                )
-    (name,) = common if len(details_by_node) > 1 else common[:1]
-    network = networks[name]
+def _ips(details: Details) -> dict[str, str]:
+    return {name: str(each.get("IPAddress") or "") for name, each in _networks(details).items()}
+
+
+def _check_network(name: str, network: Details) -> None:
     if network.get("Driver") != "bridge":
         raise HostError(
             f"network {name} uses the {network.get('Driver')} driver, but splitbrain can "
@@ -293,21 +290,6 @@ def _shared_network(
             f"network {name} has IPv6 enabled. splitbrain blocks only IPv4 traffic, so nodes "
             "could bypass a partition. Create the network without enable_ipv6"
         )
-    return name
-
-
-def _port_of(node: str, details: Details) -> int:
-    exposed = _tcp_ports(details["Config"].get("ExposedPorts") or ())
-    published = _tcp_ports(details["HostConfig"].get("PortBindings") or ())
-    for ports in (exposed, published):
-        if len(ports) == 1:
-            return ports[0]
-    port_list = ", ".join(map(str, exposed or published)) or "none"
-    raise RequestError(
-        f"cannot determine the port of {node}: its container does not expose exactly one TCP "
-        f"port (exposed: {port_list}). Specify the port that the nodes listen on, for example "
-        "with --option port=8000"
-    )
 
 
 def _tcp_ports(ports: Iterable[str]) -> list[int]:
@@ -439,7 +421,7 @@ class BorrowedContainer(ContainerHost):
 
     def __init__(self, target: Target, paths: Paths, testbed: ContainerTestbed) -> None:
         super().__init__(target.node, paths, testbed)
-        self.target = target
+        self.target, self.ips = target, target.ips
         self.container = target.container
         self._logs = LogCopy(self._engine, self.container, paths.log, time.time_ns() / 1e9)
         self._start_times: set[str] = set()
@@ -490,15 +472,18 @@ class BorrowedContainer(ContainerHost):
             if problem := pid_mismatch(self.container, instance.pid):
                 raise HostError(f"node {self.name}: {problem}")
             await self.clocks.attach(self.container, existing=True)
-        self.set_ip(
-            str(details["NetworkSettings"]["Networks"][self.target.network]["IPAddress"])
-        )
+        self.set_ips(_ips(details))
         await self._replace_agent(instance)
         return instance
 
-    def set_ip(self, ip: str) -> None:
-        """Update the container's address, which can change when it restarts."""
-        address = f"{ip}:{self.target.port}"
+    async def is_healthy(self) -> bool:
+        """Whether the container's health check has passed, if it has one."""
+        return ((await self._state()).get("Health") or {}).get("Status") in (None, "healthy")
+
+    def set_ips(self, ips: Mapping[str, str]) -> None:
+        """Update the container's addresses, which can change when it restarts."""
+        self.ips = ips
+        address = f"{ips[self.target.network]}:{self.target.port}"
         self.paths = msgspec.structs.replace(self.paths, address=address)
 
     async def _state(self) -> Mapping[str, Any]:
@@ -598,9 +583,9 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
             await node.host.borrow(image=self._image)
         for name, target in (await self._targets()).items():
             # A stopped container has no address until it is started.
-            self.nodes[name].host.set_ip(target.ip)
-        gateway = await self._gateway(next(iter(targets.values())).network)
-        self.make_net(dict.fromkeys(self.nodes, gateway))
+            self.nodes[name].host.set_ips(target.ips)
+        gateways = {name: await self._gateway(each.network) for name, each in targets.items()}
+        self.make_net(gateways, networks=lambda name: self.nodes[name].host.ips)
         self.start_event_reader()
 
     async def _targets(self) -> Mapping[str, Target]:

@@ -39,7 +39,7 @@ from splitbrain.substrates.docker.engine import labels, object_name
 from splitbrain.substrates.docker.image import connect, image_tag
 from splitbrain.substrates.docker.node import agent_argv, agents_on_host
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.packets.net import AgentFaults, agent_faults
+from splitbrain.substrates.packets.net import Addresses, AgentFaults, agent_faults
 from splitbrain.substrates.real.links import LinkFault
 
 Print = Callable[[str], None]
@@ -260,20 +260,24 @@ class DryTestbed:
 
         ips, gateway = {}, ""
         for target in find_targets(client, self.options):
+            if target.node not in self.spec.nodes:
+                continue
             if target.state == STOPPED:
                 self.say(f"docker start {target.name}")
                 self._end_lines.append(f"docker stop --time 10 {target.name}")
             elif target.state == PAUSED:
                 self.say(f"docker unpause {target.name}")
                 self._end_lines.append(f"docker pause {target.name}")
-            ips[target.node] = target.ip or f"IP-OF-{target.name}"
-            address = f"{ips[target.node]}:{target.port}"
+            ips[target.node] = {
+                name: ip or f"IP-OF-{target.name}" for name, ip in target.ips.items()
+            }
+            address = f"{ips[target.node][target.network]}:{target.port}"
             self.nodes[target.node] = DryNode(target.node, target.name, address, self)
             pools = client.api.inspect_network(target.network)["IPAM"]["Config"] or [{}]
             gateway = pools[0].get("Gateway", "")
         self._link(ips, gateway, image_tag())
 
-    def _link(self, ips: Mapping[str, str], gateway: str, image: str) -> None:
+    def _link(self, ips: Addresses, gateway: str, image: str) -> None:
         self.net = DryLinks(
             self.say,
             {name: node.container for name, node in self.nodes.items()},
@@ -428,7 +432,7 @@ class DryLinks:
         self,
         say: Print,
         containers: Mapping[str, str],
-        ips: Mapping[str, str],
+        ips: Addresses,
         gateway: str,
         is_up: Callable[[str], bool],
         *,

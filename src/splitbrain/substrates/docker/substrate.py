@@ -5,21 +5,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import logging
 import os
 import shutil
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo, Testbed
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import HostError, RequestError, SplitbrainError
 from splitbrain.substrates.clocks.client import ClockOptions, problems_here
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.testbed import LINK_FAULTS, missing_link_faults
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.docker.borrowed import Target
 
 _LIMITS_UNCHANGEABLE = (
     "splitbrain does not change the resource limits of existing containers. Remove the "
@@ -156,9 +160,49 @@ def node_names(spec: TestSpec) -> tuple[str, ...]:
         RequestError: the options conflict, or do not match any container.
         HostError: Docker is unreachable, or the containers cannot be used as nodes.
     """
+    return tuple(target.node for target in _targets(spec))
+
+
+def require_ports(spec: TestSpec, nodes: Collection[str]) -> None:
+    """Raise RequestError if it is unclear at which port clients reach one of these containers."""
+    for target in _targets(spec):
+        if target.node in nodes and not target.port:
+            raise RequestError(
+                f"cannot determine the port of {target.node}: its container does not expose "
+                f"exactly one TCP port (exposed: {', '.join(map(str, target.exposed)) or 'none'}). "
+                "Specify the port, for example with --option port=8000. If clients do not "
+                "connect to this service, use Stack.from_compose; see docs/guides/stacks.md"
+            )
+
+
+def live_node_names(spec: TestSpec) -> tuple[str, ...]:
+    """Return the spec's nodes, without containers that have finished, such as migrations.
+
+    Raises:
+        HostError: a container has failed, or has never run.
+    """
+    targets = [target for target in _targets(spec) if target.node in spec.nodes]
+    for target in (each for each in targets if each.state == "stopped"):
+        if not target.has_finished:
+            raise HostError(
+                f"the service {target.node} is not running, and has not finished successfully. "
+                f"Start it or add it to ignore. For its output, run: docker logs {target.name}"
+            )
+        _note_finished(target.node)
+    return tuple(target.node for target in targets if not target.has_finished)
+
+
+@functools.cache
+def _note_finished(node: str) -> None:
+    logging.getLogger(__name__).warning(
+        "note: %s has exited, so it is not part of the test", node
+    )
+
+
+def _targets(spec: TestSpec) -> Sequence[Target]:
     options = DockerOptions.from_spec(spec)
     with contextlib.closing(connect()) as client:
         # This module imports the docker package. ``connect`` has checked that it is installed.
         from splitbrain.substrates.docker.borrowed import find_targets
 
-        return tuple(target.node for target in find_targets(client, options))
+        return find_targets(client, options)

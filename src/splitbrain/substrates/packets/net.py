@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 import msgspec
@@ -107,8 +107,20 @@ def _fields(shape: Shape) -> dict[str, float]:
     return {name: value for name, value in msgspec.to_builtins(shape).items() if value}
 
 
+Addresses = Mapping[str, str | Mapping[str, str]]
+"""Each node's address, or its address on each of its networks."""
+
+
+def _seen_from(ips: Addresses, node: str, other: str) -> list[str]:
+    """Return the addresses of ``other`` on the networks that it shares with ``node``."""
+    addresses = ips[other]
+    if isinstance(addresses, str):
+        return [addresses]
+    return [ip for network, ip in sorted(addresses.items()) if network in ips[node]]
+
+
 def agent_faults(
-    ips: Mapping[str, str], client_ips: Mapping[str, str], faults: Iterable[LinkFault]
+    ips: Addresses, client_ips: Mapping[str, str], faults: Iterable[LinkFault]
 ) -> Mapping[str, AgentFaults]:
     """Compute each agent's rules from all active faults, so healing one preserves the others.
 
@@ -121,7 +133,6 @@ def agent_faults(
     0.75
 
     Args:
-        ips: each node's address.
         client_ips: the source address of client packets, as seen by each node.
         faults: the active faults. Each end of a link must be a key of ``ips``, or ``client``.
     """
@@ -135,19 +146,24 @@ def agent_faults(
                 shapes_by_link.setdefault(link, []).append(fault.shape)
     shapes = {link: combined(shapes_by_link[link]) for link in sorted(shapes_by_link)}
 
-    def ip_of(name: str, node: str) -> str:
-        return client_ips[node] if name == CLIENT else ips[name]
+    def ips_of(name: str, node: str) -> list[str]:
+        return [client_ips[node]] if name == CLIENT else _seen_from(ips, node, name)
 
     return {
         node: AgentFaults(
-            cut_from=tuple(sorted(ip_of(i, node) for i, j in cuts if j == node)),
+            cut_from=tuple(sorted(ip for i, j in cuts if j == node for ip in ips_of(i, node))),
             cut_to=tuple(sorted(client_ips[i] for i, j in cuts if i == node and j == CLIENT)),
             shape_from={
                 client_ips[j]: shape
                 for (i, j), shape in shapes.items()
                 if j == node and i == CLIENT
             },
-            shape_to={ip_of(j, i): shape for (i, j), shape in shapes.items() if i == node},
+            shape_to={
+                ip: shape
+                for (i, j), shape in shapes.items()
+                if i == node
+                for ip in ips_of(j, i)
+            },
         )
         for node in ips
     }
@@ -185,6 +201,7 @@ class PacketNet(RealNet):
         same_clock: whether all nodes share one machine's monotonic clock.
         heartbeat_ms: the interval between the agents' heartbeats.
         exempt_ports: TCP ports on the nodes that are exempt from faults, such as the SSH server's.
+        networks: returns a node's address on each of its networks. By default, there is one network.
     """
 
     def __init__(
@@ -198,10 +215,12 @@ class PacketNet(RealNet):
         same_clock: bool = True,
         heartbeat_ms: float = 50.0,
         exempt_ports: Sequence[int] = (),
+        networks: Callable[[str], Mapping[str, str]] | None = None,
     ) -> None:
         super().__init__(run, "end-agents")
         self._nodes = nodes
-        self._ips = {name: node.ip for name, node in nodes.items()}
+        self._networks = networks or (lambda name: {"": nodes[name].ip})
+        self._ips = {name: dict(self._networks(name)) for name in nodes}
         self._client_ips = dict(client_ips)
         self._random = random
         self._port = port
@@ -239,12 +258,16 @@ class PacketNet(RealNet):
             )
         async with self._lock:
             self._hellos[node] = await _call_agent(agent, "hello")
-            ip = self._nodes[node].ip
-            moved = ip != self._ips[node]
-            if moved:  # any other node recorded at this address is dead and no longer owns it
-                for name in self._ips:
-                    self._ips[name] = _UNUSED_IP if self._ips[name] == ip else self._ips[name]
-                self._ips[node] = ip
+            ips = dict(self._networks(node))
+            moved = ips != self._ips[node]
+            if (
+                moved
+            ):  # any other node recorded at these addresses is dead and no longer owns them
+                for others in self._ips.values():
+                    others.update(
+                        (network, _UNUSED_IP) for network, _ in others.items() & ips.items()
+                    )
+                self._ips[node] = ips
             faults = agent_faults(self._ips, self._client_ips, self._faults.values())[node]
             await self._apply_to_agent(node, agent, faults)
             await self._send_peers(node, agent)
@@ -258,7 +281,12 @@ class PacketNet(RealNet):
             self=node,
             port=self._port,
             secret=self._secret,
-            peers={name: ip for name, ip in self._ips.items() if name != node},
+            peers={
+                name: ip
+                for name in self._ips
+                if name != node
+                for ip in _seen_from(self._ips, node, name)[:1]
+            },
             every_ms=self._heartbeat_ms,
             lateness=self._same_clock,
         )
@@ -432,7 +460,16 @@ class PacketNet(RealNet):
             return None
         return None if response[field] is None else float(response[field])
 
+    async def undialled(self, links: Cut) -> Collection[Link]:
+        """Return the links between nodes that share no network."""
+        return {link for link in links if not self._exists(link)}
+
+    def _exists(self, link: Link) -> bool:
+        return CLIENT in link or bool(_seen_from(self._ips, *link))
+
     def _live_agents(self, link: Link) -> Mapping[str, Agent] | None:
+        if not self._exists(link):
+            return None
         agents = {}
         for name in link:
             if name != CLIENT:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import abc
 import json
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from splitbrain.contracts.fault import Fault
@@ -113,6 +113,7 @@ class PacketTestbed(RealTestbed[P]):
         *,
         same_clock: bool = True,
         exempt_ports: Sequence[int] = (),
+        networks: Callable[[str], Mapping[str, str]] | None = None,
     ) -> None:
         """Create the network between all nodes. See ``PacketNet`` for the arguments."""
         self.net = PacketNet(
@@ -122,6 +123,7 @@ class PacketTestbed(RealTestbed[P]):
             random=self.random,
             same_clock=same_clock,
             exempt_ports=exempt_ports,
+            networks=networks,
         )
         self._has_net = True
 

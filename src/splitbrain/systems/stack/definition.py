@@ -62,6 +62,21 @@ class Service:
     proxy_for: str = ""
 
 
+@dataclass(frozen=True, kw_only=True)
+class ComposeStack:
+    """A running Compose project (--compose)."""
+
+    entry: str
+    client: Any
+    level: str
+    faults: Mapping[str, bool | Collection[str]]
+    ignore: Collection[str]
+    name = "stack"
+
+    def __call__(self) -> ComposeStack:
+        return self
+
+
 class Stack:
     """A system that consists of named services, such as an API, its workers and their databases.
 
@@ -111,6 +126,33 @@ class Stack:
                 f"the services wait for each other: {cycle}. Remove one of these from after"
             ) from None
         self.__doc__ = f"A stack of {', '.join(services)}."
+
+    @staticmethod
+    def from_compose(
+        *,
+        entry: str,
+        client: Any = None,
+        level: str = "",
+        faults: Mapping[str, bool | Collection[str]] = {},
+        ignore: Collection[str] = (),
+    ) -> ComposeStack:
+        """Return a stack whose services are those of the running project in ``--compose``.
+
+        Args:
+            entry: the service that clients connect to.
+            client: the client, as for any stack.
+            level: the guarantee that the workload checks.
+            faults: the argument ``faults`` of ``Service``, for any of the services.
+            ignore: services that are no part of the test, such as jobs that may exit during it.
+        """
+        if isinstance(ignore, str):
+            raise RequestError(f"ignore must be a list, such as [{ignore!r}]")
+        for name, kinds in faults.items():
+            for problem in _argument_problems(Service(faults=kinds), {}):
+                raise RequestError(f"service {name!r}: {problem}")
+        return ComposeStack(
+            entry=entry, client=client, level=level, faults=faults, ignore=ignore
+        )
 
     def __call__(self) -> Stack:
         """Return the stack, which is its own factory in ``SYSTEMS``."""

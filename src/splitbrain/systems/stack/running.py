@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
-from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.services import Composite, RunningComposite, ServiceView
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -18,7 +17,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, NodeFailed
-from splitbrain.systems.program import Running, session_of
+from splitbrain.systems.program import Running
 from splitbrain.systems.stack.commands import Commands, CommandSystem
 from splitbrain.systems.stack.definition import Stack, listens
 
@@ -146,11 +145,9 @@ class RunningStack(RunningComposite):
         return partial(self._session, vocabulary)
 
     async def _session(self, vocabulary: str, node: str) -> Any:
-        if client := self._system.clients.get(vocabulary):
-            address = await proxied(self._testbed.client_address(node))
-            return await session_of(
-                partial(client, address, self._system.op_timeout_s(self._spec))
-            )
+        if vocabulary in self._system.clients:
+            address = self._testbed.client_address(node)
+            return await self._system.open_session(self._spec, vocabulary, address)
         name = self._entry.name
         if behind := self._stack.services[
             name

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,8 +12,10 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.queue import PROMISES
+from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
 from splitbrain.contracts.services import Composite, ServiceView, service_of
+from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System, explanation_of
 from splitbrain.contracts.testbed import Testbed
@@ -22,7 +25,7 @@ from splitbrain.errors import NotInstalled, RequestError, Unsupported
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.stacks.targets import SERVICE_ROLES, check_targets
-from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.stack.commands import CommandSystem, check_placeholders
 from splitbrain.systems.stack.definition import Stack, calls_of, entry_of, nodes_of
 from splitbrain.systems.stack.running import RunningStack
@@ -52,15 +55,84 @@ def _naming(service: str) -> Iterator[None]:
         raise kind(f"service {service!r}: {error}") from error
 
 
-class StackSystem(Composite):
+def declared_model(
+    faults: bool | Collection[str], system: System, spec: TestSpec
+) -> Mapping[Fault, Limit]:
+    """Return the fault model that a service's ``faults`` argument stands for."""
+    return (
+        system.withstands(spec)
+        if faults is True
+        else {Fault(kind): Limit() for kind in faults or ()}
+    )
+
+
+class ServiceSystem(Composite):
+    """What follows from a stack's services and client, whoever starts the services."""
+
+    needs_mounts = proxied_clients = True
+    timestamps = False
+
+    def __init__(self, spec: TestSpec, client: Any, level: str) -> None:
+        self.name, self._level = spec.system, level
+        self.clients = (
+            client if isinstance(client, Mapping) else {"kv": client} if client else {}
+        )
+        self.vocabularies = frozenset(self.clients)
+
+    def _name_targets(self, spec: TestSpec) -> None:
+        names: list[str] = []
+        for each in self.services(spec):
+            names += (
+                each.name,
+                *each.nodes,
+                *(f"{each.name}:{role}" for role in SERVICE_ROLES),
+            )
+            names += (f"{each.name}/{callee}" for callee in each.calls)
+        self.targets = tuple(dict.fromkeys(names))
+
+    def level(self, spec: TestSpec) -> str:
+        return "" if self._level in PROMISES and spec.workload != "queue" else self._level
+
+    async def open_session(self, spec: TestSpec, vocabulary: str, address: str) -> Any:
+        client = self.clients[vocabulary]
+        return await session_of(
+            partial(client, await proxied(address), self.op_timeout_s(spec))
+        )
+
+    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
+        """Return the faults that some service withstands, and that all named targets withstand."""
+        services = self.services(spec)
+        model: dict[Fault, Limit] = {}
+        for service in services:
+            model |= {
+                k: v for k, v in service.model.items() if model.get(k, Limit()) == Limit()
+            }
+        for target in RotationOptions.of(spec).targets or ():
+            if named := service_of(target, services):
+                # A fault on the links of a single server affects only its callers.
+                links = () if named.is_replicated and ":" in target else BETWEEN_NODES
+                model = {k: v for k, v in model.items() if k in named.model or k in links}
+        return model
+
+    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
+        services = self.services(spec)
+        reasons = {k: v for it in services for k, v in it.system.impossible(it.spec).items()}
+        if all(each.is_spared for each in services):
+            return dict.fromkeys(Fault, "every service of the stack has faults=False")
+        if any(each.calls and not each.is_spared for each in services):
+            return {kind: why for kind, why in reasons.items() if kind not in BETWEEN_NODES}
+        if any(each.is_replicated and not each.is_spared for each in services):
+            return reasons
+        why = "no service that faults may affect has the address of another node"
+        return {**reasons, **dict.fromkeys(BETWEEN_NODES, why)}
+
+
+class StackSystem(ServiceSystem):
     """A stack, with a new system object for each of its services.
 
     Args:
         make: creates a service's system from its ``system`` argument, its own options and its spec.
     """
-
-    needs_mounts = proxied_clients = True
-    timestamps = False
 
     def __init__(
         self,
@@ -68,7 +140,8 @@ class StackSystem(Composite):
         spec: TestSpec,
         make: Callable[[Any, Mapping[str, Any], TestSpec], System],
     ) -> None:
-        self.name, self._stack, self._entry = spec.system, stack, entry_of(stack)
+        super().__init__(spec, stack.client, stack.level)
+        self._stack, self._entry = stack, entry_of(stack)
         self._calls = {name: calls_of(stack, name) for name in stack.services}
         self._nodes = tuple(node for name in stack.services for node in nodes_of(stack, name))
         self._testbed: Testbed | None = None
@@ -86,15 +159,14 @@ class StackSystem(Composite):
         self.expected_log_lines = self._joined("expected_log_lines")
         self.needs = {k: v for system in systems.values() for k, v in system.needs.items()}
         self.asked_who_leads = systems[self._entry].asked_who_leads
-        self.targets = (
-            *systems,
-            *self._nodes,
-            *(f"{name}:{role}" for name in systems for role in SERVICE_ROLES),
-            *(f"{name}/{callee}" for name in systems for callee in self._calls[name]),
-        )
         self._choose_clients()
+        self._name_targets(spec)
         self.in_memory = Fault.KILL not in self.withstands(spec)
         """Hunts then omit rolling restarts."""
+
+    def select_nodes(self, spec: TestSpec) -> tuple[str, ...]:
+        is_plain = len(spec.nodes) in (DEFAULTS["nodes"], len(self._nodes))
+        return self._nodes if is_plain else spec.nodes  # ``validate`` rejects the others
 
     def _joined(self, attribute: str) -> tuple[str, ...]:
         values = (
@@ -103,9 +175,6 @@ class StackSystem(Composite):
         return tuple(dict.fromkeys(values))
 
     def _choose_clients(self) -> None:
-        client = self._stack.client or {}
-        self.clients = client if isinstance(client, Mapping) else {"kv": client}
-        self.vocabularies = frozenset(self.clients)
         self._client_service = ""
         """The service whose system provides the clients, unless the user does."""
         if not self.clients:
@@ -135,10 +204,7 @@ class StackSystem(Composite):
 
     def _view(self, spec: TestSpec, name: str) -> ServiceView:
         service, system = self._stack.services[name], self.systems[name]
-        if service.faults is True:
-            model = system.withstands(spec)
-        else:
-            model = {Fault(kind): Limit() for kind in service.faults or ()}
+        model = declared_model(service.faults, system, spec)
         is_replicated = service.nodes > 1 and not service.command
         excluded = set(system.impossible(spec))
         if not (is_replicated or self._calls[name]):
@@ -194,33 +260,6 @@ class StackSystem(Composite):
             raise Unsupported("the clients of the service in proxy_for cannot be redirected")
         system.validate(spec)
 
-    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """Return the faults that some service withstands, and that all named targets withstand."""
-        services = self.services(spec)
-        model: dict[Fault, Limit] = {}
-        for service in services:
-            model |= {
-                k: v for k, v in service.model.items() if model.get(k, Limit()) == Limit()
-            }
-        for target in RotationOptions.of(spec).targets or ():
-            if named := service_of(target, services):
-                # A fault on the links of a single server affects only its callers.
-                links = () if named.is_replicated and ":" in target else BETWEEN_NODES
-                model = {k: v for k, v in model.items() if k in named.model or k in links}
-        return model
-
-    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        services = self.services(spec)
-        reasons = {k: v for it in services for k, v in it.system.impossible(it.spec).items()}
-        if all(each.is_spared for each in services):
-            return dict.fromkeys(Fault, "every service of the stack has faults=False")
-        if any(each.calls and not each.is_spared for each in services):
-            return {kind: why for kind, why in reasons.items() if kind not in BETWEEN_NODES}
-        if any(each.is_replicated and not each.is_spared for each in services):
-            return reasons
-        why = "no service that faults may affect has the address of another node"
-        return {**reasons, **dict.fromkeys(BETWEEN_NODES, why)}
-
     def further_faults(self, spec: TestSpec) -> Sequence[str]:
         """Return the routine operations. A database's other promises do not bind an application."""
         return [
@@ -244,10 +283,8 @@ class StackSystem(Composite):
         return (len(self._nodes),)
 
     def level(self, spec: TestSpec) -> str:
-        if self._stack.level in PROMISES and spec.workload != "queue":
-            return ""
         if self._stack.level or not (name := self._client_service):
-            return self._stack.level
+            return super().level(spec)
         return self.systems[name].level(self._spec_of(spec, name))
 
     def explain(
