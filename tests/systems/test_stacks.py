@@ -147,7 +147,7 @@ def test_random_faults_reach_each_service_within_its_fault_model(run, on, reques
     reached = result.result.checkers["earned"].stats["services"]
     assert {"kill", "partition"} <= set(reached["web"]) & set(reached["log"])
     assert (reached["cache"], reached["bank"]) == (["pause"], [])
-    assert "bank: no fault" in str(result)
+    assert "bank: protected" in str(result)
 
 
 @pytest.mark.processes
@@ -188,7 +188,9 @@ def test_a_sequence_names_services_and_a_supervised_command_may_exit(run):
         await play.restart("log")
         await play.writes(3)
 
-    system = stack(job=sb.Service(command="false", restart=True))
+    system = stack(
+        job=sb.Service(command="sh -c 'mkdir {data}/once || exec sleep 600'", restart=True)
+    )
     result = run(system, sequences=outage, time_limit=60, options={"sequence-rounds": 1})
     assert result.valid, result
     assert [each.targets for each in started(result, "kill")] == [("log-1",)]
@@ -207,3 +209,27 @@ def test_a_delay_proves_the_network_fault_on_a_worker_without_a_port(run):
         stack(job=job), nemesis="network", nemesis_interval=2, options={"targets": "job"}
     )
     assert result.valid, result
+
+
+@pytest.mark.processes
+def test_a_supervised_command_that_never_stays_up_is_not_valid(run):
+    system = stack(job=sb.Service(command="{python} -c 'import missing'", restart=True))
+    result = run(system, time_limit=1, options={"recovery-seconds": 3})
+    assert result.unknown
+    assert "job-1 keeps exiting" in str(result)
+
+
+@pytest.mark.processes
+def test_a_schedule_needs_an_effect_and_respects_protected_services(run, tmp_path):
+    file, system = (
+        tmp_path / "faults.jsonl",
+        stack(job=sb.Service(command="sleep 600", env={"URL": "{log}"})),
+    )
+    file.write_text(json.dumps({"time_ns": 0, "f": "start-partition", "targets": ["job/log"]}))
+    result = run(system, faults=file, time_limit=1)
+    assert result.unknown
+    assert "never connected" in str(result)
+    trigger = {"at": "log(x)", "node": "job-1"}
+    file.write_text(json.dumps({"time_ns": 0, "f": "start-kill", "parameters": trigger}))
+    with pytest.raises(sb.RequestError, match="faults=False"):
+        run(stack(job=sb.Service(command="x", faults=False)), faults=file)

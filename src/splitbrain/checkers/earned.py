@@ -47,7 +47,7 @@ from splitbrain.checkers.bands import (
 )
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
-from splitbrain.checkers.node_crash import fatal_line, keeps_damaged_data
+from splitbrain.checkers.node_crash import SUPERVISED_EXIT, fatal_line, keeps_damaged_data
 from splitbrain.checkers.outside_files import outside_files, recovered_text
 from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.time_text import shorten_times, when
@@ -97,6 +97,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
         ends: whether every operation must complete or time out without the harness aborting it.
         nodes: the names of the testbed's nodes.
         services: the nodes of each service of a stack.
+        protected: the services that faults may not target.
         bound: whether an operation can be served only by the node that it names.
         waves: whether faults overlapped on purpose, so that some mask others.  ``unproven_share``
             then applies to all faults together, and up to a quarter of the kinds may never have
@@ -121,6 +122,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     ends: bool = False
     nodes: tuple[str, ...] = ()
     services: Mapping[str, Sequence[str]] = {}
+    protected: tuple[str, ...] = ()
     bound: bool = False
     waves: bool = False
     is_scripted: bool = False
@@ -166,6 +168,7 @@ class Earned:
             "never_served": never_served,
             "never_sent": self._never_sent(history),
             "services": faults_by_service(bands, expect.services),
+            "protected_services": list(expect.protected),
             "hidden": hidden_kinds,
             "not_shown": self._unproven_kinds(bands),
             "left_out": expect.left_out,
@@ -513,10 +516,13 @@ def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
     for node, log in (end.get("stuck") or {}).items():
         if not any(keeps_damaged_data(band, node) for band in bands):
             why = fatal_line(log) or (log[-1] if log else "nothing")
-            yield (
-                "no-progress",
-                f"{node} has not accepted clients since its restart, and its log shows: {why}",
+            keeps_exiting = any(SUPERVISED_EXIT in line for line in log)
+            state = (
+                "keeps exiting"
+                if keeps_exiting
+                else "has not accepted clients since its restart"
             )
+            yield "no-progress", f"{node} {state}, and its log shows: {why}"
 
 
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:

@@ -50,6 +50,8 @@ _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate", "stale-block"})
 _EXCUSING_FAULTS = _DAMAGING_FAULTS | DISK_ERROR_TEXTS.keys()
 
 NODE_PANIC = "node-panic"
+SUPERVISED_EXIT = "-- restarting after exit status"
+"""Starts the log line for an exit of a service with ``restart=True``."""
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")

@@ -195,7 +195,10 @@ def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = 
     )
     if names := sorted(outside_model):
         noun = "fault" if len(names) == 1 else "faults"
-        advice = ". The system's fault_model attribute lists the faults that it must survive"
+        advice = (
+            ". The system's fault_model attribute lists the faults that it must survive "
+            "(in a stack, each service's faults argument)"
+        )
         click.echo(
             f"note    {spec.system} does not declare that it survives the {noun} "
             f"{', '.join(names)}, so an invalid verdict does not necessarily indicate a bug"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol, runtime_checkable
 
 import msgspec
@@ -71,6 +71,10 @@ class RunningComposite:
 
     def service(self, name: str) -> tuple[RunningSystem, Testbed]:
         """Return a started service, and a testbed that has only its nodes."""
+        raise NotImplementedError
+
+    async def crash_loops(self, is_over: Callable[[], bool]) -> Sequence[str]:
+        """Wait until the supervised commands stay up, and return the nodes of those that do not."""
         raise NotImplementedError
 
     async def launch_all(self) -> None:

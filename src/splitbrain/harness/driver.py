@@ -30,6 +30,7 @@ from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.services import RunningComposite, unwrap
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
@@ -276,14 +277,20 @@ class _Driver:
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
         # A fault that was not healed can keep a node out, for example by having removed it.
-        if restarts is not None and not (self._is_stopped or self._heal_failed):
-            stuck = await restarts.stuck_nodes(
-                lambda: self._is_stopped or self._now() > recovered_by_ns
-            )
-            if not self._is_stopped:
-                self._stuck_node_logs = {
-                    name: await setup.read_log_tail(name) for name in stuck
-                }
+        if not (self._is_stopped or self._heal_failed):
+            await self._find_stuck_nodes(restarts, recovered_by_ns)
+
+    async def _find_stuck_nodes(self, restarts: RestartCheck | None, deadline_ns: int) -> None:
+        def is_over() -> bool:
+            return self._is_stopped or self._now() > deadline_ns
+
+        stuck = [] if restarts is None else [*await restarts.stuck_nodes(is_over)]
+        if isinstance(stack := unwrap(self.setup.running), RunningComposite):
+            stuck += await stack.crash_loops(is_over)
+        if not self._is_stopped:
+            self._stuck_node_logs = {
+                name: await self.setup.read_log_tail(name) for name in stuck
+            }
 
     async def _main(self) -> Campaign:
         self._begin_phase("main")

@@ -697,8 +697,18 @@ def _service_lines(result: Result) -> list[Line]:
     """List the faults that reached each service of a stack."""
     stats = result.checkers["earned"].stats if "earned" in result.checkers else {}
     services = stats.get("services", {}) if stats.get("faults") else {}
-    texts = [f"{name}: {', '.join(faults) or 'no fault'}" for name, faults in services.items()]
-    return _labeled("services", texts, len(texts))
+    protected = stats.get("protected_services", ())
+    missed = [name for name, faults in services.items() if not faults and name not in protected]
+    texts = [
+        f"{name}: {', '.join(faults) or 'protected'}"
+        for name, faults in services.items()
+        if name not in missed
+    ]
+    skipped = f"no fault reached {_name_list(missed)}; run longer, or use the option targets"
+    return [
+        *_labeled("services", texts, len(texts)),
+        *_labeled("skipped", [skipped] if missed else []),
+    ]
 
 
 def _played_lines(result: Result) -> list[Line]:

@@ -123,6 +123,7 @@ def expectation(parts: Parts) -> Expectation:
         ends=options.require_recovery,
         nodes=spec.nodes,
         services={each.name: each.nodes for each in services_of(system, spec)},
+        protected=tuple(each.name for each in services_of(system, spec) if each.is_spared),
         bound=bool(system.bound),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),

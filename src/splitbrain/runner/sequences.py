@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from splitbrain.contracts.fault import Fault, minority_kinds
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, fault_model_of
 from splitbrain.errors import RequestError, UnknownName, Unsupported
@@ -66,7 +67,8 @@ def why_unsuitable(
 ) -> str:
     """Return why a sequence with these faults does not suit a cluster or its fault model, or ""."""
     if len(system.client_nodes(spec)) < sequence.min_nodes:
-        return f"it needs at least {sequence.min_nodes} nodes"
+        where = " in the stack's entry" if services_of(system, spec) else ""
+        return f"it needs at least {sequence.min_nodes} nodes{where}"
     if sequence.stops_majority and minority_kinds(fault_model_of(system, spec)).intersection(
         faults
     ):

@@ -14,6 +14,7 @@ from splitbrain.campaigns.hunt.omissions import (
 )
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Options
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import fault_model_of
@@ -139,9 +140,10 @@ class Scope:
         ]
         undeclared = [kind for kind in kinds if kind not in (*model, *self.named_faults)]
         if undeclared and spec.system in self.catalog.plugin_systems:
+            guide = "stacks" if services_of(test.system, spec) else "add-a-database"
             notes.append(
                 f"the hunt omits faults that are not in the fault_model of {spec.system}: "
-                f"{', '.join(undeclared)}. To add them, see docs/guides/add-a-database.md"
+                f"{', '.join(undeclared)}. To add them, see docs/guides/{guide}.md"
             )
         return notes
 

@@ -94,7 +94,15 @@ class StackPartition(Partition, _BetweenServices):
             else:
                 cut = await self._next_cut(injection, shape)
             injection.parameters["cut"] = cut
-        return await super().start(injection)
+        proofs = await super().start(injection)
+        if any(each.effective or each.masked for each in proofs):
+            return proofs
+        links = tuple((a, b) for a, b in injection.parameters["cut"])
+        if links and len(await undialled(self.run.testbed.net, links)) == len(set(links)):
+            a, b = links[0]
+            observed = f"{a} and {b} had never connected to each other"
+            return [Proof(target=f"{a}->{b}", effective=False, observed=observed)]
+        return proofs
 
     async def _around(self, injection: Injection, targets: Sequence[str]) -> Cut:
         pairs = [target for target in targets if "/" in target]

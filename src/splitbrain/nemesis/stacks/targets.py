@@ -40,7 +40,11 @@ _LEAST_NODES: Final = {**LEAST_NODES, "minority": 2}
 
 def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
     """Reject a target that is protected from faults, or that has too few nodes."""
-    scheduled = (target for fault in spec.schedule for target in fault.targets)
+    scheduled = (
+        target
+        for fault in spec.schedule
+        for target in fault.targets or (str(fault.parameters.get("node")),)
+    )
     for target in (*(RotationOptions.of(spec).targets or ()), *scheduled):
         named = service_of(target, services)
         if named and named.is_spared:
@@ -49,7 +53,7 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
                 f"For faults on the calls to it, target CALLER/{named.name}"
             )
         least = _LEAST_NODES.get(target.rpartition(":")[2], 1)
-        if not any(
+        if least > 1 and not any(
             len(it.nodes) >= least and not it.is_spared
             for it in ([named] if named else services)
         ):

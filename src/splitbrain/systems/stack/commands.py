@@ -24,6 +24,7 @@ from splitbrain.systems.stack.definition import (
     nodes_of,
     placeholders_of,
 )
+from splitbrain.systems.stack.supervisor import supervised
 from splitbrain.systems.stack.templates import (
     NODE_PLACEHOLDERS,
     SERVICE_FIELDS,
@@ -31,16 +32,6 @@ from splitbrain.systems.stack.templates import (
     words_of,
 )
 
-_RESTART_LOOP: Final = """\
-trap 'kill $child; wait; exit 0' TERM
-while :; do
-    "$@" & child=$!
-    wait $child
-    status=$?
-    [ $status = 126 ] || [ $status = 127 ] && exit $status
-    echo "-- exited with status $status; restarting"
-    sleep 0.2
-done"""
 _IN_DIRECTORY: Final = 'cd "$1" && shift && exec env "$@"'
 
 
@@ -106,7 +97,7 @@ class Commands:
             environment[WORKING_DIRECTORY] = self._directory
         return Program(
             name=name,
-            argv=("sh", "-c", _RESTART_LOOP, name, *argv) if service.restart else argv,
+            argv=supervised(argv) if service.restart else argv,
             environment=environment,
             files={path: self._content(node, each) for path, each in service.files.items()},
             image=service.image,

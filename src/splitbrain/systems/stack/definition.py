@@ -178,7 +178,7 @@ def _problems(name: str, service: object, services: Mapping[str, Service]) -> It
     if (service.system is None) != bool(words_of(service.command)):
         yield 'give either a system, as in Service("postgres"), or command="..."'
     if not isinstance(service.nodes, int) or service.nodes < 1:
-        yield f"invalid value {service.nodes!r} for nodes: expected at least 1"
+        yield f"invalid value {service.nodes!r} for nodes: expected an integer of at least 1"
     yield from _argument_problems(service, services)
 
 
@@ -199,6 +199,9 @@ def _argument_problems(service: Service, services: Mapping[str, Service]) -> Ite
         for value in () if isinstance(values, bool) else values:
             if value not in known:
                 yield str(UnknownName(f"{noun} in {argument}", value, known))
+    for file, content in service.files.items():
+        if not isinstance(content, str | bytes | Path):
+            yield f"the content of the file {file} must be a string, bytes or a Path"
     behind = services.get(service.proxy_for)
     if behind and (behind.command or behind.nodes > 1):
         yield "proxy_for must name a system with one node"

@@ -20,6 +20,7 @@ from splitbrain.errors import HarnessError, NodeFailed
 from splitbrain.systems.program import Running
 from splitbrain.systems.stack.commands import Commands, CommandSystem
 from splitbrain.systems.stack.definition import Stack, listens
+from splitbrain.systems.stack.supervisor import is_stable
 
 _GRACE_S: Final = 0.5
 """How long a command without a port must keep running to be considered ready."""
@@ -135,6 +136,17 @@ class RunningStack(RunningComposite):
             lines = (result.out + result.err).decode(errors="replace").splitlines()
             reason = f"the setup of service {name!r} exited with status {result.code}"
             raise NodeFailed(node, reason, tuple(lines[-_OUTPUT_LINES:]))
+
+    async def crash_loops(self, is_over: Callable[[], bool]) -> Sequence[str]:
+        services = (
+            it for name, it in self._services.items() if self._stack.services[name].restart
+        )
+        nodes = [node for service in services for node in service.nodes]
+        while True:
+            nodes = [node for node in nodes if not await is_stable(self._testbed.node(node))]
+            if not nodes or is_over():
+                return nodes
+            await asyncio.sleep(_GRACE_S)
 
     async def kv(self, node: str) -> Any:
         return await self._session("kv", node)

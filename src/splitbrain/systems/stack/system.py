@@ -74,6 +74,10 @@ class ServiceSystem(Composite):
 
     def __init__(self, spec: TestSpec, client: Any, level: str) -> None:
         self.name, self._level = spec.system, level
+        if level and level not in (*PROMISES, "eventual"):
+            from splitbrain.checkers.isolation.levels import level_of  # loads numpy
+
+            level_of(level)
         self.clients = (
             client if isinstance(client, Mapping) else {"kv": client} if client else {}
         )
@@ -227,7 +231,7 @@ class StackSystem(ServiceSystem):
 
     def validate(self, spec: TestSpec) -> None:
         if spec.substrate not in _SUBSTRATES:
-            raise Unsupported(
+            raise RequestError(  # pytest would skip an unsupported test
                 f"a stack cannot run on {spec.substrate}. Use --on local, netns or docker"
             )
         if spec.nodes != self._nodes or spec.topology:
@@ -304,9 +308,7 @@ class StackSystem(ServiceSystem):
             if text := explanation_of(service.system, service.spec, kind, own):
                 return f"in {service.name}, {text}"
         if kind == NODE_CRASH:
-            return (
-                "if a supervisor restarts this program in production, set restart=True for it"
-            )
+            return "see the node's log; if it exits by design when it loses a server, set restart=True"
         return ""
 
     async def serves(self, address: str) -> bool:
