@@ -65,6 +65,8 @@ BUFFERED: Final = "buffered"
 
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
+_IN_USE: Final = "the partitioned services call each other (this is verified only on local)"
+
 _CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
 """The faults that test whether written data survives, with their names in messages."""
 
@@ -98,6 +100,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
         nodes: the names of the testbed's nodes.
         services: the nodes of each service of a stack.
         protected: the services that faults may not target.
+        may_cut_idle_links: whether it is unknown which services call each other.
         bound: whether an operation can be served only by the node that it names.
         waves: whether faults overlapped on purpose, so that some mask others.  ``unproven_share``
             then applies to all faults together, and up to a quarter of the kinds may never have
@@ -123,6 +126,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     services: Mapping[str, Sequence[str]] = {}
     protected: tuple[str, ...] = ()
+    may_cut_idle_links: bool = False
     bound: bool = False
     waves: bool = False
     is_scripted: bool = False
@@ -207,7 +211,10 @@ class Earned:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
                 summary += f" (scheduled faults skipped: {sum(expect.left_out.values())})"
-            assumed = (_ESTIMATED,) if overview_of(history) else ()
+            assumed = (_ESTIMATED,) * bool(overview_of(history))
+            assumed += (_IN_USE,) * (
+                expect.may_cut_idle_links and "partition" in stats["faults"]
+            )
             return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
         reason, summary = problems[0]
         stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
@@ -245,11 +252,13 @@ class Earned:
                     continue
                 attempted += weight
                 period = bisect(spans, (op.time_ns, 0)), op.node
+                # An application may reject final reads until it has worked off its backlog.
+                is_draining = self._expectation.services and op.time_ns > main_end_ns
                 is_awaited = self._expectation.sequences and period not in responsive
                 if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
                     answered += weight
                     responsive.add(period)
-                elif is_awaited or inside(restarts, op.time_ns, until_ns):
+                elif is_awaited or is_draining or inside(restarts, op.time_ns, until_ns):
                     attempted -= weight
                 elif completion is not None:
                     unanswered.append(completion)

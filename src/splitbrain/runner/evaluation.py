@@ -124,6 +124,7 @@ def expectation(parts: Parts) -> Expectation:
         nodes=spec.nodes,
         services={each.name: each.nodes for each in services_of(system, spec)},
         protected=tuple(each.name for each in services_of(system, spec) if each.is_spared),
+        may_cut_idle_links=bool(services_of(system, spec)) and spec.substrate != "local",
         bound=bool(system.bound),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),

@@ -102,3 +102,27 @@ def test_a_project_that_is_not_ready_names_the_service(run, compose):
     compose("exec", "-T", "log", "sh", "-c", "rm /healthy; sleep 3")
     with pytest.raises(sb.CannotError, match="health check of log"):
         run(options={"ready-seconds": 2})
+
+
+def test_a_job_that_finishes_during_the_test_is_not_repeated(run, client):
+    labels = {"project": f"stack{os.getpid()}", "service": "job", "container-number": "1"}
+    job = client.containers.run(
+        image.ensure_image(client).tag,
+        entrypoint=["sh", "-c", "trap 'exit 0' TERM; echo started; sleep 900 & wait"],
+        labels={f"com.docker.compose.{name}": value for name, value in labels.items()},
+        network=f"stack{os.getpid()}_edge",
+        detach=True,
+    )
+
+    @sb.sequence(needs="pause")
+    async def finish(play):
+        job.exec_run(["sh", "-c", "kill 1"])
+        await play.sleep(2)
+
+    try:
+        assert (
+            "list it in ignore" in run(sequences=finish, options={"sequence-rounds": 1}).cause
+        )
+        assert job.logs().split() == [b"started"]
+    finally:
+        job.remove(force=True)

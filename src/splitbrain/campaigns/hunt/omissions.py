@@ -27,7 +27,7 @@ def missing_operations(spec: TestSpec, catalog: Catalog) -> str:
     vocabularies = make_system(spec, catalog).vocabularies
     if spec.workload in vocabularies:
         return ""
-    workload = make_workload(replace(spec, vocabulary=""), catalog)
+    workload = make_workload(replace(spec, vocabulary="", level=""), catalog)
     if {workload.vocabulary, workload.extension or workload.vocabulary} <= vocabularies:
         return ""
     return "the client does not support the required operations"

@@ -27,6 +27,7 @@ from splitbrain.nemesis.faults.partition import (
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
 from splitbrain.substrates.local.links import LocalNet
+from splitbrain.substrates.local.testbed import LocalOptions
 from splitbrain.substrates.proxy import TrapSpec
 
 _CLIENTS: Final = "clients"
@@ -231,7 +232,7 @@ class _CallFault(MessageFault, _BetweenServices):
 
 
 def _has_link_proxies(spec: TestSpec) -> bool:
-    return spec.substrate == "local" and spec.options.get("proxies") is not False
+    return spec.substrate == "local" and LocalOptions.of(spec).proxies
 
 
 class StackLostReply(_CallFault, LostReply):

@@ -52,6 +52,8 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
                 f"cannot target {target}, because the service {named.name!r} has faults=False. "
                 f"For faults on the calls to it, target CALLER/{named.name}"
             )
+        if named and named.is_replicated and target != named.name and "/" not in target:
+            _require_inner_partitions(spec, named, target)
         least = _LEAST_NODES.get(target.rpartition(":")[2], 1)
         if least > 1 and not any(
             len(it.nodes) >= least and not it.is_spared
@@ -61,6 +63,19 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
                 f"the target {target} needs a service with at least {least} nodes. Set nodes= for "
                 "the service, or choose another target"
             )
+
+
+def _require_inner_partitions(spec: TestSpec, service: ServiceView, target: str) -> None:
+    """Reject a partition of some of a service's nodes if the links between them cannot be cut."""
+    is_random = "partition" in spec.nemesis and target in (
+        RotationOptions.of(spec).targets or ()
+    )
+    is_scheduled = any(
+        it.f == "start-partition" and target in it.targets for it in spec.schedule
+    )
+    reason = service.system.impossible(service.spec).get(Fault.PARTITION)
+    if reason and (is_random or is_scheduled):
+        raise Unsupported(f"cannot partition {target}: {reason}")
 
 
 def narrowed(run: RunContext, service: ServiceView) -> RunContext:

@@ -151,13 +151,16 @@ def _project_containers(containers: Sequence[Details], project: str) -> dict[str
             "project's containers, run this in the directory of the Compose file: docker "
             f"compose -p {project} up -d (or docker-compose)"
         )
-    nodes = {}
+    nodes: dict[str, Details] = {}
     for service in sorted(by_service):
         instances = sorted(by_service[service], key=_instance_number)
         for instance in instances:
-            nodes[
-                service if len(instances) == 1 else f"{service}-{_instance_number(instance)}"
-            ] = instance
+            name = service if len(instances) == 1 else f"{service}-{_instance_number(instance)}"
+            if name in nodes:
+                raise HostError(
+                    f"the Compose service {name} has the name of another service's replica. Rename it"
+                )
+            nodes[name] = instance
     return nodes
 
 
@@ -456,7 +459,7 @@ class BorrowedContainer(ContainerHost):
                 "splitbrain restarted it. Disable automatic restarts during the test (the "
                 f"container's restart policy is {self.target.restart_policy or 'none'})"
             )
-        if not running:
+        if not running and not await self._has_finished():
             await self._start()
         details = await self._engine.call("inspect_container", self.container)
         self.instance = instance = _BorrowedInstance(
@@ -475,6 +478,16 @@ class BorrowedContainer(ContainerHost):
         self.set_ips(_ips(details))
         await self._replace_agent(instance)
         return instance
+
+    async def _has_finished(self) -> bool:
+        """Whether the container has completed its work. Repeating a job could damage data."""
+        if self._kill_act is not None:
+            return False
+        try:
+            state = await self._state()
+        except HostError:  # the container has been removed
+            return False
+        return not state["Running"] and state["ExitCode"] == 0
 
     async def is_healthy(self) -> bool:
         """Whether the container's health check has passed, if it has one."""
@@ -531,8 +544,7 @@ class BorrowedContainer(ContainerHost):
             container=self.container,
             name=self.target.name,
             former_state=self.target.state,
-            # Restart the container regardless of why it stopped during the run
-            was_killed=True,
+            was_killed=not await self._has_finished(),  # also restart it after a crash
             was_paused=True,
             start_times=frozenset(self._start_times),
         )

@@ -171,7 +171,7 @@ def require_ports(spec: TestSpec, nodes: Collection[str]) -> None:
                 f"cannot determine the port of {target.node}: its container does not expose "
                 f"exactly one TCP port (exposed: {', '.join(map(str, target.exposed)) or 'none'}). "
                 "Specify the port, for example with --option port=8000. If clients do not "
-                "connect to this service, use Stack.from_compose; see docs/guides/stacks.md"
+                "connect to this service, name another entry; see docs/guides/stacks.md"
             )
 
 

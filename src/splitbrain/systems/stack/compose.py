@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.services import ServiceView
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
@@ -34,12 +35,13 @@ if TYPE_CHECKING:
 def _by_service(nodes: Sequence[str]) -> Mapping[str, tuple[str, ...]]:
     """Group the nodes. Only those of a service with several containers have a number.
 
-    >>> _by_service(["redis-7", "web-1", "web-2"])
-    {'redis-7': ('redis-7',), 'web': ('web-1', 'web-2')}
+    >>> _by_service(["redis-7", "web-1", "web-2", "job", "job-2"])
+    {'redis-7': ('redis-7',), 'web': ('web-1', 'web-2'), 'job': ('job',), 'job-2': ('job-2',)}
     """
     groups: dict[str, tuple[str, ...]] = {}
     for node in nodes:
         name = re.sub(r"-\d+$", "", node)
+        name = node if name in nodes else name
         groups[name] = (*groups.get(name, ()), node)
     return {name if group[1:] else group[0]: group for name, group in groups.items()}
 
@@ -104,6 +106,15 @@ class ComposeSystem(ServiceSystem):
                 "transactions cannot run in existing containers, because their keys could "
                 "overwrite existing data. Use another workload"
             )
+
+    def explain(
+        self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
+    ) -> str:
+        return (
+            "if this service is a job that may exit, list it in ignore"
+            if kind == NODE_CRASH
+            else ""
+        )
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
