@@ -18,9 +18,10 @@ Every Env guarantees the following:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from splitbrain.env.random import Random, Stream
+if TYPE_CHECKING:
+    from splitbrain.env.random import Random
 
 DiskDone = Callable[[Exception | None], None]
 """A completion callback, called exactly once with None on success or with the disk error."""
