@@ -43,6 +43,7 @@ nav:
           - guides/watches.md
       - Test another system:
           - guides/add-a-database.md
+          - guides/stacks.md
           - guides/client-programs.md
           - guides/maelstrom.md
           - guides/plugins.md
