@@ -299,9 +299,12 @@ def test_other_workloads_get_the_same_verdict_in_parts(make_long, tmp_path, work
         results = splitting.complete(splitting.begin(Budget()), [history], Budget()).results
         split = merge({name: results[name] for name in splitting.checkers})
         assert split.verdict == whole.verdict, (seed, split.summary, whole.summary)
-        assert whole.verdict != "valid" or bool(unchecked(split)) == bool(unchecked(whole)), (
-            seed
-        )
+        if whole.verdict == "valid" and bool(unchecked(split)) != bool(unchecked(whole)):
+            # A round can end in the final phase. Its closing reads are final for its own keys, but
+            # the whole check disregards every read that precedes a write to any key.
+            (text,) = unchecked(whole)
+            assert workload == "predicate", seed
+            assert "nodes with clients did not serve" in text, seed
         if durability := getattr(splitting.checkers.get("durability"), "durability", None):
             on_disk = disk_ledger.DiskLedger(durability)
             for op in history:

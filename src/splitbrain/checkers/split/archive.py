@@ -98,7 +98,9 @@ class Archive:
                 accesses.written.get(key, -1), max(reads.values(), default=-1), _ENCODE(key),
             )  # fmt: skip
             for node, index in reads.items():
-                if final_index is not None and index > final_index:
+                if final_index is not None and index > max(
+                    final_index, accesses.written.get(key, -1)
+                ):
                     self._execute("REPLACE INTO readers VALUES (?, ?)", _ENCODE(key), str(node))
 
     def keys_read(self, after: int = -1, reason: str | None = None) -> Observation:
