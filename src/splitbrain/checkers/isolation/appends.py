@@ -149,7 +149,7 @@ class _Reader:
         self._appends = Appends()
         self._reads: list[Sequence[Any]] = []
         self._after_own: set[int] = set()
-        """The reads that follow an append of their own transaction to the key."""
+        """The reads of a key to which the same transaction has already appended."""
         self._next_appended: dict[Any, dict[Any, Any]] = {}
         """The next element that the same transaction appended, by key and element."""
 

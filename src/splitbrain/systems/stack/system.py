@@ -67,7 +67,7 @@ def declared_model(
 
 
 class ServiceSystem(Composite):
-    """What follows from a stack's services and client, whoever starts the services."""
+    """The base class of started and Compose stacks, with their clients, targets and fault model."""
 
     needs_mounts = proxied_clients = True
     timestamps = False
