@@ -28,9 +28,10 @@ from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.lifecycle import start_system
 from splitbrain.systems.postgres.launch import USER
-from splitbrain.systems.postgres.system import Postgres
-from splitbrain.systems.redis.system import Redis
+from splitbrain.systems.postgres.system import PostgresSystem
+from splitbrain.systems.redis.system import RedisSystem
 
 CLIENTS = 10
 KEYS = 1000
@@ -131,7 +132,7 @@ def one_round(name: str, address: str, seconds: float, directory: Path) -> dict[
 
 
 async def measure(name: str, seconds: float, rounds: int) -> list[dict[str, Sample]]:
-    system = Postgres() if name == "postgres" else Redis()
+    system = PostgresSystem() if name == "postgres" else RedisSystem()
     spec = TestSpec(workload="register", system=name, substrate="local", nodes=("n1",))
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)  # as root, PostgreSQL runs as another user
@@ -142,13 +143,13 @@ async def measure(name: str, seconds: float, rounds: int) -> list[dict[str, Samp
             random=Random(1),
             journal=NullJournal(),
             events=lambda _: None,
-            ports=system.ports,
+            ports=system.server.ports,
         )
         testbed = await LocalSubstrate().open(run)
         try:
-            running = await system.start(spec, testbed, run.random, None)
+            running = await start_system(system, spec, testbed, run.random, None)
             await running.ready()
-            os.environ.update(system.login)
+            os.environ.update(system.driver.login)
             address = testbed.client_address("n1")
             samples = [
                 await asyncio.to_thread(one_round, name, address, seconds, Path(directory))

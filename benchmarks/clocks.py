@@ -22,31 +22,36 @@ from splitbrain.env.random import Random
 from splitbrain.substrates.clocks.client import problems_here
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.postgres.system import Postgres
-from splitbrain.systems.redis.system import Redis
+from splitbrain.systems.lifecycle import start_system
+from splitbrain.systems.postgres.system import PostgresSystem
+from splitbrain.systems.redis.system import RedisSystem
 
 ROUNDS = 5
 LOADS = {
-    "Redis, SET": (Redis, "redis-benchmark -t set -n 200000 -c 10 --csv", r'"SET","([\d.]+)'),
+    "Redis, SET": (
+        RedisSystem,
+        "redis-benchmark -t set -n 200000 -c 10 --csv",
+        r'"SET","([\d.]+)',
+    ),
     "Redis, pipelined GET": (
-        Redis,
+        RedisSystem,
         "redis-benchmark -t get -n 2000000 -c 10 -P 16 --csv",
         r'"GET","([\d.]+)',
     ),
-    "PostgreSQL, read-only": (Postgres, "pgbench -S -c 10 -T 4", r"tps = ([\d.]+)"),
-    "PostgreSQL, updates": (Postgres, "pgbench -N -c 10 -T 4", r"tps = ([\d.]+)"),
+    "PostgreSQL, read-only": (PostgresSystem, "pgbench -S -c 10 -T 4", r"tps = ([\d.]+)"),
+    "PostgreSQL, updates": (PostgresSystem, "pgbench -N -c 10 -T 4", r"tps = ([\d.]+)"),
 }
 
 
-def load(system: Redis | Postgres, address: str, command: str) -> str:
+def load(system: RedisSystem | PostgresSystem, address: str, command: str) -> str:
     host, port = address.split(":")
     name, *arguments = command.split()
     argv = [find_program(name), "-h", host, "-p", port]
-    environment = {**os.environ, **system.login}
+    environment = {**os.environ, **system.driver.login}
     if name == "pgbench":
         subprocess.run([*argv, "-i"], env=environment, check=True, capture_output=True)
     else:
-        argv += ["-a", system.login["REDISCLI_AUTH"]]
+        argv += ["-a", system.driver.login["REDISCLI_AUTH"]]
     return subprocess.check_output(
         [*argv, *arguments], env=environment, text=True, stderr=subprocess.DEVNULL
     )
@@ -65,12 +70,12 @@ async def per_second(name: str, *, clock_faults: bool) -> float:
             random=Random(1),
             journal=NullJournal(),
             events=lambda _: None,
-            ports=system.ports,
+            ports=system.server.ports,
             clock_faults=clock_faults,
         )
         testbed = await LocalSubstrate().open(run)
         try:
-            running = await system.start(spec, testbed, run.random, None)
+            running = await start_system(system, spec, testbed, run.random, None)
             await running.ready()
             output = await asyncio.to_thread(
                 load, system, testbed.client_address("n1"), command

@@ -36,8 +36,8 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import NullJournal, RunInfo, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random

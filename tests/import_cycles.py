@@ -1,15 +1,36 @@
 """Report import cycles between the files of a package. ``make check`` runs this script.
 
 Imports inside functions and under ``TYPE_CHECKING`` are included. The exception is a package's
-``__init__`` that loads its public names lazily and imports them only for type checkers.
+``__init__`` that loads its public names lazily and imports them only for type checkers. An import
+from such a package counts as an import of the module that defines the name. A call of
+``import_module`` with a literal name also counts.
 """
 
 from __future__ import annotations
+
+import ast
+import sys
+from importlib import import_module
+from pathlib import Path
 
 import grimp
 import networkx
 
 LAZY_PACKAGES = ("splitbrain", "splitbrain.cluster")
+
+
+def _dynamic_imports(module: str):
+    package, *parts = module.split(".")
+    path = Path(import_module(package).__path__[0], *parts)
+    text = (path / "__init__.py" if path.is_dir() else path.with_suffix(".py")).read_text()
+    if "import_module(" not in text and "from splitbrain import" not in text:
+        return
+    for node in ast.walk(ast.parse(text)):
+        if isinstance(node, ast.ImportFrom) and node.module == "splitbrain":
+            homes = sys.modules["splitbrain"]._HOMES
+            yield from (homes[each.name] for each in node.names if each.name in homes)
+        elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("import_module"):
+            yield from (each.value for each in node.args if isinstance(each, ast.Constant))
 
 
 def cycles(package: str) -> list[list[str]]:
@@ -19,7 +40,10 @@ def cycles(package: str) -> list[list[str]]:
     graph = networkx.DiGraph()
     for module in sorted(everything.modules):
         imports = at_runtime if module in LAZY_PACKAGES else everything
-        imported = imports.find_modules_directly_imported_by(module) - {module}
+        imported = {
+            *imports.find_modules_directly_imported_by(module),
+            *_dynamic_imports(module),
+        } - {module}
         graph.add_edges_from((module, other) for other in sorted(imported))
     return [
         [source for source, _ in networkx.find_cycle(graph.subgraph(group), min(group))]

@@ -16,27 +16,44 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from splitbrain._compat.systems.base import System
+    from splitbrain._compat.systems.bundled import SqlSystem
+    from splitbrain._compat.systems.programs import (
+        EndpointSystem,
+        NamespacedSystem,
+        ProgramSystem,
+    )
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
+    from splitbrain.checkers.transactions.evidence import Footprint
     from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result, Step
     from splitbrain.contracts.clients import DriverOptions, proxied
+    from splitbrain.contracts.declarations import Driver, FaultModel, Server, Timeouts
+    from splitbrain.contracts.deployment import Deployment
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.revisions import report_revision
     from splitbrain.contracts.routine import maintenance, operation
     from splitbrain.contracts.spec import TestSpec
-    from splitbrain.contracts.system import System
-    from splitbrain.contracts.testbed import Program
+    from splitbrain.contracts.system import SystemUnderTest
+    from splitbrain.contracts.test import RunContext
+    from splitbrain.contracts.testbed import Links, Node, Program, Testbed
+    from splitbrain.contracts.variation import OnlyIf, Variations
     from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart
-    from splitbrain.contracts.workload import Taken, Workload
+    from splitbrain.contracts.workload import Taken, Txn, TxnOptions, Workload
     from splitbrain.env.assertions import always, sometimes
     from splitbrain.env.coverage import Agreement, CoveragePoint
+    from splitbrain.env.grpc_channels import Grpc
     from splitbrain.env.random import Stream
+    from splitbrain.env.tasks import end_tasks
+    from splitbrain.env.threads import CallThread
     from splitbrain.errors import (
         CannotError,
         Definite,
         HarnessError,
+        HostError,
+        NotInstalled,
         RequestError,
         Undecodable,
         Undetermined,
@@ -54,13 +71,17 @@ if TYPE_CHECKING:
     from splitbrain.runner.request import run
     from splitbrain.runner.result import RunResult
     from splitbrain.skeletons import stand_in
-    from splitbrain.systems.endpoint_system import EndpointSystem
-    from splitbrain.systems.namespaced import NamespacedSystem
-    from splitbrain.systems.program import ProgramSystem, outcome
-    from splitbrain.systems.sessions import Versioned
-    from splitbrain.systems.sql.sql_system import SqlSystem
+    from splitbrain.substrates.addresses import split_address
+    from splitbrain.systems.clients import outcome
+    from splitbrain.systems.endpoints import Endpoint
+    from splitbrain.systems.installation import Installation
+    from splitbrain.systems.read_back import Setting
+    from splitbrain.systems.sessions import Versioned, decode_value
+    from splitbrain.systems.sql.database import SqlDatabase
+    from splitbrain.systems.sql.deployment import SqlDeployment
     from splitbrain.systems.sql.table import Dialect
     from splitbrain.systems.stack.definition import Service, Stack
+    from splitbrain.systems.standard_options import StandardOptions
     from splitbrain.systems.together import together
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
@@ -72,25 +93,38 @@ __all__ = [
     "Agreement",
     "Anomaly",
     "Budget",
+    "CallThread",
     "CannotError",
     "Checker",
     "Compacted",
     "CoveragePoint",
     "Definite",
+    "Deployment",
     "Dialect",
+    "Driver",
     "DriverOptions",
+    "Endpoint",
     "EndpointSystem",
     "Fault",
     "FaultInjector",
+    "FaultModel",
+    "Footprint",
+    "Grpc",
     "Harm",
     "HarnessError",
     "History",
+    "HostError",
     "Injection",
+    "Installation",
     "KvClient",
     "Limit",
     "LinearizableChecker",
+    "Links",
     "NamespacedSystem",
+    "Node",
+    "NotInstalled",
     "Observation",
+    "OnlyIf",
     "Op",
     "Options",
     "Play",
@@ -99,20 +133,32 @@ __all__ = [
     "Proof",
     "RequestError",
     "Result",
+    "RunContext",
     "RunResult",
     "SequentialObject",
+    "Server",
     "Service",
+    "Setting",
     "Shape",
+    "SqlDatabase",
+    "SqlDeployment",
     "SqlSystem",
     "Stack",
+    "StandardOptions",
     "Step",
     "Stream",
     "System",
+    "SystemUnderTest",
     "Taken",
     "TestSpec",
+    "Testbed",
+    "Timeouts",
+    "Txn",
+    "TxnOptions",
     "Undecodable",
     "Undetermined",
     "Unsupported",
+    "Variations",
     "Versioned",
     "WatchBatch",
     "WatchEvent",
@@ -122,6 +168,8 @@ __all__ = [
     "always",
     "bundled",
     "check",
+    "decode_value",
+    "end_tasks",
     "fault",
     "kv_ops",
     "maintenance",
@@ -133,6 +181,7 @@ __all__ = [
     "run",
     "sequence",
     "sometimes",
+    "split_address",
     "stand_in",
     "together",
 ]
@@ -142,66 +191,94 @@ _HOMES = {
     "Agreement": "splitbrain.env.coverage",
     "Anomaly": "splitbrain.checkers.verdict",
     "Budget": "splitbrain.checkers.budget",
+    "CallThread": "splitbrain.env.threads",
     "CannotError": "splitbrain.errors",
     "Checker": "splitbrain.checkers.verdict",
     "Compacted": "splitbrain.contracts.watch",
-    "DriverOptions": "splitbrain.contracts.clients",
+    "CoveragePoint": "splitbrain.env.coverage",
     "Definite": "splitbrain.errors",
+    "Deployment": "splitbrain.contracts.deployment",
     "Dialect": "splitbrain.systems.sql.table",
-    "EndpointSystem": "splitbrain.systems.endpoint_system",
+    "Driver": "splitbrain.contracts.declarations",
+    "DriverOptions": "splitbrain.contracts.clients",
+    "Endpoint": "splitbrain.systems.endpoints",
+    "EndpointSystem": "splitbrain._compat.systems.programs",
     "Fault": "splitbrain.contracts.fault",
     "FaultInjector": "splitbrain.nemesis.base",
+    "FaultModel": "splitbrain.contracts.declarations",
+    "Footprint": "splitbrain.checkers.transactions.evidence",
+    "Grpc": "splitbrain.env.grpc_channels",
     "Harm": "splitbrain.nemesis.ledger",
     "HarnessError": "splitbrain.errors",
     "History": "splitbrain.history.history",
+    "HostError": "splitbrain.errors",
     "Injection": "splitbrain.contracts.fault",
+    "Installation": "splitbrain.systems.installation",
     "KvClient": "splitbrain.workloads.clients",
     "Limit": "splitbrain.contracts.fault",
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
-    "NamespacedSystem": "splitbrain.systems.namespaced",
+    "Links": "splitbrain.contracts.testbed",
+    "NamespacedSystem": "splitbrain._compat.systems.programs",
+    "Node": "splitbrain.contracts.testbed",
+    "NotInstalled": "splitbrain.errors",
     "Observation": "splitbrain.checkers.verdict",
+    "OnlyIf": "splitbrain.contracts.variation",
     "Op": "splitbrain.history.op",
     "Options": "splitbrain.contracts.option",
-    "CoveragePoint": "splitbrain.env.coverage",
-    "Program": "splitbrain.contracts.testbed",
     "Play": "splitbrain.nemesis.sequences.play",
-    "ProgramSystem": "splitbrain.systems.program",
+    "Program": "splitbrain.contracts.testbed",
+    "ProgramSystem": "splitbrain._compat.systems.programs",
     "Proof": "splitbrain.contracts.fault",
     "RequestError": "splitbrain.errors",
     "Result": "splitbrain.checkers.verdict",
+    "RunContext": "splitbrain.contracts.test",
     "RunResult": "splitbrain.runner.result",
     "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
+    "Server": "splitbrain.contracts.declarations",
     "Service": "splitbrain.systems.stack.definition",
-    "Stack": "splitbrain.systems.stack.definition",
+    "Setting": "splitbrain.systems.read_back",
     "Shape": "splitbrain.contracts.fault",
-    "SqlSystem": "splitbrain.systems.sql.sql_system",
+    "SqlDatabase": "splitbrain.systems.sql.database",
+    "SqlDeployment": "splitbrain.systems.sql.deployment",
+    "SqlSystem": "splitbrain._compat.systems.bundled",
+    "Stack": "splitbrain.systems.stack.definition",
+    "StandardOptions": "splitbrain.systems.standard_options",
     "Step": "splitbrain.checkers.verdict",
     "Stream": "splitbrain.env.random",
-    "System": "splitbrain.contracts.system",
+    "System": "splitbrain._compat.systems.base",
+    "SystemUnderTest": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",
     "TestSpec": "splitbrain.contracts.spec",
+    "Testbed": "splitbrain.contracts.testbed",
+    "Timeouts": "splitbrain.contracts.declarations",
+    "Txn": "splitbrain.contracts.workload",
+    "TxnOptions": "splitbrain.contracts.workload",
     "Undecodable": "splitbrain.errors",
     "Undetermined": "splitbrain.errors",
     "Unsupported": "splitbrain.errors",
+    "Variations": "splitbrain.contracts.variation",
     "Versioned": "splitbrain.systems.sessions",
     "WatchBatch": "splitbrain.contracts.watch",
     "WatchEvent": "splitbrain.contracts.watch",
     "WatchStart": "splitbrain.contracts.watch",
     "Workload": "splitbrain.contracts.workload",
+    "always": "splitbrain.env.assertions",
     "bundled": "splitbrain.runner.catalog",
     "check": "splitbrain.runner.check",
+    "decode_value": "splitbrain.systems.sessions",
+    "end_tasks": "splitbrain.env.tasks",
     "fault": "splitbrain.nemesis.custom",
     "kv_ops": "splitbrain.workloads.kv",
     "maintenance": "splitbrain.contracts.routine",
     "operation": "splitbrain.contracts.routine",
     "option": "splitbrain.contracts.option",
-    "outcome": "splitbrain.systems.program",
+    "outcome": "splitbrain.systems.clients",
     "proxied": "splitbrain.contracts.clients",
     "report_revision": "splitbrain.contracts.revisions",
-    "always": "splitbrain.env.assertions",
-    "sometimes": "splitbrain.env.assertions",
     "run": "splitbrain.runner.request",
     "sequence": "splitbrain.nemesis.sequences.definition",
+    "sometimes": "splitbrain.env.assertions",
+    "split_address": "splitbrain.substrates.addresses",
     "stand_in": "splitbrain.skeletons",
     "together": "splitbrain.systems.together",
 }

@@ -15,7 +15,7 @@ from splitbrain.errors import RequestError
 from splitbrain.history.formats import read
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.substrates.ssh.hosts import choose_hosts
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 SAVED: dict[str, Callable[[str], bytes]] = {
     "UTF-8 with BOM": lambda text: codecs.BOM_UTF8 + text.encode(),
@@ -66,7 +66,7 @@ def scenarios(path: Path) -> Any:
 
 
 def schedule(path: Path) -> Any:
-    return find_schedule(str(path), Minitikv()).faults
+    return find_schedule(str(path), MinitikvSystem()).faults
 
 
 READERS: dict[str, tuple[str, Callable[[Path], Any]]] = {

@@ -11,8 +11,9 @@ import msgspec
 import pytest
 
 import splitbrain as sb
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import System
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.runner.catalog import Catalog, builtin, load, make_system

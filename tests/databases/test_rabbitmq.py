@@ -25,7 +25,8 @@ from splitbrain.substrates.tools.procfs import find_program
 aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
 
 from splitbrain.systems.endpoints import endpoints_of  # noqa: E402
-from splitbrain.systems.rabbitmq.running import PASSWORD, ExistingBrokers  # noqa: E402
+from splitbrain.systems.rabbitmq.deployment import PASSWORD  # noqa: E402
+from splitbrain.systems.rabbitmq.running import ExistingBrokers  # noqa: E402
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Broker,
     Ledger,
@@ -33,7 +34,10 @@ from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     outcome,
 )
 from splitbrain.systems.rabbitmq.settings import reject_unsupported_version, settings_of  # noqa: E402
-from splitbrain.systems.rabbitmq.system import RabbitMQ, member_name  # noqa: E402
+from splitbrain.systems.rabbitmq.system import (  # noqa: E402
+    RabbitMQSystem,
+    member_name,
+)
 
 needs_rabbitmq = pytest.mark.skipif(
     find_program("rabbitmq-server") is None, reason="apt install rabbitmq-server"
@@ -57,7 +61,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         config_dir=str(directory),
         exec=execute,
     )
-    system = RabbitMQ()
+    system = RabbitMQSystem()
     spec = TestSpec(workload="queue", system="rabbitmq", nodes=("n1",))
     program = system.program(spec, node, Links({}, {"dist": {}}))
     for name, content in program.files.items():
@@ -66,7 +70,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
         host="127.0.0.1",
         port=ports[0],
         user="splitbrain",
-        password=system._password,
+        password=system.password,
         timeout_s=10,
         arguments={"x-queue-type": "quorum"},
     )
@@ -207,7 +211,7 @@ def test_lost_message_is_explained_by_the_broker_settings(server: Any) -> None:
 
     def cause(kind: str, **settings: str) -> str:
         spec = TestSpec(workload="queue", options={"queue-type": kind})
-        return RabbitMQ().explain(spec, "lost-element", settings)
+        return RabbitMQSystem().explain(spec, "lost-element", settings)
 
     assert "restarts the smaller side" in cause(
         "classic", **{"partition-handling": "autoheal", "mirrored": "true"}

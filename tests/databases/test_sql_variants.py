@@ -18,7 +18,7 @@ from splitbrain.errors import Definite, Unsupported
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec
-from splitbrain.systems.sql.driver import Answer
+from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.session import TxnSession
 from splitbrain.systems.sql.table import Dialect

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.zookeeper import ZooKeeper
+from splitbrain.systems.zookeeper import ZooKeeperSystem
 
 DRILLS = Path(__file__).resolve().parents[2] / "drills"
 MISSING = find_program("/usr/share/zookeeper/bin/zkServer.sh") is None
@@ -62,7 +62,7 @@ def test_a_plain_read_behind_a_partition_is_stale(tool):
 )
 def test_an_isolated_leader_explains_only_stale_reads(fault, kind, is_explained):
     spec = TestSpec(workload="set", system="zookeeper", nemesis=(fault,))
-    assert bool(ZooKeeper().explain(spec, kind)) == is_explained
+    assert bool(ZooKeeperSystem().explain(spec, kind)) == is_explained
 
 
 def test_missing_zookeeper_error_names_its_package(invoke, one_line, monkeypatch):

@@ -15,10 +15,10 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
+from splitbrain import decode_value
 from splitbrain.cli import main
 from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth, parse_toml
 from splitbrain.errors import MalformedFile, Undecodable
-from splitbrain.systems.sessions import decoded
 
 DEPTHS = (300, 100_000)
 """The parsers can handle the first depth, but later processing might not."""
@@ -151,7 +151,7 @@ def test_deeply_nested_files_in_a_run_directory_are_rejected(
 
 def test_a_stored_value_that_is_nested_too_deeply_is_undecodable() -> None:
     with pytest.raises(Undecodable):
-        decoded(nested(100_000).encode(), "key")
+        decode_value(nested(100_000).encode(), "key")
 
 
 PROGRAM = """

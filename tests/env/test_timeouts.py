@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from splitbrain.env.timeouts import ReusableTimeout
 from splitbrain.substrates.sim.loop import SimLoop
+from splitbrain.systems.common.timeouts import ReusableTimeout
 
 
 def test_each_block_gets_the_whole_timeout() -> None:

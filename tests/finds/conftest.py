@@ -19,8 +19,8 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.verdict import Result
+from splitbrain.contracts.instrumented import Bug
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.system import Bug
 from splitbrain.env.coverage import Visits
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs

@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.commands.listing import bug_command
+from splitbrain.contracts.instrumented import Bug
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Bug
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.bugs import BUGS

@@ -25,7 +25,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv.bugs import BUGS
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from tests.runs import run_stored
 
 CATALOG = catalogs.builtin()
@@ -68,7 +68,7 @@ def random_faults(bug: str, store: Path) -> Run:
 
 def replay(bug: str, substrate: str, store: Path, finding: Callable[..., TestSpec]) -> Run:
     """Return a function that runs the bug's command with recorded faults instead of random ones."""
-    schedule = find_schedule(str(SCHEDULES / f"{bug}.jsonl"), Minitikv()).faults
+    schedule = find_schedule(str(SCHEDULES / f"{bug}.jsonl"), MinitikvSystem()).faults
 
     def run(seed: int, with_bug: bool) -> RunResult:
         spec = finding(BUGS[bug], seed, with_bug=with_bug, nemesis=())

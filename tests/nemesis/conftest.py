@@ -16,8 +16,8 @@ import pytest
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.fault import Fault, Injection
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.test import Nemesis, RunContext
 from splitbrain.contracts.testbed import RunInfo, Substrate, Testbed
 from splitbrain.env.random import Random, Stream
@@ -34,7 +34,7 @@ from splitbrain.runner.faults import bundled_faults, faults_of, roles_and_shapes
 from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from tests.runs import record_run, run_info
 
 CATALOG = catalog.builtin()
@@ -45,7 +45,7 @@ ALL_ROLES, ALL_SHAPES = roles_and_shapes(MINITIKV.system, ())
 
 def nemesis_of(run: RunContext, plugins: Mapping[str, Any] = {}) -> Nemesis:
     """Return a nemesis with the generic faults, minitikv's faults and the given plugins."""
-    return fault_packages(run, faults_of(run.spec, Minitikv(), plugins))[0].nemesis
+    return fault_packages(run, faults_of(run.spec, MinitikvSystem(), plugins))[0].nemesis
 
 
 class Inert:
@@ -199,7 +199,7 @@ def on_stand(
         topology=topology,
         options={name.replace("_", "-"): value for name, value in settings.items()},
     )
-    system, random = Minitikv(), Random(seed)
+    system, random = MinitikvSystem(), Random(seed)
     label = f"test-{os.getpid()}-{directory.parent.name}" if directory else "test"
     info = run_info(spec, directory, label=label, random=random, power=True)
 

@@ -21,7 +21,7 @@ from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.schedule import find_schedule
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from tests.runs import run_stored
 
 from .conftest import Stand, effects, nemesis_of
@@ -83,7 +83,7 @@ def test_custom_fault_is_scheduled_and_must_be_proven(
     faults = read_run(finished.directory).faults
     assert {fault.f for fault in faults} == {"start-unrest", "stop-unrest"}
     # The recorded faults can be replayed as a schedule, like those of a built-in fault.
-    schedule = find_schedule(str(finished.directory / "faults.jsonl"), Minitikv()).faults
+    schedule = find_schedule(str(finished.directory / "faults.jsonl"), MinitikvSystem()).faults
     repeated_spec = msgspec.structs.replace(SPEC, nemesis=(), schedule=schedule)
     repeated_faults = read_run(
         run_stored(repeated_spec, names, tmp_path / "store").directory

@@ -24,7 +24,7 @@ from splitbrain.results.stored_result import (
 )
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.check import CheckOptions, check_path
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 SPEC = TestSpec(
     workload="append",
@@ -32,7 +32,7 @@ SPEC = TestSpec(
     nodes=("n1", "n2", "n3", "<n4>"),
     options={"check": "replicas"},
 )
-SYSTEM = Minitikv()
+SYSTEM = MinitikvSystem()
 MS = 1_000_000
 
 

@@ -28,7 +28,7 @@ from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run as run_test
-from splitbrain.systems.maelstrom import Maelstrom
+from splitbrain.systems.maelstrom import MaelstromSystem
 from splitbrain.systems.maelstrom.services import Linearizable, services
 from tests.runs import record_run
 
@@ -245,7 +245,7 @@ def test_simulation_rejects_non_json_output_and_other_languages() -> None:
 
 def test_hunts_do_not_restart_nodes() -> None:
     spec = TestSpec(workload="echo", system="maelstrom", options={"program": "python3 node.py"})
-    faults = possible_faults(spec, catalog.builtin(), Maelstrom()).keys()
+    faults = possible_faults(spec, catalog.builtin(), MaelstromSystem()).keys()
     assert faults & {"partition", "kill", "restart"} == {"partition"}
 
 
@@ -346,6 +346,6 @@ def test_program_files_are_copied_to_remote_nodes(tmp_path: Path) -> None:
         spec = TestSpec(
             workload="echo", system="maelstrom", substrate=substrate, options=options
         )
-        files = Maelstrom().program(spec, node, Links({})).files
+        files = MaelstromSystem().program(spec, node, Links({})).files
         assert json.loads(files["node.json"])["program"] == argv
         assert files.get("program/1-node.py") == (b"pass" if substrate == "docker" else None)

@@ -33,7 +33,8 @@ from splitbrain.runner import catalog
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.real import testbed as real_testbed
-from splitbrain.systems.sessions import OTHER_VERSION, Versioned
+from splitbrain.systems.common.sessions import OTHER_VERSION
+from splitbrain.systems.sessions import Versioned
 from tests.runs import run_info
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from splitbrain.cluster.messages.pd_types import StoreMeta
 from splitbrain.errors import HostError
-from splitbrain.systems.tikv.running import reject_old_version
+from splitbrain.systems.tikv.sessions import reject_old_version
 
 
 def test_store_that_is_too_old_is_rejected():

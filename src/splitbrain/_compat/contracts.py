@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
-from splitbrain.contracts.option import Option, milliseconds_by_node
+from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import TestbedOptions
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Queues
 from splitbrain.env.coverage import CoveragePoint
 
@@ -32,15 +31,3 @@ def unreached(
     return [
         place for name, place in places.items() if name not in reached and not place.prevented
     ]
-
-
-def driven(spec: TestSpec) -> bool:
-    """Implement ``TestSpec.driven``: whether minitikv has a placement driver in this test."""
-    return spec.vocabulary == "txn" or "pd" in spec.options
-
-
-def per_node(spec: TestSpec) -> Callable[[str], Mapping[str, float]]:
-    """Implement ``TestSpec.per_node``, which parses options such as ``slow-disks=n1=20,n3=5``."""
-    return lambda option: milliseconds_by_node(
-        option, str(spec.options.get(option, "")), spec.nodes
-    )

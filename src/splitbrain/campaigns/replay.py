@@ -20,6 +20,7 @@ import msgspec
 import splitbrain
 from splitbrain.campaigns.shrink.spec import at_recorded_events, repeated_spec
 from splitbrain.checkers.bands import phase_marks
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
@@ -33,7 +34,6 @@ from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 from splitbrain.substrates.sim.python.debugging import Breakpoint
-from splitbrain.systems.program import ProgramSystem
 
 NONDETERMINISM_CAUSES = (
     "Likely causes are a clock or random numbers that C code reads (such as those of "
@@ -115,7 +115,7 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             "two replays also differ from each other, so the test is not deterministic. A "
             "plugin may be reading the wall clock or iterating over a set"
         )
-        if isinstance(catalogs.make_system(original.spec, catalog), ProgramSystem):
+        if capabilities_of(catalogs.make_system(original.spec, catalog)).has_program:
             why = f"{why.partition('. ')[0]}. {NONDETERMINISM_CAUSES}"
     else:
         index = _first_difference(stored, repeated, whole=not partial, encode=_without_messages)

@@ -96,7 +96,7 @@ def command(
     While the cluster is unreachable, the proxy serves reads from its cache and queues writes on
     disk. It sends the queued writes when the link returns.
     """
-    from splitbrain.systems.program import need_driver
+    from splitbrain.systems.requirements import need_driver
 
     need_driver("starlette", "edge")
     need_driver("uvicorn", "edge")

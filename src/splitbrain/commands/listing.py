@@ -18,7 +18,8 @@ from splitbrain.errors import RequestError, UnknownName
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.contracts.system import Bug, System
+    from splitbrain.contracts.instrumented import Bug
+    from splitbrain.contracts.system import SystemUnderTest
     from splitbrain.env.coverage import CoveragePoint
     from splitbrain.nemesis.sequences.definition import FaultSequence
     from splitbrain.results.hunts import PlaceCoverage
@@ -219,7 +220,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     from splitbrain.campaigns.drill.matrix import shipped
     from splitbrain.commands.option_listing import entries
     from splitbrain.contracts.discovery import Table
-    from splitbrain.contracts.system import with_defaults
+    from splitbrain.contracts.instrumented import instruments_of
+    from splitbrain.runner.old_plugins import current_system
 
     kind = _OLD_KINDS.get(kind, kind)
     if kind not in KINDS:
@@ -234,7 +236,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
                 bug_command(bug),
             )
             for name in sorted(catalog.systems)
-            for bug in _bugs(catalog.systems[name]())
+            for bug in _bugs(current_system(catalog.systems[name]()))
         ]
     if kind == "anomalies":
         from splitbrain.checkers.kind_descriptions import DESCRIPTIONS
@@ -250,7 +252,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         return [(name, f"event: {text}") for name, text in events.items()] + [
             (point.name, _description(point))
             for make in catalog.systems.values()
-            for point in with_defaults(make()).places.values()
+            for point in instruments_of(current_system(make())).places.values()
             if point.moment or kind == "coverage-points"
         ]
     if kind in ("drills", "experiments"):
@@ -296,8 +298,12 @@ def summary_of(factory: object, product: str = "") -> str:
     return line if is_name else line[:1].lower() + line[1:]
 
 
-def _bugs(system: System) -> Sequence[Bug]:
-    return sorted(system.bugs.values(), key=lambda bug: (bug.id[0], int(bug.id[1:])))
+def _bugs(system: SystemUnderTest) -> Sequence[Bug]:
+    from splitbrain.contracts.instrumented import instruments_of
+
+    return sorted(
+        instruments_of(system).bugs.values(), key=lambda bug: (bug.id[0], int(bug.id[1:]))
+    )
 
 
 def bug_command(bug: Bug, *, seed: int | str = "N") -> str:

@@ -14,6 +14,7 @@ from splitbrain.contracts.option import Option
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import UnknownName
 from splitbrain.runner.catalog import Catalog, builtin_options
+from splitbrain.runner.old_plugins import base_classes
 
 _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number", str: "text", tuple: "list"}
 
@@ -85,7 +86,7 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
     names = {system}.union(
         *(
             systems_of[_package_of(base.__module__.removeprefix("splitbrain."))]
-            for base in getattr(catalog.systems[system], "__mro__", ())
+            for base in base_classes(catalog.systems[system])
         )
     )
     return [entry for entry in found if not entry.systems or names.intersection(entry.systems)]

@@ -164,9 +164,7 @@ def _print_dry_run(test: Test, *, as_json: bool) -> None:
 
 def _outside_model(test: Test) -> list[str]:
     """Name the test's faults that the fault model omits, or allows only at a smaller magnitude."""
-    from splitbrain.contracts.system import fault_model_of
-
-    model = fault_model_of(test.system, test.spec)
+    model = test.system.faults(test.spec).kinds
     return [f"{kind} of this magnitude" if kind in model else kind for kind in test.outside]
 
 

@@ -59,7 +59,7 @@ def command(
 
     The server runs until you press Ctrl-C.
     """
-    from splitbrain.systems.program import need_driver
+    from splitbrain.systems.requirements import need_driver
 
     need_driver("starlette", "serve")
     need_driver("uvicorn", "serve")

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from importlib import import_module
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ class Table(Mapping[str, T]):
         self._name = name
         self._packages = packages
         self._found: dict[str, T] = {}
-        self._names_by_systems: dict[tuple[str, ...], frozenset[str]] = {}
+        self._imported: dict[tuple[str, ...], Mapping[str, Mapping[str, T]]] = {}
 
     def __getitem__(self, name: str) -> T:
         if name not in self._found:
@@ -66,17 +66,16 @@ class Table(Mapping[str, T]):
         modules = self._modules(each for each in _systems() if _title(each) == system)
         return {name: entry for each in modules for name, entry in self._entries(each).items()}
 
-    def imported(self) -> frozenset[str]:
-        """Return all names, except those of ``ON_DEMAND`` systems that are not yet imported."""
+    def imported(self) -> Mapping[str, Mapping[str, T]]:
+        """Return ``by_module`` without the ``ON_DEMAND`` systems that are not yet imported."""
         systems = tuple(
             each
             for each in _systems()
             if each not in ON_DEMAND or f"splitbrain.{each}" in sys.modules
         )
-        if systems not in self._names_by_systems:
-            tables = map(self._entries, self._modules(systems))
-            self._names_by_systems[systems] = frozenset(chain.from_iterable(tables))
-        return self._names_by_systems[systems]
+        if systems not in self._imported:
+            self._imported[systems] = {it: self._entries(it) for it in self._modules(systems)}
+        return self._imported[systems]
 
     def _namesakes(self, name: str) -> Iterable[str]:
         """Return the modules to search first: most entries are in a module of the same name."""
@@ -103,10 +102,18 @@ class Table(Mapping[str, T]):
     def _entries(self, module: str) -> Mapping[str, T]:
         if module in ON_DEMAND and self._name in ("SYSTEMS", "OPTIONS"):
             module += ".system"
-        entries: Mapping[str, T] = vars(import_module(f"splitbrain.{module}")).get(
-            self._name, {}
-        )
+        tables = vars(import_module(f"splitbrain.{module}"))
+        entries: Mapping[str, T] = tables.get(self._name, {})
+        if self._name == "OPTIONS" and "SYSTEMS" in tables:
+            return {**entries, **_options_of(*tables["SYSTEMS"].values())}
         return entries
+
+
+@cache
+def _options_of(*systems: Any) -> Mapping[str, Any]:
+    from splitbrain.contracts.system import declared_options
+
+    return {k: v for system in systems for k, v in declared_options(system).items()}
 
 
 @cache

@@ -22,7 +22,7 @@ splitbrain.errors.RequestError: invalid value fifo for option eviction: expected
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from functools import cache
 from types import NoneType, UnionType
 from typing import (
@@ -39,8 +39,9 @@ from typing import (
 
 import msgspec
 
+from splitbrain.contracts.option_values import invalid_value
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import RequestError, UnknownName
+from splitbrain.errors import UnknownName
 
 NUMBER_MAX = 1_000_000.0
 """The default upper bound of numeric options."""
@@ -82,33 +83,6 @@ def split_list(value: object) -> tuple[str, ...]:
     (('leader', 'minority'), ('3',))
     """
     return tuple(item for item in (part.strip() for part in str(value).split(",")) if item)
-
-
-def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[str, float]:
-    """Parse the value of an option that assigns milliseconds to nodes.
-
-    >>> milliseconds_by_node("slow-disks", "n1=20,n3=5", ("n1", "n2", "n3"))
-    {'n1': 20.0, 'n3': 5.0}
-    """
-    numbers: dict[str, float] = {}
-    for pair in filter(None, text.split(",")):
-        node, _, number = pair.partition("=")
-        try:
-            numbers[node.strip()] = float(number)
-        except ValueError:
-            raise _invalid(
-                name,
-                text,
-                "expected a comma-separated list of NODE=MILLISECONDS pairs, such as "
-                "n1=20,n3=5",
-            ) from None
-        if node.strip() not in nodes or not 0 <= numbers[node.strip()] <= 60_000:
-            expected = (
-                f"NODE=MILLISECONDS, with one of the nodes {', '.join(nodes)} and 0 to 60000 "
-                "milliseconds"
-            )
-            raise _invalid(name, pair, f"expected {expected}")
-    return numbers
 
 
 class Option(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,7 +181,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             self.one_of
             and (str(value).lower() if isinstance(value, bool) else value) not in self.one_of
         ):
-            raise _invalid(name, value, f"expected {self.values_text()}")
+            raise invalid_value(name, value, f"expected {self.values_text()}")
         if self.between is not None:
             least, most = self.between
             number = value if isinstance(value, int | float) else math.nan
@@ -216,7 +190,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             fits = least <= number <= most and (is_integer or not self.is_integer)
             if isinstance(value, bool) or not fits:
                 noun = "an integer" if self.is_integer else "a number"
-                raise _invalid(name, value, f"expected {noun} {self._range()}")
+                raise invalid_value(name, value, f"expected {noun} {self._range()}")
 
     def convert(self, name: str, value: Any) -> Any:
         """Convert a value to the option's type. Ranges are not checked, so that old runs still load."""
@@ -231,7 +205,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             return text if self.type is str else self.type(value)
         except (KeyError, ValueError, OverflowError):
             expected = "true or false" if self.type is bool else "a number"
-            raise _invalid(name, value, f"expected {expected}") from None
+            raise invalid_value(name, value, f"expected {expected}") from None
 
     def _range(self) -> str:
         least, most = self.between or (0, NUMBER_MAX)
@@ -242,20 +216,15 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     def _check_choices(self, name: str, value: Any) -> None:
         choices = split_list(value)
         if not choices:
-            raise _invalid(name, value, f"expected {self.values_text()}")
+            raise invalid_value(name, value, f"expected {self.values_text()}")
         if self.exclusive in choices and len(choices) > 1:
-            raise _invalid(
+            raise invalid_value(
                 name, value, f"{self.exclusive} cannot be combined with other values"
             )
         for choice in choices:
             if choice not in self.some_of:
                 problem = UnknownName(self.kind, choice, self.some_of)
-                raise _invalid(name, value, str(problem))
-
-
-def _invalid(name: str, value: object, problem: str) -> RequestError:
-    text = str(value).lower() if isinstance(value, bool) else str(value) or "''"
-    return RequestError(f"invalid value {text} for option {name}: {problem}")
+                raise invalid_value(name, value, str(problem))
 
 
 def option(
@@ -307,6 +276,7 @@ class _Attribute:
     def __set_name__(self, owner: type, attribute: str) -> None:
         self.attribute = attribute
         self.name = attribute.replace("_", "-")
+        self.is_builtin = owner.__module__.startswith("splitbrain.")
 
     def __get__(self, options: Options | None, owner: type[Options]) -> Any:
         if options is None:
@@ -343,6 +313,7 @@ class Options:
             elif isinstance(inherited, _Attribute):
                 replacement = _Attribute(inherited.declared.by_default(value))
                 replacement.__set_name__(cls, attribute)
+                replacement.name, replacement.is_builtin = inherited.name, inherited.is_builtin
                 setattr(cls, attribute, replacement)
 
     def __init__(self, **values: Any) -> None:
@@ -352,16 +323,41 @@ class Options:
     @classmethod
     def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
         """Read the options from a spec or a mapping. Keyword arguments override declared defaults."""
-        given = source.options if isinstance(source, TestSpec) else source
         options = cls.__new__(cls)
-        vars(options)["_values"] = {**cls.named(**defaults), **given}
+        vars(options)["_values"] = {**cls.named(**defaults), **cls._visible(source)}
         return options
 
     @classmethod
     def given(cls, source: TestSpec | Mapping[str, Any], /) -> Self:
         """Read the options as ``of`` does, but use None for every option that was not given."""
-        given = source.options if isinstance(source, TestSpec) else source
-        return cls.of({**dict.fromkeys(cls._declarations()), **given})
+        return cls.of({**dict.fromkeys(cls._declarations()), **cls._visible(source)})
+
+    @classmethod
+    def _visible(cls, source: TestSpec | Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the given values. A built-in class does not see those that belong to a plugin."""
+        if not isinstance(source, TestSpec):
+            return source
+        is_builtin = cls.__module__.startswith("splitbrain.")
+        return source.builtin_options if is_builtin else source.options
+
+    @classmethod
+    def _qualify(cls, namespace: str) -> None:
+        """Move a plugin's options into the namespace of the first system that declares them."""
+        for each in cls._attributes().values():
+            if not each.is_builtin and "." not in each.name:
+                each.name = f"{namespace}.{each.name}"
+                each.declared = msgspec.structs.replace(each.declared, owner=namespace)
+        cls._declarations.cache_clear()
+
+    @classmethod
+    @cache
+    def _attributes(cls) -> Mapping[str, _Attribute]:
+        return {
+            attribute: each
+            for base in reversed(cls.__mro__)
+            for attribute, each in vars(base).items()
+            if isinstance(each, _Attribute)
+        }
 
     @classmethod
     def declarations(cls) -> dict[str, Option]:
@@ -371,7 +367,11 @@ class Options:
     @classmethod
     def named(cls, **values: Any) -> dict[str, Any]:
         """Convert attribute names to option names, for the ``options`` of a new spec."""
-        named = {attribute.replace("_", "-"): value for attribute, value in values.items()}
+        known = cls._attributes()
+        named = {
+            known[name].name if name in known else name.replace("_", "-"): value
+            for name, value in values.items()
+        }
         if unknown := named.keys() - cls._declarations().keys():
             raise TypeError(f"{cls.__name__} has no option {min(unknown)!r}")
         return named
@@ -382,17 +382,14 @@ class Options:
         annotations = get_type_hints(cls)
         return {
             each.name: _with_type(each.declared, annotations[attribute])
-            for base in reversed(cls.__mro__)
-            for attribute, each in vars(base).items()
-            if isinstance(each, _Attribute)
+            for attribute, each in cls._attributes().items()
         }
 
     def __setattr__(self, name: str, value: Any) -> None:
         raise AttributeError(f"{type(self).__name__} is immutable")
 
     def __repr__(self) -> str:
-        attributes = (name.replace("-", "_") for name in self._declarations())
-        values = ", ".join(f"{name}={getattr(self, name)!r}" for name in attributes)
+        values = ", ".join(f"{name}={getattr(self, name)!r}" for name in self._attributes())
         return f"{type(self).__name__}({values})"
 
 

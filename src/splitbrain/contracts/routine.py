@@ -1,43 +1,37 @@
-"""The decorators with which a system declares its routine operations.
-
-Only decorated methods are routine operations, so a system may use the same method names for other
-purposes.
-"""
+"""Routine operations: the methods of a deployment that form, change or maintain its cluster."""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from types import MethodType
 from typing import Any, Final, Literal, TypeVar, overload
 
 import msgspec
 
 from splitbrain.contracts.fault import RESERVED_NAMES
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.plugin_attributes import declarations
 
 F = TypeVar("F", bound=Callable[..., Any])
 Unless = Callable[[TestSpec], str | None]
 
 PARAMETERS: Final[Mapping[str, tuple[str, ...]]] = {
-    "initialize": ("spec", "testbed"),
-    "transfer_leader": ("run", "leader", "to"),
-    "members": ("run", "node"),
-    "remove_node": ("run", "node", "via"),
-    "add_node": ("run", "node", "via"),
-    "joining_program": ("spec", "node", "links"),
+    "initialize": (),
+    "transfer_leader": ("leader", "to"),
+    "members": ("node",),
+    "remove_node": ("node", "via"),
+    "add_node": ("node", "via"),
+    "joining_program": ("node", "links"),
 }
-"""The methods that ``operation`` accepts, with their parameters after ``self``."""
+"""The methods that are routine operations by their name, with their parameters after ``self``."""
 
-_MARK: Final = "_splitbrain_routine"
+MARK: Final = "_splitbrain_routine"
 _ROLES: Final = ("one", "leader", "follower", "all")
 _NOT_MAINTENANCE: Final = (RESERVED_NAMES - {"compact"}) | {"change-members", "all", "none"}
 
 
 class Routine(msgspec.Struct, frozen=True, kw_only=True):
-    """A decorated method, and the arguments of its decorator.
+    """A method, and the arguments of its decorator.
 
     Attributes:
         probe: None unless the method is a maintenance action.
@@ -64,24 +58,11 @@ def operation(
 def operation(
     method: Any = None, /, *, unless: Unless | None = None, start_first: bool = False
 ) -> Any:
-    """Declare that a method of a system forms the cluster, or changes its leader or its members.
+    """Set conditions for a method that forms the cluster, or changes its leader or members.
 
-    The method may be ordinary or ``async def``. Its name determines when splitbrain calls it:
-
-    - ``initialize(self, spec, testbed)`` forms the cluster. It is called once, when every node
-      accepts TCP connections, and is repeated only if it raises ``OSError`` or ``Definite``.
-    - ``transfer_leader(self, run, leader, to)`` moves the leadership from the node ``leader`` to
-      the node ``to``. It enables the ``transfer`` fault.
-    - ``members(self, run, node)`` returns the names of the nodes that ``node`` reports as members.
-    - ``remove_node(self, run, node, via)`` and ``add_node(self, run, node, via)`` remove and add
-      the member ``node``, through the member ``via``. Together with ``members``, they enable the
-      ``change-members`` fault.
-    - ``joining_program(self, spec, node, links)`` returns the ``Program`` of a node that joins a
-      running cluster. It is needed only if that differs from the result of ``program``.
-
-    ``run`` is the running test, which provides ``run.testbed`` and ``run.spec``. A method should
-    raise ``Definite`` if the operation certainly had no effect. After any other exception, the
-    outcome is unknown.
+    These methods are ``initialize``, ``transfer_leader``, ``members``, ``remove_node``, ``add_node``
+    and ``joining_program``. They need this decorator only for the arguments below. See
+    docs/guides/routine-operations.md.
 
     Args:
         method: the method, when the decorator is used without arguments.
@@ -105,7 +86,7 @@ def operation(
     if start_first and name != "add_node":
         raise TypeError(f"start_first applies only to add_node, not to {name}")
     _check_parameters(method, name, PARAMETERS[name])
-    setattr(method, _MARK, Routine(method=method, unless=unless, start_first=start_first))
+    setattr(method, MARK, Routine(method=method, unless=unless, start_first=start_first))
     return method
 
 
@@ -117,14 +98,14 @@ def maintenance(
     keeps_data: bool = False,
     unless: Unless | None = None,
 ) -> Callable[[F], F]:
-    """Declare that the method ``NAME(self, run, node)`` of a system is a maintenance action.
+    """Declare that the method ``NAME(self, node)`` of a deployment is a maintenance action.
 
     The action becomes a fault with the name of the method, in which underscores are replaced by
     hyphens. The method may be ordinary or ``async def``, and may return before the action is
     complete.
 
     Args:
-        probe: a method ``(self, run, node)`` that returns a number that the server reports, such as
+        probe: a method ``(self, node)`` that returns a number that the server reports, such as
             a count of completed checkpoints. The fault is proven effective if the number increases.
             Choose a number that the workload alone does not change.
         decreases: whether the number decreases instead, as the size of a file does.
@@ -139,7 +120,7 @@ def maintenance(
         TypeError: the method or the probe has other parameters.
         ValueError: the name belongs to a built-in fault, or the role is invalid.
     """
-    _check_parameters(probe, "the probe", ("run", "node"))
+    _check_parameters(probe, "the probe", ("node",))
     if on not in _ROLES:
         raise ValueError(f"invalid value {on!r} for on: expected one of {', '.join(_ROLES)}")
 
@@ -150,7 +131,7 @@ def maintenance(
                 f"{name!r} cannot be the name of a maintenance action, because it is reserved "
                 "or private. Rename the method"
             )
-        _check_parameters(method, name, ("run", "node"))
+        _check_parameters(method, name, ("node",))
         routine = Routine(
             method=method,
             unless=unless,
@@ -159,28 +140,39 @@ def maintenance(
             on=on,
             keeps_data=keeps_data,
         )
-        setattr(method, _MARK, routine)
+        setattr(method, MARK, routine)
         return method
 
     return decorate
 
 
-def _check_parameters(method: Any, name: str, parameters: tuple[str, ...]) -> None:
+def takes(method: Any, count: int) -> bool:
+    """Return whether a method accepts this many arguments after ``self``."""
     try:
-        inspect.signature(method).bind("self", *parameters)
+        inspect.signature(method).bind(*range(count + 1))
     except TypeError:
+        return False
+    return True
+
+
+def _check_parameters(method: Any, name: str, parameters: tuple[str, ...]) -> None:
+    # In earlier releases, these were methods of the system, and also took the run or its parts.
+    extra = 2 if name == "initialize" else 1
+    if not (takes(method, len(parameters)) or takes(method, len(parameters) + extra)):
         raise TypeError(
-            f"{name} must be a method with the parameters (self, {', '.join(parameters)})"
-        ) from None
+            f"{name} must be a method with the parameters ({', '.join(('self', *parameters))})"
+        )
 
 
-def declared_routines(system: object) -> Iterator[tuple[str, Routine]]:
-    """Yield the name and the bound ``Routine`` of each decorated method of a system."""
-    attributes: dict[str, Any] = {}
-    for owner in reversed(type(system).__mro__):
-        attributes.update(declarations(owner))
-    for name, value in attributes.items():
-        if inspect.isfunction(value) and (routine := vars(value).get(_MARK)):
-            probe = routine.probe and MethodType(routine.probe, system)
-            method = MethodType(value, system)
-            yield name, msgspec.structs.replace(routine, method=method, probe=probe)
+def deployment_routines(kind: type) -> dict[str, Routine]:
+    """Return the unbound routines of a class. An override keeps its base's decorator arguments."""
+    routines: dict[str, Routine] = {}
+    for owner in reversed(kind.__mro__):
+        for name, value in vars(owner).items():
+            if not inspect.isfunction(value):
+                routines.pop(name, None)
+            elif routine := vars(value).get(MARK) or routines.get(name):
+                routines[name] = msgspec.structs.replace(routine, method=value)
+            elif name in PARAMETERS:
+                routines[name] = Routine(method=value)
+    return routines

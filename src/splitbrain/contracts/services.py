@@ -7,9 +7,11 @@ from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 
+from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem, System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Testbed
 
 
@@ -19,6 +21,7 @@ class ServiceView(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         spec: the test as the service's system sees it, with only its own nodes.
         model: the faults that random schedules may inject on its nodes.
+        impossible: the faults that its system rules out, each with advice for the user.
         is_spared: whether no fault may target its nodes, even on request.
         calls: the services whose addresses it receives.
         is_replicated: whether its nodes connect to each other.
@@ -27,9 +30,10 @@ class ServiceView(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
-    system: System
+    system: SystemUnderTest
     spec: TestSpec
     model: Mapping[Fault, Limit]
+    impossible: Mapping[Fault, str] = {}
     is_spared: bool
     calls: tuple[str, ...]
     is_replicated: bool
@@ -41,7 +45,7 @@ class ServiceView(msgspec.Struct, frozen=True, kw_only=True):
         return self.spec.nodes
 
 
-class Composite(System):
+class Composite(SelfManaged):
     """A system that consists of services.
 
     Attributes:
@@ -50,7 +54,7 @@ class Composite(System):
         targets: the names that faults can target, besides the generic roles.
     """
 
-    systems: Mapping[str, System]
+    systems: Mapping[str, SystemUnderTest]
     clients: Mapping[str, Any]
     targets: tuple[str, ...]
 
@@ -66,7 +70,7 @@ class Composite(System):
         raise NotImplementedError
 
 
-class RunningComposite:
+class RunningComposite(RunningSystem):
     """A started ``Composite``."""
 
     def service(self, name: str) -> tuple[RunningSystem, Testbed]:
@@ -90,15 +94,8 @@ class HasUrl(Protocol):
         """Return the URL for these servers, or "" if one URL cannot stand for several."""
 
 
-def unwrap(value: Any) -> Any:
-    """Return the system or running system behind the adapter for a client program."""
-    is_adapter = type(value).__module__.startswith("splitbrain.systems.client_program")
-    return getattr(value, "inner", value) if is_adapter else value
-
-
-def services_of(system: System, spec: TestSpec) -> Sequence[ServiceView]:
+def services_of(system: SystemUnderTest, spec: TestSpec) -> Sequence[ServiceView]:
     """Return the services of a stack, or nothing for any other system."""
-    system = unwrap(system)
     return system.services(spec) if isinstance(system, Composite) else ()
 
 

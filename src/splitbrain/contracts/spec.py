@@ -8,10 +8,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Any
 
 import msgspec
+
+from splitbrain.contracts.option_values import milliseconds_by_node
 
 FORMAT = 1
 """The version of the run directory layout. Readers reject newer versions with NewerStore."""
@@ -77,13 +78,6 @@ class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
     why: str
 
 
-def _released_attribute(name: str) -> property:
-    """Define a legacy ``TestSpec`` attribute, which ``_compat`` computes."""
-    return property(
-        lambda spec: getattr(import_module("splitbrain._compat.contracts"), name)(spec)
-    )
-
-
 class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The complete description of a test, as plain data.
 
@@ -115,6 +109,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             workload derives the level from the test's options.
         timestamps: whether the system reports the timestamps of transactions. It is filled in when
             the system is resolved.
+        shadowed_options: the built-in options whose names a plugin uses for its own. It is filled
+            in when the plugins are loaded.
     """
 
     workload: str
@@ -138,7 +134,42 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     vocabulary: str = "kv"
     level: str = ""
     timestamps: bool = True
+    shadowed_options: tuple[str, ...] = ()
     format: int = FORMAT
 
-    driven = _released_attribute("driven")
-    per_node = _released_attribute("per_node")
+    @property
+    def has_endpoints(self) -> bool:
+        """Whether the test uses the existing servers in ``--endpoints`` instead of starting any."""
+        return self.options.get("endpoints") is not None
+
+    @property
+    def uses_local_programs(self) -> bool:
+        """Whether the nodes run the programs that are installed on this machine."""
+        return self.substrate in ("local", "netns")
+
+    @property
+    def fault_names(self) -> list[str]:
+        """The names of the test's faults, from ``--nemesis`` and from the schedule."""
+        return [*self.nemesis, *(fault.f.partition("-")[2] for fault in self.schedule)]
+
+    @property
+    def client_faults(self) -> list[str]:
+        """The faults between clients and servers, which need no control of a server."""
+        names = ("lost-reply", "late-request", "client-pause")
+        return [name for name in self.fault_names if name in names]
+
+    @property
+    def builtin_options(self) -> Mapping[str, Scalar]:
+        """The ``options`` without the ``shadowed_options``."""
+        if not self.shadowed_options:
+            return self.options
+        return {k: v for k, v in self.options.items() if k not in self.shadowed_options}
+
+    # Only plugins of earlier releases use the remaining members.
+
+    @property
+    def driven(self) -> bool:
+        return self.vocabulary == "txn" or "pd" in self.options
+
+    def per_node(self, option: str) -> Mapping[str, float]:
+        return milliseconds_by_node(option, str(self.options.get(option, "")), self.nodes)

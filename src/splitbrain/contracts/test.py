@@ -9,12 +9,14 @@ import msgspec
 
 from splitbrain.checkers.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
+from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.director import Director
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.system import RunningSystem, System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import (
     EventSink,
     Journal,
@@ -115,10 +117,15 @@ class MakePackages(Protocol):
         """Return the packages, sorted by name."""
 
 
+def _start_itself(system: SelfManaged, *arguments: Any) -> Awaitable[RunningSystem]:
+    return system.start(*arguments)
+
+
 class Test(msgspec.Struct, frozen=True, kw_only=True):
     """The resolved objects of one test.
 
     Attributes:
+        start_system: takes the system, and the arguments of ``SelfManaged.start``.
         faults: the requested kinds of faults, each of which must be proven effective.
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
@@ -135,7 +142,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
 
     spec: TestSpec
     workload: Workload
-    system: System
+    system: SystemUnderTest
+    start_system: Callable[..., Awaitable[RunningSystem]] = _start_itself
     substrate: Substrate
     packages: MakePackages
     faults: frozenset[Fault] = frozenset()
@@ -158,7 +166,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def starts_programs(self) -> bool:
         """Whether the nodes are programs, real or simulated, whose startup can take any time."""
-        return self.spec.substrate != "sim" or getattr(self.system, "simulated", False)
+        return self.spec.substrate != "sim" or capabilities_of(self.system).simulates_program
 
     def run_info(
         self, *, directory: str | None, label: str, journal: Journal, events: EventSink
@@ -180,9 +188,9 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             power=Fault.POWER in faults,
             clock_faults=not CLOCK_FAULTS.isdisjoint(faults),
             disk_faults=self.watches_disk or not DISK_FAULTS.isdisjoint(faults),
-            python_programs=getattr(self.system, "simulated", False),
-            ports=tuple(self.system.ports),
-            needs=self.system.needs,
+            python_programs=capabilities_of(self.system).simulates_program,
+            ports=tuple(self.system.server.ports),
+            needs=self.system.server.requires,
             binaries=self.binaries,
             log_failures=self.log_failures,
         )

@@ -139,3 +139,19 @@ def _pem(name: str, path: str) -> bytes | None:
             "Convert it to PEM"
         )
     return content
+
+
+class Grpc:
+    """Helpers for a client that uses ``grpc.aio``, so that its errors can be classified.
+
+    Attributes:
+        CHANNEL_OPTIONS: disable gRPC's own retries, and reconnect soon after a fault is healed.
+    """
+
+    CHANNEL_OPTIONS = FOREIGN_CHANNEL
+    wait_connected = staticmethod(wait_connected)
+
+    @staticmethod
+    def credentials(ca: str, cert: str = "", key: str = "") -> grpc.ChannelCredentials:
+        """Load PEM files, and raise ``RequestError`` for those that gRPC would silently ignore."""
+        return Tls(ca=ca, cert=cert, key=key).credentials()

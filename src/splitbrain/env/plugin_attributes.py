@@ -74,7 +74,7 @@ class BaseAttributes:
     def may_clash(self, plugin: type, name: str) -> bool:
         """Return whether the plugin's attribute can be unrelated to the inherited one."""
         if name in self._established:
-            return _uses(plugin, name)
+            return uses_attribute(plugin, name)
         return name not in self._original and not name.startswith(("__", "_abc_"))
 
     def choose(self, plugin: type, base: type, name: str, own: Any, inherited: Any) -> Any:
@@ -83,7 +83,7 @@ class BaseAttributes:
             hint = _attribute_hint(base, name) or type(inherited)
             # ("text") is a common mistake for ("text",), which the attribute's reader reports.
             is_mistake = isinstance(own, str) and isinstance(inherited, tuple)
-            overrides = not _uses(plugin, name) if is_mistake else _conforms(own, hint)
+            overrides = not uses_attribute(plugin, name) if is_mistake else _conforms(own, hint)
             return own if overrides or own is inherited else inherited
         if inspect.isroutine(own) and is_bundled(own):
             return own
@@ -152,7 +152,7 @@ def _bound(value: Any, instance: Any, owner: type) -> Any:
     return value.__get__(instance, owner) if hasattr(type(value), "__get__") else value
 
 
-def _uses(plugin: type, name: str) -> bool:
+def uses_attribute(plugin: type, name: str) -> bool:
     return name in _accessed(plugin, "")
 
 

@@ -30,7 +30,7 @@ from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.services import RunningComposite, unwrap
+from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
@@ -267,10 +267,8 @@ class _Driver:
         if stop is not None:
             self._stopper = self._loop.create_task(self._await_stop(stop))
         restarts = None
-        if setup.test.checks_restarts and (
-            serves := getattr(setup.test.system, "serves", None)
-        ):
-            restarts = RestartCheck(setup.testbed, serves)
+        if setup.test.checks_restarts:
+            restarts = RestartCheck(setup.testbed, setup.running.accepts_clients)
             await restarts.begin()
         remaining = await self._main()
         await self._heal()
@@ -285,7 +283,7 @@ class _Driver:
             return self._is_stopped or self._now() > deadline_ns
 
         stuck = [] if restarts is None else [*await restarts.stuck_nodes(is_over)]
-        if isinstance(stack := unwrap(self.setup.running), RunningComposite):
+        if isinstance(stack := self.setup.running, RunningComposite):
             stuck += await stack.crash_loops(is_over)
         if not self._is_stopped:
             self._stuck_node_logs = {

@@ -19,7 +19,7 @@ class RestartCheck:
     """Compares the nodes at the end of a test with the nodes at its start.
 
     Args:
-        serves: returns whether the node at an address is ready for clients.
+        serves: returns whether a node is ready for clients.
     """
 
     def __init__(self, testbed: Testbed, serves: Callable[[str], Awaitable[bool]]) -> None:
@@ -56,6 +56,6 @@ class RestartCheck:
     async def _is_ready(self, name: str) -> bool:
         try:
             async with asyncio.timeout(_PROBE_S):
-                return await self._serves(self._testbed.client_address(name))
+                return await self._serves(name)
         except Exception:  # noqa: BLE001  # a plugin's probe may raise any error of its driver
             return False

@@ -11,10 +11,12 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import ClientProxy
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
-from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
+from splitbrain.contracts.system import longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
@@ -135,7 +137,7 @@ class Setup:
         self._recorder = recorder
         spec = test.spec
         self._services = services_of(test.system, spec)
-        self._election_s = test.system.election_timeout_s(spec)
+        self._election_s = test.system.timeouts(spec).election_s
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
         self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
@@ -155,8 +157,8 @@ class Setup:
         self.testbed = await test.substrate.open(self.run)
         self._testbed_open = True
         random = self.run.random.child("system")
-        self.running = await test.system.start(
-            spec, self.testbed, random, LoopPacer(self.testbed)
+        self.running = await test.start_system(
+            test.system, spec, self.testbed, random, LoopPacer(self.testbed)
         )
         self._system_started = True
         ready_s = RunOptions.of(spec).ready_seconds
@@ -167,18 +169,15 @@ class Setup:
             raise await self._not_ready_error(ready_s) from exc
         await self._record_server()
         await self._record_settings()
-        if getattr(test.system, "asked_who_leads", False):
+        if capabilities_of(test.system).polls_leaders:
             self._leader_watcher = asyncio.create_task(
                 watch_leaders(self.running, self.testbed.time_ns, self._recorder.event)
             )
 
     async def _record_server(self) -> None:
         """Record the distinct names and versions of the servers."""
-        query = getattr(self.running, "server_versions", None)
-        versions = (
-            None
-            if query is None
-            else await self._try_step("querying the server versions", query)
+        versions = await self._try_step(
+            "querying the server versions", self.running.server_versions
         )
         names = dict.fromkeys(" ".join(str(text).split()) for text in versions or () if text)
         text = ", ".join(names) or f"{self.test.spec.system} (version unknown)"
@@ -186,12 +185,7 @@ class Setup:
 
     async def _record_settings(self) -> None:
         """Record the servers' settings, which can help to explain a verdict."""
-        query = getattr(self.running, "settings", None)
-        values = (
-            None
-            if query is None
-            else await self._try_step("querying the server settings", query)
-        )
+        values = await self._try_step("querying the server settings", self.running.settings)
         if values is not None:
             self._record("settings", values=values)
 
@@ -200,7 +194,7 @@ class Setup:
             return NodeFailed(
                 crash.node, f"exited before it was ready: {crash.reason}", crash.log
             )
-        awaited_event = getattr(self.running, "awaited", "")
+        awaited_event = self.running.describe_wait()
         cause = await self._diagnose_links()
         return CannotError(
             f"the system was not ready after {ready_s:g} s"
@@ -220,7 +214,7 @@ class Setup:
     ) -> dict[int, Worker]:
         """Open and set up a client for each worker, and create the fault packages."""
         test, nodes = self.test, self.test.client_nodes
-        opener = getattr(self.running, test.workload.vocabulary, None)
+        opener = self.running.openers.get(test.workload.vocabulary)
         if opener is None:
             raise HarnessError(
                 f"workload {test.workload.name!r} requires the {test.workload.vocabulary!r} "
@@ -273,11 +267,11 @@ class Setup:
             running=self.running,
             random=self.run.random.child("nemesis"),
             faults=test.faults,
-            limits=fault_model_of(test.system, spec),
+            limits=test.system.faults(spec).kinds,
             interval_s=5.0 * self._election_s if interval_s is None else interval_s,
             election_s=self._election_s,
             serving=test.serving,
-            data_files=tuple(getattr(test.system, "data_files", ())),
+            data_files=tuple(test.system.server.data_files),
             journal=self.run.journal,
             client_proxy=self._client_proxy,
         )
@@ -370,8 +364,7 @@ class Setup:
 
     def system_events(self) -> Sequence[Mapping[str, Any]]:
         """Return the events that report the system's own counters, if it has any."""
-        events = getattr(self.running, "events", None)
-        return events() if events is not None else ()
+        return self.running.events()
 
     async def close(self, *, failed: bool) -> None:
         """Stop the system and close the testbed, undoing all changes to the environment."""

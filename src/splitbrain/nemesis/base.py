@@ -25,9 +25,10 @@ from typing import Any, ClassVar, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, describe_origin
@@ -132,12 +133,12 @@ class FaultInjector:
     # -- methods to override ---------------------------------------------------------------------
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         """Return why the test cannot use this fault, or None if it can.
 
         The reason follows the fault's name in the error message, as in "needs three nodes".
         """
-        if cls.admin_action and cls.admin_action not in system.admin_actions:
+        if cls.admin_action and cls.admin_action not in instruments_of(system).admin_actions:
             return (
                 f"needs the admin action {cls.admin_action!r}, which {spec.system} does not "
                 "support"

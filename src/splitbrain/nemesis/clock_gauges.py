@@ -91,13 +91,10 @@ async def _read_control_socket(
 
 
 async def _ask_server(run: RunContext, node: str) -> ClockReading | str:
-    server_time = getattr(run.running, "server_time", None)
-    if server_time is None:
-        return UNREADABLE
     began_ns, began_wall_ns = run.testbed.time_ns(), time.time_ns()
     try:
         async with asyncio.timeout(_SERVER_TIMEOUT_S):
-            seconds = await server_time(node)
+            seconds = await run.running.server_time(node)
     except Exception as error:  # noqa: BLE001 - a server can fail in any way during faults
         return f"the server did not report its time: {str(error) or type(error).__name__}"
     if isinstance(seconds, bool) or not isinstance(seconds, int | float):

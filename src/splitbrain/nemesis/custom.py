@@ -29,7 +29,6 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault, Injection, Proof
@@ -143,8 +142,9 @@ class FunctionFault(FaultInjector):
         """If a legacy caller passes a ``RunContext``, return a ``_compat`` family instead."""
         if isinstance(context, FaultContext):
             return super().__new__(cls)
-        family_type = import_module("splitbrain._compat.faults").OwnFamily
-        return family_type(keywords.pop("world", context), cls, *arguments, **keywords)
+        from splitbrain._compat.families import OwnFamily
+
+        return OwnFamily(keywords.pop("world", context), cls, *arguments, **keywords)
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)

@@ -8,11 +8,11 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.routine import Routine
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
-from splitbrain.env.threads import call_plugin
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import Definite, Unsupported
 from splitbrain.harness.workers import one_line
 from splitbrain.nemesis.base import FaultInjector
@@ -51,7 +51,7 @@ class RoutineFault(FaultInjector):
     routines: ClassVar[Mapping[str, Routine]] = {}
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if undeclared := [name for name in cls.methods if name not in cls.routines]:
             return (
                 f"is not supported for {spec.system}, which does not declare the "
@@ -61,7 +61,7 @@ class RoutineFault(FaultInjector):
         for name in cls.methods:
             if reason := cls.routines[name].unavailable(spec):
                 return reason
-        if (count := len(system.client_nodes(spec))) < cls.min_nodes:
+        if (count := len(client_nodes_of(system, spec))) < cls.min_nodes:
             return (
                 f"needs at least {cls.min_nodes} nodes, but this test has {count}. "
                 "Increase --nodes"
@@ -74,18 +74,14 @@ class RoutineFault(FaultInjector):
         Raises:
             Unsupported: the method used something that a simulation does not provide.
         """
-        routine = self.routines[name]
-        # A simulated system runs its methods in the process of its clients.
-        simulated = getattr(self.run.running, "client_process", None)
         limit = asyncio.timeout(_CALL_T * self.run.election_s)
         try:
             async with limit:
-                if simulated is not None:
-                    return Reply(await simulated.routine(self.run, name, probe, arguments))
-                method = routine.probe if probe and routine.probe else routine.method
-                return Reply(await call_plugin(method, self.run, *arguments))
+                return Reply(
+                    await self.run.running.run_routine(self.run, name, probe, arguments)
+                )
         except Exception as error:  # drivers raise anything under faults
-            if simulated is not None and isinstance(error, Unsupported):
+            if self.run.spec.substrate == "sim" and isinstance(error, Unsupported):
                 raise
             text = "the call timed out" if limit.expired() else one_line(error)
             return Reply(error=text, rejected=isinstance(error, Definite))

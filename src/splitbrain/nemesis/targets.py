@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, Unsupported
@@ -87,7 +87,7 @@ def resolve_roles(
         elif target in ROLES:
             stores = [name for name in nodes if name in run.client_nodes]
             candidates = stores if target in _STORE_ROLES else nodes
-            if target == "follower" and getattr(run.running, "has_leader_per_shard", False):
+            if target == "follower" and run.running.has_leader_per_shard:
                 candidates = [name for name in candidates if name not in primaries]
             target_names += _nodes_with_role(
                 target, candidates, len(started_nodes), primaries, stream
@@ -164,7 +164,7 @@ class SystemFaults:
     hunt_weights: ClassVar[Mapping[str, int]] = {}
     election_moment: ClassVar[str] = ""
 
-    def missing(self, spec: TestSpec, system: System) -> str | None:
+    def missing(self, spec: TestSpec, system: SystemUnderTest) -> str | None:
         """Return why the test cannot use ``roles`` and ``shapes``, to follow their name, or None."""
         return None
 

@@ -27,9 +27,10 @@ from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
@@ -104,9 +105,11 @@ def trigger_point_names(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
     return tuple(name for name, place in places.items() if place.moment)
 
 
-def supports_trigger_points(system: System, substrate: Substrate) -> bool:
+def supports_trigger_points(system: SystemUnderTest, substrate: Substrate) -> bool:
     """Whether this system's faults can wait for trigger points on this substrate."""
-    return bool(trigger_point_names(system.places)) and getattr(substrate, "has_moments", False)
+    return bool(trigger_point_names(instruments_of(system).places)) and getattr(
+        substrate, "has_moments", False
+    )
 
 
 def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:

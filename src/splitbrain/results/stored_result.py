@@ -22,7 +22,7 @@ from splitbrain.contracts.testbed import site_of
 from splitbrain.history.history import History
 
 if TYPE_CHECKING:
-    from splitbrain.contracts.system import System
+    from splitbrain.contracts.system import SystemUnderTest
 
 SHARD_FIELD: Final = "region"
 """The JSON key of a shard's number, in events and in ``result.json``."""
@@ -149,18 +149,16 @@ def complete_result(
     spec: TestSpec,
     history: History,
     events: Iterable[Mapping[str, Any]],
-    system: System,
+    system: SystemUnderTest,
 ) -> Result:
     """Add the figures of sites and shards to the result of a multi-site run."""
-    if spec.topology:
-        from splitbrain.contracts.system import (
-            with_defaults,
-        )  # the check of a file needs no system
+    from splitbrain.contracts.instrumented import instruments_of
 
+    if spec.topology:
         # Malformed events from a plugin must not prevent the verdict from being stored. The report
         # computes the same figures and shows the error.
         with suppress(Exception):
-            shards = shards_of(spec, with_defaults(system).replica_nodes(history), events)
+            shards = shards_of(spec, instruments_of(system).replica_nodes(history), events)
             return with_fields(result, sites=sites_of(spec, history), regions=shards)
     return result
 

@@ -3,7 +3,7 @@
 Bundled modules and the plugin files passed to ``--load`` declare their entries in the same tables:
 
     WORKLOADS = {"my-register": make_workload}     # TestSpec -> Workload
-    SYSTEMS = {"my-store": make_system}            # () -> System
+    SYSTEMS = {"my-store": MyStore}                # a subclass of SystemUnderTest
     NEMESES = {"my-fault": MyFault}                # a subclass of FaultInjector
     FAULT_SEQUENCES = {"my-sequence": my_script}   # a function with @splitbrain.sequence
     SUBSTRATES = {"my-cloud": make_substrate}      # () -> Substrate
@@ -23,7 +23,7 @@ import shlex
 import sys
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property, partial, wraps
+from functools import cached_property, partial
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
@@ -39,17 +39,15 @@ from splitbrain.errors import PluginError, RequestError, SplitbrainError, Unknow
 from splitbrain.runner.plugins import (
     FIRST,
     Factory,
-    OptionFilter,
     as_option,
     error_line,
     load_module,
     model_checker,
     table_of,
-    without_options,
 )
 
 if TYPE_CHECKING:  # the check of a file needs none of these
-    from splitbrain.contracts.system import System
+    from splitbrain.contracts.system import SystemUnderTest
     from splitbrain.contracts.testbed import Substrate
     from splitbrain.contracts.workload import Workload
 
@@ -103,6 +101,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     modules: Mapping[str, ModuleType] = {}
     plugin_options: frozenset[str] = frozenset()
     plugin_systems: frozenset[str] = frozenset()
+    plugin_workloads: frozenset[str] = frozenset()
 
     def default_system_note(self, system: str, selector: str) -> str | None:
         """Return a note for a user who loaded a plugin's systems but selected none of them.
@@ -128,7 +127,20 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         return key if name in self.plugin_options or key in self.overridden_options else name
 
     def option_key(self, name: str) -> str:
-        """Return the key under which specs store an option, given either of its names."""
+        """Return the key under which specs store an option, given any of its names.
+
+        >>> builtin().option_key("postgres.fsync"), builtin().option_key("postgres.wal_level")
+        ('fsync', 'postgres.wal_level')
+        """
+        from splitbrain.contracts.system import declared_options
+        from splitbrain.runner.old_plugins import is_description
+
+        system, _, short = name.partition(".")
+        # Stored runs have the options of the bundled systems without their namespace.
+        if short and system in self.systems and self.plugin_options.isdisjoint((name, short)):
+            factory = self.systems[system]
+            if is_description(factory) and self.option_key(short) in declared_options(factory):
+                name = short
         return next((key for key in STANDARD_NAMES if self.option_name(key) == name), name)
 
     def stored_options(self, options: Mapping[str, T]) -> dict[str, T]:
@@ -142,15 +154,29 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         """
         for name in options:
             if (key := self.option_key(name)) != name and key in options:
+                relation = "the same as" if "." in name else "an older name for"
                 raise RequestError(
-                    f"option '{key}' is an older name for '{name}', and both were given; "
+                    f"option '{key}' is {relation} '{name}', and both were given; "
                     f"remove '{key}'"
                 )
         return {self.option_key(name): value for name, value in options.items()}
 
-    def spec_for_builtins(self, spec: TestSpec) -> TestSpec:
-        """Return the spec without the options that plugins have overridden."""
-        return without_options(spec, self.overridden_options)
+    def scoped(self, spec: TestSpec) -> TestSpec:
+        """Fill in ``shadowed_options``, which hides a plugin's options from all built-in code."""
+        if not self.overridden_options:
+            return spec
+        # The lookups import the test's packages, which declare their options.
+        _ = spec.system in self.systems, spec.workload in self.workloads
+        # A plugin that builds on a bundled system or workload may repeat that one's options.
+        shared = ("systems.",) * (spec.system in self.plugin_systems)
+        shared += ("workloads.",) * (spec.workload in self.plugin_workloads)
+        names = {
+            name
+            for module, declared in builtin_options().imported().items()
+            for name in self.overridden_options.intersection(declared)
+            if not module.startswith(shared) or name in _NEWER_SYSTEM_OPTIONS
+        }
+        return msgspec.structs.replace(spec, shadowed_options=tuple(sorted(names)))
 
 
 def builtin() -> Catalog:
@@ -178,8 +204,13 @@ def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
     return {name: fault.kinds for name, fault in nemeses.items()}
 
 
-def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:
-    """Look up a built-in workload, checker, model or system, so that a plugin can extend it.
+def bundled(
+    kind: Literal["workload", "checker", "model", "database", "system"], name: str
+) -> Any:
+    """Look up a built-in workload, checker, model or database, so that a plugin can extend it.
+
+    A ``database`` is a subclass of ``SystemUnderTest``. The kind ``system`` is for the plugins of
+    earlier releases.
 
     >>> bundled("workload", "register")(TestSpec(workload="register")).vocabulary
     'kv'
@@ -187,19 +218,21 @@ def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) 
     ('enqueue', 'dequeue')
     """
     from splitbrain.checkers.linearizable.objects import OBJECTS
+    from splitbrain.runner.old_plugins import old_bundled_class
 
     catalog = builtin()
     tables: dict[str, Mapping[str, Any]] = {
         "workload": catalog.workloads,
         "checker": catalog.checkers,
         "model": OBJECTS,
+        "database": catalog.systems,
         "system": catalog.systems,
     }
     if kind not in tables:
         raise UnknownName("component kind", kind, tables)
     if name not in tables[kind]:
         raise UnknownName(kind, name, tables[kind])
-    return tables[kind][name]
+    return old_bundled_class(tables[kind][name]) if kind == "system" else tables[kind][name]
 
 
 def builtin_options() -> Table[Option]:
@@ -235,6 +268,7 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
             changes["sequences"] = {**catalog.sequences, **sequences}
         catalog = with_faults(catalog, table_of(module, path, "NEMESES"))
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
+        catalog = with_system_options(catalog, table_of(module, path, "SYSTEMS").values())
     if own_names["options"]:
         declared = catalog.plugin_options | own_names["options"]
         catalog = msgspec.structs.replace(catalog, plugin_options=declared)
@@ -242,7 +276,38 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
         defined = catalog.plugin_systems | own_names["systems"]
         catalog = msgspec.structs.replace(catalog, plugin_systems=defined)
     overridden = frozenset(own_names["options"]) - FIRST
-    return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
+    return msgspec.structs.replace(
+        catalog,
+        overridden_options=catalog.overridden_options | overridden,
+        plugin_workloads=catalog.plugin_workloads | own_names["workloads"],
+    )
+
+
+def with_system_options(catalog: Catalog, factories: Iterable[object]) -> Catalog:
+    """Check the declarations of a plugin's systems, and add the options in their namespaces."""
+    from splitbrain.contracts.system import declared_options
+    from splitbrain.runner.old_plugins import is_description
+    from splitbrain.systems.declaration_errors import check_declaration
+
+    options: dict[str, Option] = {}
+    for factory in factories:
+        from splitbrain.systems.stack.definition import Stack  # loads asyncio
+
+        services = (
+            [it.system for it in factory.services.values()]
+            if isinstance(factory, Stack)
+            else []
+        )
+        for each in (factory, type(factory), *services):
+            if is_description(each):
+                check_declaration(each)
+                options |= {k: v for k, v in declared_options(each).items() if "." in k}
+    tables: Any = catalog.options
+    return (
+        msgspec.structs.replace(catalog, options=ChainMap(options, tables))
+        if options
+        else catalog
+    )
 
 
 def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
@@ -255,37 +320,6 @@ def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
     nemeses = ChainMap(kinds, catalog.nemeses)  # type: ignore[arg-type]
     return msgspec.structs.replace(
         catalog, nemeses=nemeses, families={**catalog.families, **entries}
-    )
-
-
-def _hide_overridden(
-    catalog: Catalog, own_names: Mapping[str, Collection[str]], overridden: frozenset[str]
-) -> Catalog:
-    """Return a catalog whose built-in objects do not see the options that plugins have overridden."""
-
-    def filter_workload(make: Factory) -> Factory:
-        return wraps(make, updated=())(lambda spec: make(without_options(spec, overridden)))
-
-    def filter_methods(make: Factory) -> Factory:
-        return OptionFilter(make, overridden)
-
-    def filter_table(table: str, wrap: Callable[[Factory], Factory]) -> Mapping[str, Factory]:
-        factories: Mapping[str, Factory] = getattr(catalog, table)
-
-        def look_up(name: str) -> Factory:
-            make = factories[name]
-            # The lookup imported the factory's package, so its options are now declared.
-            is_affected = not overridden.isdisjoint(builtin_options().imported())
-            return wrap(make) if is_affected and name not in own_names[table] else make
-
-        return _Derived(factories, look_up)
-
-    return msgspec.structs.replace(
-        catalog,
-        overridden_options=catalog.overridden_options | overridden,
-        workloads=filter_table("workloads", filter_workload),
-        systems=filter_table("systems", filter_methods),
-        substrates=filter_table("substrates", filter_methods),
     )
 
 
@@ -307,7 +341,7 @@ class Parts(msgspec.Struct, frozen=True, kw_only=True):
 
     spec: TestSpec
     workload: Workload
-    system: System
+    system: SystemUnderTest
     catalog: Catalog
 
 
@@ -323,12 +357,14 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
                 f"this run uses {name!r}, which is defined by a plugin; load it with --load "
                 f"{' --load '.join(map(shlex.quote, spec.load))}"
             )
+    spec = catalog.scoped(spec)
     workload, system = make_workload(spec, catalog), make_system(spec, catalog)
     return Parts(spec=spec, workload=workload, system=system, catalog=catalog)
 
 
 def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     """Create the spec's workload, including the final checks that the spec requests."""
+    spec = catalog.scoped(spec)
     workload: Workload = _make("workload", spec.workload, catalog.workloads, spec.load, spec)
     reserved_names = sorted(COMMON_CHECKERS & workload.checkers.keys())
     if reserved_names:
@@ -344,16 +380,17 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
 
 
 _NEWER_SYSTEM_OPTIONS = frozenset(
-    {"binaries", "upgrade-binaries", "driver-retries"}
+    {"client-program", "allow-side-effects"}
     | {"sql-tables", "sql-key-type", "sql-access", "sql-upsert", "sql-pause-ms"}
 )
 """Options of bundled systems that an older subclass in a plugin may define for itself."""
 
 
-def make_system(spec: TestSpec, catalog: Catalog) -> System:
+def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
     """Create the spec's system, using the client program if the spec names one."""
-    from splitbrain.contracts.system import with_defaults
-    from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
+    from splitbrain.runner.old_plugins import current_system
+    from splitbrain.systems.client_program.client_adapter import with_client_program
+    from splitbrain.systems.declaration_errors import check_declaration
     from splitbrain.systems.stack.definition import ComposeStack, Stack
 
     # A simulation pickles the system, and pickle finds classes by the name of their module. Another
@@ -368,17 +405,16 @@ def make_system(spec: TestSpec, catalog: Catalog) -> System:
         from splitbrain.systems.stack.compose import ComposeSystem
 
         made = ComposeSystem(made, spec)
-    system = with_defaults(made)
-    if hidden := catalog.overridden_options & _NEWER_SYSTEM_OPTIONS:
-        object.__setattr__(system, "_plugin_options", hidden)
-    return by_program(system, catalog.spec_for_builtins(spec))
+    system = current_system(made)
+    check_declaration(type(system))
+    return with_client_program(system, catalog.scoped(spec))
 
 
 def _make_service(
     catalog: Catalog, system: Any, options: Mapping[str, Any], spec: TestSpec
-) -> System:
+) -> SystemUnderTest:
     """Create the system of a stack's service from a name or a class, and check its options."""
-    from splitbrain.contracts.system import with_defaults
+    from splitbrain.runner.old_plugins import current_system
     from splitbrain.systems.stack.definition import ComposeStack, Stack
 
     for name, value in options.items():
@@ -390,7 +426,7 @@ def _make_service(
     ):
         raise RequestError("a stack cannot be a service. List its services instead")
     if not isinstance(system, str):
-        return with_defaults(system() if callable(system) else system)
+        return current_system(system() if callable(system) else system)
     return make_system(
         with_variant(msgspec.structs.replace(spec, system=system), catalog), catalog
     )
@@ -401,10 +437,12 @@ def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:
 
     The run stores the result, so its meaning does not depend on what is installed later.
     """
+    from splitbrain.contracts.system import HasAlternative
+
     if spec.system in catalog.plugin_systems:
         return spec
-    choose = getattr(make_system(spec, catalog), "_variant", None)
-    name = choose(catalog.spec_for_builtins(spec)) if choose else ""
+    system = make_system(spec, catalog)
+    name = system.alternative(spec) if isinstance(system, HasAlternative) else ""
     if not name or name in catalog.plugin_systems:
         return spec
     return msgspec.structs.replace(spec, system=name)

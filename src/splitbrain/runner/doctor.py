@@ -19,6 +19,7 @@ from splitbrain.runner.catalog import Catalog, make_system, with_variant
 from splitbrain.runner.resolve import abilities
 from splitbrain.substrates.interpreter import interpreter_problem
 from splitbrain.substrates.real.testbed import RealSubstrate
+from splitbrain.systems.lifecycle import validate_system
 
 Row = tuple[str, str, str]
 _WIDTH = 80
@@ -110,7 +111,7 @@ def _system_row(name: str, catalog: Catalog) -> Row:
     spec = TestSpec(workload="register", system=name, substrate="local", nodes=("n1",))
     try:
         spec = with_variant(spec, catalog)
-        make_system(spec, catalog).validate(spec)
+        validate_system(make_system(spec, catalog), spec)
     except NotInstalled as error:
         return (row_name, "no", str(error))
     except SplitbrainError as error:

@@ -12,10 +12,12 @@ from collections.abc import Mapping
 
 import msgspec
 
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import DATA_FAULTS, Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Random
 from splitbrain.nemesis.faults import STANDARD
 from splitbrain.nemesis.rotation import RotationOptions
@@ -24,7 +26,6 @@ from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.faults import Faults, bundled_faults, system_faults
 from splitbrain.runner.resolve import inside_model, promised_faults
 from splitbrain.substrates.local.testbed import LocalOptions
-from splitbrain.systems.endpoints import has_endpoints
 
 _SAMPLE_SIZE = 2
 """The number of optional faults to add. A one-minute run is too short to prove the effect of more."""
@@ -40,8 +41,8 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
     mostly mask each other.
     """
     system = make_system(spec, catalog)
-    draw_options = system.draws
-    rotation = RotationOptions.of(catalog.spec_for_builtins(spec), rotation="waves")
+    draw_options = instruments_of(system).draws
+    rotation = RotationOptions.of(spec, rotation="waves")
     if draw_options is None or spec.sequences or not rotation.in_waves:
         return spec
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
@@ -56,7 +57,7 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
         if name not in catalog.overridden_options
     }
     spec = msgspec.structs.replace(spec, options={**drawn_options, **spec.options})
-    own = bundled_faults(system.faults_of).system
+    own = bundled_faults(instruments_of(system).faults_of).system
     possible = possible_faults(spec, catalog, system)
     added_faults = [name for name in own.wave_faults if name in possible]
     candidates = [name for name in own.sampled_faults if name in possible]
@@ -76,7 +77,7 @@ def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
     return TestbedOptions.named(link_jitter_ms=choices.choice("link-jitter-ms", _JITTERS_MS))
 
 
-def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+def possible_faults(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -> Faults:
     """Return the bundled faults that the test supports and that are within the system's fault model.
 
     Faults that damage data are excluded, because a test must request them by name. A rolling
@@ -97,15 +98,15 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
         if (name in inside or not fault.kinds)
         and fault.kind not in DATA_FAULTS
         and not fault.missing(spec, system)
-        and (name != "restart" or not getattr(system, "in_memory", False))
+        and (name != "restart" or system.faults(spec).restarts)
     }
     return {**faults, **promised_faults(spec, catalog, system)}
 
 
-def withstood_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+def withstood_faults(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -> Faults:
     """Return ``possible_faults`` if splitbrain controls the servers, and the faults of clients."""
-    faults = {} if has_endpoints(spec) else dict(possible_faults(spec, catalog, system))
-    if Fault.CLIENT_LINKS in fault_model_of(system, spec):
+    faults = {} if spec.has_endpoints else dict(possible_faults(spec, catalog, system))
+    if Fault.CLIENT_LINKS in system.faults(spec).kinds:
         generic = bundled_faults("").nemeses
         faults |= {
             name: generic[name]

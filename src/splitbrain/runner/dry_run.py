@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import RunningComposite
-from splitbrain.contracts.system import fault_model_of
 from splitbrain.contracts.test import RunContext, Test
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
@@ -47,32 +47,32 @@ def rehearse(test: Test) -> list[str] | None:
             "differ in each run."
         )
     ]
-    ports, needs = test.system.ports, test.system.needs
+    ports, needs = test.system.server.ports, test.system.server.requires
     testbed = make_testbed(test.spec, lines.append, tuple(ports), needs)
     asyncio.run(_Rehearsal(test, testbed, lines).rehearse())
     return lines
 
 
-class _Running:
+class _Running(RunningSystem):
     """A stub for the running system."""
 
-    def __init__(self, test: Test, testbed: Any) -> None:
-        self._test = test
-        self._testbed = testbed
+    def __init__(self) -> None:
+        self.started = RunningSystem()
         self.primary_names: tuple[str, ...] | None = None
 
     async def primaries(self) -> Sequence[str]:
         """Return the primaries if the system can find them without running nodes."""
         if self.primary_names is None:
             self.primary_names = ()
-            system: Any = self._test.system
-            with contextlib.suppress(
-                Exception
-            ):  # it may need running nodes, or lack this method
+            with contextlib.suppress(Exception):  # it may need running nodes
                 async with asyncio.timeout(_REQUEST_S):
-                    names = await system.primaries(self._test.spec, self._testbed)
-                    self.primary_names = tuple(names)
+                    self.primary_names = tuple(await self.started.planned_primaries())
         return self.primary_names
+
+    async def run_routine(
+        self, run: Any, name: str, is_probe: bool, arguments: Sequence[str]
+    ) -> Any:
+        return await self.admin(name, {})
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
         """Raise ConnectionRefusedError, since no node is running."""
@@ -101,7 +101,7 @@ class _Rehearsal:
         self._test = test
         self._testbed = testbed
         self._lines = lines
-        self._running = _Running(test, testbed)
+        self._running = _Running()
         self._open_faults = OpenFaults()
 
     async def rehearse(self) -> None:
@@ -110,8 +110,8 @@ class _Rehearsal:
         pacer: Any = _Pacer(self._testbed)
         random = Random(spec.seed)
         try:
-            running = await self._test.system.start(
-                spec, self._testbed, random.child("system"), pacer
+            running = self._running.started = await self._test.start_system(
+                self._test.system, spec, self._testbed, random.child("system"), pacer
             )
             if isinstance(running, RunningComposite):
                 await running.launch_all()
@@ -125,19 +125,19 @@ class _Rehearsal:
 
     async def _rehearse_faults(self, random: Random) -> None:
         test, spec = self._test, self._test.spec
-        election_s = test.system.election_timeout_s(spec)
+        election_s = test.system.timeouts(spec).election_s
         interval_s = spec.nemesis_interval_s
         run_context = RunContext(
             spec=spec,
             testbed=self._testbed,
-            running=self._running,  # type: ignore[arg-type]  # implements the methods that faults call
+            running=self._running,
             random=random,
             faults=test.faults,
-            limits=fault_model_of(test.system, spec),
+            limits=test.system.faults(spec).kinds,
             interval_s=5.0 * election_s if interval_s is None else interval_s,
             election_s=election_s,
             serving=test.serving,
-            data_files=tuple(test.system.data_files),
+            data_files=tuple(test.system.server.data_files),
         )
         packages = tuple(test.packages(run_context))
         composed_nemesis = ComposedNemesis([package.nemesis for package in packages])

@@ -91,7 +91,7 @@ def expectation(parts: Parts) -> Expectation:
         if nemesis.members or name in parts.catalog.families
         for fault in nemesis.faults
     }
-    visible_spec = parts.catalog.spec_for_builtins(spec)
+    visible_spec = spec
     options, rotation = RunOptions.of(visible_spec), RotationOptions.of(visible_spec)
     functions, workers = workload.functions, frozenset(range(spec.concurrency))
     if spec.operations:  # a scripted run calls only the functions in its script
@@ -115,7 +115,7 @@ def expectation(parts: Parts) -> Expectation:
         triggers=required_triggers(visible_spec),
         left_out=left_out_counts(spec.left_out),
         packages=packages,
-        recovery_s=3 * system.election_timeout_s(spec),
+        recovery_s=3 * system.timeouts(spec).election_s,
         answered_share=options.answered_share,
         unproven_share=options.unproven_share,
         concurrency=spec.concurrency,
@@ -125,7 +125,7 @@ def expectation(parts: Parts) -> Expectation:
         services={each.name: each.nodes for each in services_of(system, spec)},
         protected=tuple(each.name for each in services_of(system, spec) if each.is_spared),
         may_cut_idle_links=bool(services_of(system, spec)) and spec.substrate != "local",
-        bound=bool(system.bound),
+        bound=bool(system.driver.sticky),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),
     )
@@ -154,7 +154,7 @@ def evaluate_run(
     from splitbrain.checkers.durability import DURABILITY
     from splitbrain.checkers.earned import Earned
 
-    run_options = RunOptions.of(parts.catalog.spec_for_builtins(parts.spec))
+    run_options = RunOptions.of(parts.spec)
     checkers: dict[str, Any] = {
         **parts.workload.checkers,
         UNDECODABLE: UndecodableChecker(),
@@ -187,7 +187,7 @@ def evaluate_run(
     is_contradictory = (
         verdicts.get("isolation") == INVALID and verdicts.get("timestamps") == VALID
     )
-    level = ConsistencyOptions.of(parts.catalog.spec_for_builtins(parts.spec)).level
+    level = ConsistencyOptions.of(parts.spec).level
     if is_contradictory and level is None:
         summary = (
             f"{result.summary}. The transactions' timestamps show no anomaly, so either the "

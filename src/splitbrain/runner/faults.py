@@ -7,20 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache
-from importlib import import_module
-from inspect import isabstract
 from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.services import Composite, unwrap
+from splitbrain.contracts.services import Composite
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.system import System, with_defaults
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import (
     HarnessError,
-    RequestError,
     UnknownName,
     Unsupported,
     describe_origin,
@@ -37,6 +35,7 @@ from splitbrain.nemesis.faults.partition import (
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
+from splitbrain.runner.old_plugins import current_fault, uninitialized, why_missing
 
 Faults = Mapping[str, type[FaultInjector]]
 
@@ -67,7 +66,7 @@ def bundled_faults(system: str | None = None) -> FaultSet:
     )
 
 
-def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
+def system_faults(system: SystemUnderTest, *, foreign: bool = False) -> FaultSet:
     """Return the faults of a system. Of several faults with one name, the most specific applies.
 
     The order of precedence is: the system's routine operations, the faults of the bundled system in
@@ -77,9 +76,10 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         foreign: whether to include the faults of other systems that the system cannot use, so that
             a request for one of them is rejected with a reason.
     """
-    stack, system = unwrap(system), with_defaults(system)
-    local = bundled_faults(system.faults_of)
-    borrows = bool(system.admin_actions) and not system.faults_of
+    local = bundled_faults(instruments_of(system).faults_of)
+    borrows = (
+        bool(instruments_of(system).admin_actions) and not instruments_of(system).faults_of
+    )
     everything = bundled_faults() if foreign or borrows else local
     routines = routine_faults(system)
 
@@ -87,7 +87,7 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         borrowed = {
             name: fault
             for name, fault in faults.items()
-            if borrows and fault.admin_action in system.admin_actions
+            if borrows and fault.admin_action in instruments_of(system).admin_actions
         }
         return {**faults, **local_faults, **borrowed, **routines}
 
@@ -96,10 +96,10 @@ def system_faults(system: System, *, foreign: bool = False) -> FaultSet:
         merge(everything.injectors, local.injectors),
         local.system,
     )
-    if isinstance(stack, Composite):
+    if isinstance(system, Composite):
         from splitbrain.nemesis.stacks.faults import stack_faults
 
-        return stack_faults(stack, faults)
+        return stack_faults(system, faults)
     return faults
 
 
@@ -112,9 +112,8 @@ def described_faults(systems: Mapping[str, Any]) -> FaultSet:
         systems: the factories of the systems. Only classes are inspected, and none is initialized.
     """
     actions: dict[str, type[FaultInjector]] = {}
-    for make in systems.values():
-        if isinstance(make, type) and issubclass(make, System) and not isabstract(make):
-            actions |= routine_faults(object.__new__(make))
+    for system in filter(None, map(uninitialized, systems.values())):
+        actions |= routine_faults(system)
     everything, generic = bundled_faults(), bundled_faults("")
     actions = {name: each for name, each in actions.items() if name not in everything.injectors}
     return FaultSet(
@@ -130,19 +129,14 @@ def _members(nemeses: Iterable[type[FaultInjector]]) -> list[type[FaultInjector]
 
 def plugin_faults(plugins: Mapping[str, Any]) -> Faults:
     """Return the plugins' ``NEMESES`` entries as classes, adapting any legacy families."""
-    return {
-        name: entry
-        if isinstance(entry, type) and issubclass(entry, FaultInjector)
-        else import_module("splitbrain._compat.faults").group_of_family(name, entry)
-        for name, entry in plugins.items()
-    }
+    return {name: current_fault(name, entry) for name, entry in plugins.items()}
 
 
 def fault_name(scheduled: ScheduledFault) -> str:
     return scheduled.f.partition("-")[2]
 
 
-def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> FaultSet:
+def faults_of(spec: TestSpec, system: SystemUnderTest, plugins: Mapping[str, Any]) -> FaultSet:
     """Return the faults available to a test: generic, system-specific and from plugins.
 
     A plugin's fault replaces a bundled fault of the same name, unless that name is reserved.
@@ -183,7 +177,7 @@ def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> Fau
 
 
 def further_faults(
-    spec: TestSpec, system: System, plugins: Mapping[str, Any], *, is_plugin: bool
+    spec: TestSpec, system: SystemUnderTest, plugins: Mapping[str, Any], *, is_plugin: bool
 ) -> Faults:
     """Return the faults beyond ``ALL`` that the system promises to withstand and can use.
 
@@ -194,23 +188,19 @@ def further_faults(
     Raises:
         UnknownName: the system promises to withstand a fault that does not exist.
     """
-    names = system.further_faults(spec)
-    if isinstance(names, str):
-        raise RequestError(
-            f"also_withstands of {spec.system} must be a tuple of names, such as ({names!r},)"
-        )
+    names = system.faults(spec).also
     if not names:
         return {}
     nemeses, bundled = faults_of(spec, system, plugins).nemeses, system_faults(system).nemeses
     for name in names:
         if name not in nemeses and name not in bundled:
-            raise UnknownName("fault in also_withstands", name, nemeses)
+            raise UnknownName("fault in the fault model", name, nemeses)
     return {
         name: nemeses[name]
         for name in names
         if name in nemeses
         and (is_plugin or name not in plugins)
-        and not nemeses[name].missing(spec, system)
+        and not why_missing(nemeses[name], spec, system)
     }
 
 
@@ -255,12 +245,14 @@ def check_target_options(spec: TestSpec, faults: FaultSet) -> None:
             allowed[name].check(name, value)
 
 
-def reject_unsupported_faults(spec: TestSpec, system: System, faults: FaultSet) -> None:
+def reject_unsupported_faults(
+    spec: TestSpec, system: SystemUnderTest, faults: FaultSet
+) -> None:
     """Raise Unsupported for faults, roles and shapes that the system does not support."""
     named = [(name, faults.nemeses[name]) for name in spec.nemesis]
     starts = [fault_name(each) for each in spec.schedule if each.f.startswith("start-")]
     for name, fault in (*named, *((name, faults.injectors[name]) for name in starts)):
-        if reason := fault.missing(spec, system):
+        if reason := why_missing(fault, spec, system):
             raise Unsupported(f"fault {name!r} {reason}")
     words = {word for words in _option_words(spec).values() for word in words or ()}
     for each in spec.schedule:

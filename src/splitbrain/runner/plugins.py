@@ -14,7 +14,7 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Collection, Mapping
-from functools import partial, wraps
+from functools import wraps
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -22,7 +22,6 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import PluginError, SplitbrainError
 
 NAME = re.compile(r"(?!latest$)[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -172,40 +171,3 @@ def as_option(name: str, declared: Option | str, known: Mapping[str, Option]) ->
     if name in _FIRST_CHECKED.split():
         return msgspec.structs.replace(known[name], words=declared, default=None)
     return Option(words=declared)
-
-
-def without_options(spec: TestSpec, hidden_options: frozenset[str]) -> TestSpec:
-    if hidden_options.isdisjoint(spec.options):
-        return spec
-    options = {
-        name: value for name, value in spec.options.items() if name not in hidden_options
-    }
-    return msgspec.structs.replace(spec, options=options)
-
-
-class OptionFilter:
-    """Wraps a built-in system, substrate or factory to hide the options that plugins override.
-
-    The options are removed from every spec that is passed to one of its methods.
-    """
-
-    def __init__(self, inner: Any, hidden_options: frozenset[str]) -> None:
-        self._inner = inner
-        self._hidden_options = hidden_options
-
-    def __getattr__(self, name: str) -> Any:
-        value = getattr(self._inner, name)
-        return partial(self._call, value) if callable(value) else value
-
-    def __call__(self) -> OptionFilter:
-        return OptionFilter(self._inner(), self._hidden_options)
-
-    def _call(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
-        return method(
-            *map(self._filter, arguments), **{k: self._filter(v) for k, v in keywords.items()}
-        )
-
-    def _filter(self, value: Any) -> Any:
-        if isinstance(value, TestSpec):
-            return without_options(value, self._hidden_options)
-        return value

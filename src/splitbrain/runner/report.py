@@ -14,8 +14,10 @@ import msgspec
 
 import splitbrain
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
+from splitbrain.contracts.system import op_timeout_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.harness.setup import LINK_DIAGNOSIS
 from splitbrain.history.excerpt import Unsplittable
@@ -53,8 +55,8 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     settings_events = (event for event in run.events if event.get("kind") == "settings")
     settings = next((event["values"] for event in settings_events), None)
     kind = anomalies[0].anomaly.kind
-    explanation = explanation_of(parts.system, run.spec, kind, settings)
-    explanation = with_retries(explanation, parts.catalog.spec_for_builtins(run.spec), kind)
+    explanation = parts.system.explain(run.spec, kind, settings)
+    explanation = with_retries(explanation, parts.spec, kind)
     if not explanation:
         return ""
     times = [op.time_ns for op in pick(run.history, anomalies[0].anomaly.ops).values()]
@@ -122,7 +124,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         log_lines=_log_lines(run, result),
         merged_log=_merged_log(run, result),
         answers=parts.workload.answers,
-        replica_nodes=with_defaults(parts.system).replica_nodes,
+        replica_nodes=instruments_of(parts.system).replica_nodes,
         notes=run.notes,
         legend={name: each.legend for name, each in faults.injectors.items() if each.legend},
         facts={
@@ -150,7 +152,7 @@ def _next_commands(run: StoredRun, result: Result, parts: Parts) -> Mapping[str,
     directory = run.path.resolve() if run.path.is_symlink() else run.path  # "latest" moves
     arguments = shlex.join([str(directory), *loads])
     commands = {} if run.spec.operations else {"Shrink": f"splitbrain shrink {arguments}"}
-    is_python = run.spec.substrate == "sim" and getattr(parts.system, "simulated", False)
+    is_python = run.spec.substrate == "sim" and capabilities_of(parts.system).simulates_program
     if is_python and (point := _breakpoint(run, result)):
         commands["Debug"] = f"splitbrain replay {arguments} --pdb {shlex.quote(point)}"
     return commands
@@ -217,7 +219,7 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     from splitbrain.nemesis.faults.clock import beyond_size
 
     spec, system = parts.spec, parts.system
-    model = fault_model_of(system, spec)
+    model = system.faults(spec).kinds
     nemesis_kinds = {
         name: faults.nemeses[name].kinds for name in spec.nemesis if name in faults.nemeses
     }
@@ -225,7 +227,7 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     outside_model = [
         name
         for name, kinds in nemesis_kinds.items()
-        if kinds and not kinds & frozenset(model) and name not in system.further_faults(spec)
+        if kinds and not kinds & frozenset(model) and name not in system.faults(spec).also
     ]
     outside_model += sorted(
         beyond_size(spec, frozenset().union(*nemesis_kinds.values()), model)
@@ -233,7 +235,8 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     return {
         "command": rerun_command(with_option_names(spec, parts.catalog), system, path),
         "run": str(path),
-        "times": system.times(spec),
+        "times": instruments_of(system).times(spec)
+        or {"operation_timeout": op_timeout_of(system, spec)},
         "outside": outside_model,
         "host": f"{platform.system()} {platform.release()}, Python {platform.python_version()}",
         "version": splitbrain.__version__,

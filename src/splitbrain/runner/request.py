@@ -25,8 +25,9 @@ from splitbrain.harness.driver import Progress
 from splitbrain.nemesis.sequences.definition import FaultSequence
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner import run as runs
-from splitbrain.runner.catalog import Catalog, with_faults
+from splitbrain.runner.catalog import Catalog, with_faults, with_system_options
 from splitbrain.runner.draws import with_draws
+from splitbrain.runner.old_plugins import is_system
 from splitbrain.runner.plugins import NAME
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult, WatchedResult
@@ -281,6 +282,7 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
     for kind, table in (("workload", "workloads"), ("system", "systems")):
         if not isinstance(arguments[kind], str):
             name = _object_name(arguments[kind], kind)
+            catalog = with_system_options(catalog, [arguments[kind]])
             tables[table][name] = _factory(arguments[kind], kind)
             arguments[kind] = name
     faults = []
@@ -339,7 +341,7 @@ def _object_name(value: Any, kind: str) -> str:
 
 def _factory(value: Any, kind: str) -> Callable[..., Any]:
     """Return a factory for a workload or system, which may already be an instance."""
-    is_instance = hasattr(value, "checkers") if kind == "workload" else hasattr(value, "start")
+    is_instance = hasattr(value, "checkers") if kind == "workload" else is_system(value)
     if is_instance and not isinstance(value, type):
         return lambda *_spec: value
     if not callable(value):

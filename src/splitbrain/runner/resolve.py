@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 
 from splitbrain.checkers.log_failures import LogFailures
+from splitbrain.contracts.capabilities import capabilities_of, client_nodes_of
 from splitbrain.contracts.fault import (
     BETWEEN_NODES,
     CLOCK_FAULTS,
@@ -16,6 +17,7 @@ from splitbrain.contracts.fault import (
     Fault,
     minority_kinds,
 )
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
@@ -25,7 +27,7 @@ from splitbrain.contracts.shared_options import (
     TestbedOptions,
 )
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System, fault_model_of
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
 from splitbrain.contracts.workload import Workload
@@ -57,9 +59,10 @@ from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.systems.binaries import binaries_of, missing_binaries
-from splitbrain.systems.endpoints import addresses_of
-from splitbrain.systems.program import reject_missing_methods
-from splitbrain.systems.sql.variants import check_variant
+from splitbrain.systems.endpoints import Endpoint
+from splitbrain.systems.lifecycle import start_system, validate_system
+from splitbrain.systems.requirements import impossible_faults, reject_missing_methods
+from splitbrain.systems.sql.database import check_sql_options
 
 _NO_MOUNTS = (
     "this substrate cannot inject disk faults or power loss into this system; use --on local"
@@ -79,6 +82,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             inject a fault, or the cluster is too small for a fault.
     """
     check_numbers(spec)
+    spec = catalog.scoped(spec)
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)
     _check_options(spec, catalog)
@@ -93,36 +97,38 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         "txn",
     ):
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
-    consistency = ConsistencyOptions.given(catalog.spec_for_builtins(spec))
+    consistency = ConsistencyOptions.given(spec)
     spec = _with_level(spec, system, consistency)
     workload = make_workload(spec, catalog)
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
     _require_operations(spec, system, workload, catalog)
     _reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
-        if check != NO_CHECK and check not in system.checks:
+        if check != NO_CHECK and check not in instruments_of(system).checks:
             raise Unsupported(
                 f"{spec.system} does not support --check {check}; remove the option"
             )
     for bug in spec.bugs:
-        if bug not in system.bugs:
+        if bug not in instruments_of(system).bugs:
             no_bugs = (
                 f"{spec.system} has no seeded bugs, and only minitikv comes with them. Remove "
                 f"--bug. To configure {spec.system}, use --option NAME=VALUE"
             )
-            raise UnknownName("bug", bug, system.bugs, if_empty=no_bugs)
-    binaries = binaries_of(catalog.spec_for_builtins(spec), system)
+            raise UnknownName("bug", bug, instruments_of(system).bugs, if_empty=no_bugs)
+    binaries = binaries_of(spec, system)
     not_installed = _not_installed(system, spec)
-    addresses_of(spec)  # rejects a password, even if the system has not looked at the addresses
+    Endpoint.addresses(
+        spec
+    )  # rejects a password, even if the system has not looked at the addresses
     not_installed = missing_binaries(spec, binaries) or not_installed
     if not_installed is None:
-        check_variant(catalog.spec_for_builtins(spec), system)
+        check_sql_options(spec, system)
     substrate = make_substrate(spec, catalog)
     wanted_kinds = _wanted_kinds(spec, faults)
-    fault_model = fault_model_of(system, spec)
+    fault_model = system.faults(spec).kinds
     named_kinds = wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults)))
     has_own_clocks = spec.substrate == "sim" or spec.system == "minitikv"
-    if has_own_clocks and ClockOptions.of(catalog.spec_for_builtins(spec)).clock_method:
+    if has_own_clocks and ClockOptions.of(spec).clock_method:
         raise RequestError(
             f"option clock-method does not apply to {spec.system} on {spec.substrate}, whose "
             "nodes change their own clocks; remove the option"
@@ -131,31 +137,31 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     available, reasons = abilities_of(spec, system, substrate, catalog, clocks=uses_clocks)
     _reject_unsupported(spec, faults, available, reasons)
     requirements.reject_unsupported_targets(spec, available, reasons)
-    client_nodes = tuple(system.client_nodes(spec))
+    client_nodes = tuple(client_nodes_of(system, spec))
     requirements.reject_unsupported_faults(spec, system, faults)
-    start_client_proxy = clients.prepare(
-        catalog.spec_for_builtins(spec), system, workload, faults
-    )
-    waiting = trigger_options(catalog.spec_for_builtins(spec), system, substrate, reasons)
+    start_client_proxy = clients.prepare(spec, system, workload, faults)
+    waiting = trigger_options(spec, system, substrate, reasons)
     possible_kinds = wanted_kinds & available
     promised_kinds = {
         kind
-        for name in system.further_faults(spec)
+        for name in system.faults(spec).also
         if name in faults.nemeses
         for kind in faults.nemeses[name].kinds
     }
     outside_model = possible_kinds.difference(fault_model, promised_kinds)
     outside_model |= beyond_size(spec, possible_kinds, fault_model)
-    run_options = RunOptions.of(catalog.spec_for_builtins(spec))
+    run_options = RunOptions.of(spec)
     log_failures = LogFailures(
-        system.failure_log_lines, system.expected_log_lines, run_options.expected_log or ()
+        system.server.failure_log_lines,
+        system.server.expected_log_lines,
+        run_options.expected_log or (),
     )
     allowed_kinds = (available & frozenset(fault_model)) | possible_kinds
     program = None
     if spec.sequences:
         triggers = TriggerSupport(spec, system, substrate, reasons)
         program = program_of(
-            catalog.spec_for_builtins(spec),
+            spec,
             system,
             catalog,
             faults,
@@ -170,6 +176,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         spec=spec,
         workload=workload,
         system=system,
+        start_system=start_system,
         substrate=substrate,
         packages=partial(
             fault_packages,
@@ -187,15 +194,14 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         served_rest=run_options.served_clients == "rest",
         burst_size=run_options.burst_size,
         checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
-        ends_at_crash=spec.substrate == "sim"
-        and PythonOptions.of(catalog.spec_for_builtins(spec)).sim_version >= 2,
+        ends_at_crash=spec.substrate == "sim" and PythonOptions.of(spec).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
 
 
 def _require_operations(
-    spec: TestSpec, system: System, workload: Workload, catalog: Catalog
+    spec: TestSpec, system: SystemUnderTest, workload: Workload, catalog: Catalog
 ) -> None:
     """Reject a workload that the system's clients cannot run."""
     needed = (workload.vocabulary, workload.extension or workload.vocabulary)
@@ -216,12 +222,15 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
     """Reject unknown options, invalid values, and simulation-only options on other substrates."""
     for name, value in spec.options.items():
         if name not in catalog.options:
-            known = map(catalog.option_name, catalog.options)
+            known = [*map(catalog.option_name, catalog.options)]
+            if qualified := [each for each in known if each.partition(".")[2] == name]:
+                raise RequestError(
+                    f"unknown option {name!r}; did you mean {' or '.join(qualified)}?"
+                )
             raise UnknownName("option", name, known, loaded=spec.load)
         catalog.options[name].check(catalog.option_name(name), value)
-    spec = catalog.spec_for_builtins(spec)
     clocks_ahead_ms(spec)
-    sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
+    sim_only = sorted(SimOptions.declarations().keys() & spec.builtin_options.keys())
     if sim_only and spec.substrate != "sim":
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
@@ -258,7 +267,7 @@ def _check_topology(spec: TestSpec) -> None:
         )
 
 
-def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> TestSpec:
+def _with_level(spec: TestSpec, system: SystemUnderTest, given: ConsistencyOptions) -> TestSpec:
     """Add the isolation level to check, and whether the system reports timestamps, to the spec.
 
     Raises:
@@ -266,21 +275,21 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
         UnknownName: the level to check is unknown.
     """
     isolation = given.isolation
-    if isolation is not None and isolation not in system.isolation:
+    if isolation is not None and isolation not in system.driver.isolation_levels:
         raise RequestError(
             f"option isolation={isolation} is invalid, because {spec.system} supports "
-            f"{', '.join(system.isolation) or 'no isolation levels'}"
+            f"{', '.join(system.driver.isolation_levels) or 'no isolation levels'}"
         )
     level = ""
     if given.level is not None or {"txn", spec.workload} & system.vocabularies:
         from splitbrain.checkers.isolation.levels import level_of, with_canonical_name
 
         level = (
-            (promised := system.level(spec)) and with_canonical_name(promised)
+            (promised := system.consistency(spec)) and with_canonical_name(promised)
             if given.level is None
             else level_of(given.level)
         )
-    timestamps = system.timestamps or "txn" not in system.vocabularies
+    timestamps = system.driver.timestamps or "txn" not in system.vocabularies
     return msgspec.structs.replace(spec, level=level, timestamps=timestamps)
 
 
@@ -300,7 +309,7 @@ def _reject_unused_options(
         )
 
 
-def _workloads_for(spec: TestSpec, system: System, catalog: Catalog) -> Iterator[str]:
+def _workloads_for(spec: TestSpec, system: SystemUnderTest, catalog: Catalog) -> Iterator[str]:
     """Yield the names of the workloads that the system supports."""
     for name in catalog.workloads:
         bare_spec = TestSpec(workload=name, system=spec.system, load=spec.load)
@@ -312,13 +321,13 @@ def _workloads_for(spec: TestSpec, system: System, catalog: Catalog) -> Iterator
             yield name
 
 
-def _not_installed(system: System, spec: TestSpec) -> NotInstalled | None:
+def _not_installed(system: SystemUnderTest, spec: TestSpec) -> NotInstalled | None:
     """Let the system validate the spec.
 
     Return the error instead of raising it if it is NotInstalled.
     """
     try:
-        system.validate(spec)
+        validate_system(system, spec)
     except NotInstalled as error:
         return error
     return None
@@ -414,7 +423,7 @@ def abilities(
 
 def abilities_of(
     spec: TestSpec,
-    system: System,
+    system: SystemUnderTest,
     substrate: Substrate,
     catalog: Catalog,
     *,
@@ -425,15 +434,15 @@ def abilities_of(
     Args:
         clocks: whether to test if a program's clocks can be changed, which starts a process.
     """
-    excluded = {**substrate.impossible(spec), **system.impossible(spec)}
-    if system.needs_mounts and spec.substrate != "sim":
+    excluded = {**substrate.impossible(spec), **impossible_faults(system, spec)}
+    if capabilities_of(system).is_external and spec.substrate != "sim":
         why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
         if (reason := why_no_mounts(spec)) is not None:
             excluded = {**dict.fromkeys(DISK_FAULTS | {Fault.POWER}, reason), **excluded}
         if clocks:
             impossible = getattr(substrate, "impossible_clock_faults", lambda _: _NO_CLOCKS)
             excluded = {**impossible(spec), **excluded}
-    return abilities(catalog, substrate, excluded, fault_model_of(system, spec))
+    return abilities(catalog, substrate, excluded, system.faults(spec).kinds)
 
 
 def inside_model(
@@ -441,7 +450,7 @@ def inside_model(
     catalog: Catalog,
     packages: Mapping[str, frozenset[Fault]] | None = None,
     *,
-    system: System | None = None,
+    system: SystemUnderTest | None = None,
 ) -> tuple[str, ...]:
     """Expand ``--nemesis all`` to every supported nemesis that is within the system's fault model.
 
@@ -454,7 +463,7 @@ def inside_model(
     """
     system = system or make_system(spec, catalog)
     available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)
-    inside_kinds = available & frozenset(fault_model_of(system, spec))
+    inside_kinds = available & frozenset(system.faults(spec).kinds)
     if len(spec.nodes) == 1:
         inside_kinds -= BETWEEN_NODES
     if packages is not None:
@@ -463,9 +472,11 @@ def inside_model(
     return tuple(dict.fromkeys((*names, *promised_faults(spec, catalog, system))))
 
 
-def promised_faults(spec: TestSpec, catalog: Catalog, system: System) -> requirements.Faults:
+def promised_faults(
+    spec: TestSpec, catalog: Catalog, system: SystemUnderTest
+) -> requirements.Faults:
     """Return the system's ``further_faults`` that this test and its substrate support."""
-    if not system.further_faults(spec):
+    if not system.faults(spec).also:
         return {}
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
     available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)

@@ -369,7 +369,7 @@ class _Execution:
 
     def _with_triggers(self, result: Result, recording: StoredRun) -> Result:
         """Add the faults that the anomaly depends on. A signal cancels only this search."""
-        options = RunOptions.of(self._catalog.spec_for_builtins(recording.spec))
+        options = RunOptions.of(recording.spec)
         try:
             tried_faults = try_faults(
                 recording,

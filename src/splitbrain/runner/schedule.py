@@ -29,8 +29,9 @@ import msgspec
 
 import splitbrain
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.env.nesting import limit_depth, reject_deep_nesting
 from splitbrain.errors import (
@@ -97,7 +98,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 _DRILLS = Path(splitbrain.__file__).with_name("drills")
 
 
-def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
+def find_schedule(name: str | Sequence[Any], system: SystemUnderTest) -> Schedule:
     """Find a schedule in a file, among the bundled drill files, or among the system's schedules.
 
     ``name`` can also be a list of rows; see ``schedule_of_rows``.
@@ -119,9 +120,11 @@ def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
     if path.name == name and (_DRILLS / name).is_file():
         return _read_file(_DRILLS / name)
     try:
-        return _numbered_schedule(f"schedule {name}", system.schedule(name))
+        return _numbered_schedule(f"schedule {name}", instruments_of(system).schedule(name))
     except KeyError as error:
-        shipped_names = sorted({bug.schedule for bug in system.bugs.values() if bug.schedule})
+        shipped_names = sorted(
+            {bug.schedule for bug in instruments_of(system).bugs.values() if bug.schedule}
+        )
         similar_names = difflib.get_close_matches(name, shipped_names, n=2) or shipped_names
         raise RequestError(
             f"invalid value {name!r} for --faults: there is no such file, and {system.name} "
@@ -484,8 +487,12 @@ class _Checker:
         yield from _number_problems(name, parameters, given_sizes)
         if name == "admin":
             action, to = str(parameters.get("action", "status")), parameters.get("to")
-            if action not in self._system.admin_actions:
-                yield str(UnknownName("admin action", action, self._system.admin_actions))
+            if action not in instruments_of(self._system).admin_actions:
+                yield str(
+                    UnknownName(
+                        "admin action", action, instruments_of(self._system).admin_actions
+                    )
+                )
             if to is not None and to not in self._nodes:
                 yield str(UnknownName("node", str(to), self._nodes))
 

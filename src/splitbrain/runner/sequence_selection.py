@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import fault_model_of
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.draws import withstood_faults
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.old_plugins import why_missing
 from splitbrain.runner.resolve import abilities_of
 from splitbrain.runner.sequences import (
     matching_faults,
@@ -47,12 +47,10 @@ class SequenceSupport:
         self._nemeses = {k: v for k, v in withstood.items() if k not in unsuitable} | named
         substrate = make_substrate(spec, catalog)
         available, self._reasons = abilities_of(spec, system, substrate, catalog)
-        promised = [
-            self._nemeses[it] for it in system.further_faults(spec) if it in self._nemeses
-        ]
+        promised = [self._nemeses[it] for it in system.faults(spec).also if it in self._nemeses]
         # Sequences choose their own magnitudes, which could exceed a limit.
         kinds = {
-            kind for kind, limit in fault_model_of(system, spec).items() if limit.size is None
+            kind for kind, limit in system.faults(spec).kinds.items() if limit.size is None
         }
         for service in services_of(system, spec):
             if service.is_entry:  # bundled sequences strike the nodes that clients use
@@ -101,7 +99,7 @@ class SequenceSupport:
         spec = self._spec
         if not self._all_withstood:
             return "which is not in --nemesis"
-        model = fault_model_of(self._system, spec)
+        model = self._system.faults(spec).kinds
         for name in reversed(ALIASES.get(need, (need,))):
             fault = self._faults.nemeses.get(name)
             kind = (
@@ -111,7 +109,7 @@ class SequenceSupport:
                 return f"which {spec.system} withstands only up to a certain size"
             if kind and kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
-            if fault and (reason := fault.missing(spec, self._system)):
+            if fault and (reason := why_missing(fault, spec, self._system)):
                 return f"but {name} {reason}"
         return f"which {spec.system} does not claim to withstand"
 

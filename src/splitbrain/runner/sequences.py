@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Fault, minority_kinds
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System, fault_model_of
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -63,13 +64,13 @@ def matching_faults(need: str, nemeses: Faults, kinds: Collection[Fault]) -> dic
 
 
 def why_unsuitable(
-    sequence: FaultSequence, spec: TestSpec, system: System, faults: Collection[str]
+    sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest, faults: Collection[str]
 ) -> str:
     """Return why a sequence with these faults does not suit a cluster or its fault model, or ""."""
-    if len(system.client_nodes(spec)) < sequence.min_nodes:
+    if len(client_nodes_of(system, spec)) < sequence.min_nodes:
         where = " in the stack's entry" if services_of(system, spec) else ""
         return f"it needs at least {sequence.min_nodes} nodes{where}"
-    if sequence.stops_majority and minority_kinds(fault_model_of(system, spec)).intersection(
+    if sequence.stops_majority and minority_kinds(system.faults(spec).kinds).intersection(
         faults
     ):
         return (
@@ -88,7 +89,7 @@ def need_text(need: str) -> str:
 
 def program_of(
     spec: TestSpec,
-    system: System,
+    system: SystemUnderTest,
     catalog: Catalog,
     faults: FaultSet,
     kinds: Collection[Fault],

@@ -10,16 +10,19 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.capabilities import capabilities_of, client_nodes_of
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import split_list, standard_options
-from splitbrain.contracts.services import Composite, services_of, unwrap
+from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
+from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
@@ -78,7 +81,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         load=values["load"],
     )
     # Create the system first, so that an unknown system is reported before an unknown schedule.
-    spec = with_variant(spec, catalog)
+    spec = with_variant(catalog.scoped(spec), catalog)
     spec, system = _with_system(
         spec, catalog, values["concurrency"], exists=bool(existing_nodes)
     )
@@ -100,7 +103,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
                 "--skip-unsupported applies only to a fault schedule; add --faults FILE, or "
                 "remove --skip-unsupported"
             )
-        reject_idle_triggers(catalog.spec_for_builtins(spec))
+        reject_idle_triggers(spec)
         return spec
     from splitbrain.runner.schedule import find_schedule, fit_schedule, recorded_ready_ns
 
@@ -119,39 +122,43 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
 
 def _with_system(
     spec: TestSpec, catalog: Catalog, concurrency: int | str, *, exists: bool
-) -> tuple[TestSpec, System]:
+) -> tuple[TestSpec, SystemUnderTest]:
     """Create the system, and let it adjust the nodes. ``exists`` is true for containers and hosts."""
     system = make_system(spec, catalog)
-    if isinstance(stack := unwrap(system), Composite):
-        spec = msgspec.structs.replace(spec, nodes=stack.select_nodes(spec))
+    if isinstance(system, Composite):
+        spec = msgspec.structs.replace(spec, nodes=system.select_nodes(spec))
         system = make_system(spec, catalog)
-        workers = concurrency_of(concurrency, len(system.client_nodes(spec)))
+        workers = concurrency_of(concurrency, len(client_nodes_of(system, spec)))
         spec = msgspec.structs.replace(spec, concurrency=workers)
     elif not exists:
-        spec = msgspec.structs.replace(spec, nodes=(*spec.nodes, *system.further_nodes(spec)))
+        spec = msgspec.structs.replace(
+            spec, nodes=(*spec.nodes, *instruments_of(system).further_nodes(spec))
+        )
     if exists and spec.substrate == "docker":
         from splitbrain.substrates.docker.substrate import require_ports
 
         require_ports(
-            spec, system.client_nodes(spec) if services_of(system, spec) else spec.nodes
+            spec, client_nodes_of(system, spec) if services_of(system, spec) else spec.nodes
         )
     return spec, system
 
 
-def _with_simulator_version(spec: TestSpec, system: System, catalog: Catalog) -> TestSpec:
+def _with_simulator_version(
+    spec: TestSpec, system: SystemUnderTest, catalog: Catalog
+) -> TestSpec:
     latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    is_simulated = spec.substrate == "sim" and getattr(system, "simulated", False)
+    is_simulated = spec.substrate == "sim" and capabilities_of(system).simulates_program
     if not is_simulated or not catalog.overridden_options.isdisjoint(latest):
         return spec
     return msgspec.structs.replace(spec, options={**latest, **spec.options})
 
 
 def _with_faults(
-    spec: TestSpec, values: Mapping[str, Any], catalog: Catalog, system: System
+    spec: TestSpec, values: Mapping[str, Any], catalog: Catalog, system: SystemUnderTest
 ) -> TestSpec:
     """Apply ``--nemesis`` and ``--sequence``."""
     for name in () if values["sequences"] else SequenceOptions.declarations():
-        if name in catalog.spec_for_builtins(spec).options:
+        if name in spec.builtin_options:
             raise RequestError(f"option {name} requires --sequence; remove the option")
     faults = faults_of(values["nemesis"])
     if sequences := split_list(",".join(values["sequences"])):
@@ -176,7 +183,7 @@ def _with_faults(
 
 
 def _all_faults(
-    spec: TestSpec, catalog: Catalog, system: System
+    spec: TestSpec, catalog: Catalog, system: SystemUnderTest
 ) -> tuple[TestSpec, tuple[str, ...]]:
     """Expand ``all`` to a list of faults, and return it with the possibly adjusted spec.
 
@@ -213,11 +220,9 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
         return options
-    if not getattr(catalog.systems.get(values["system"]), "takes_endpoints", False):
+    if not takes_endpoints(catalog.systems.get(values["system"])):
         supporting_systems = [
-            name
-            for name, make in catalog.systems.items()
-            if getattr(make, "takes_endpoints", False)
+            name for name, make in catalog.systems.items() if takes_endpoints(make)
         ]
         default = " (the default system)" if values["system"] == DEFAULTS["system"] else ""
         raise RequestError(
@@ -262,12 +267,12 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
     return names
 
 
-def with_checks(spec: TestSpec, system: System) -> TestSpec:
+def with_checks(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
     """Enable all of the system's final checks, unless the spec already selects checks.
 
     The checks compare nodes with each other, so they need at least two nodes.
     """
-    checks = sorted(system.checks)
+    checks = sorted(instruments_of(system).checks)
     if not checks or RunOptions.given(spec).check is not None or len(spec.nodes) < 2:
         return spec
     options = {**spec.options, **RunOptions.named(check=",".join(checks))}
@@ -334,7 +339,7 @@ def concurrency_of(value: int | str, nodes: int) -> int:
     return int(number) * (nodes if text.endswith("n") else 1)
 
 
-def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
+def rerun_command(spec: TestSpec, system: SystemUnderTest, directory: Path) -> str:
     """Return the command that runs the spec again.
 
     The command reads scripted operations from the run's spec.json. It also reads the fault schedule
@@ -344,7 +349,7 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
     parts = ["splitbrain", "run", spec.workload, "--on", spec.substrate]
     if spec.system != default.system:
         parts += ["--system", spec.system]
-    added_nodes = system.further_nodes(spec)
+    added_nodes = instruments_of(system).further_nodes(spec)
     nodes = tuple(name for name in spec.nodes if name not in added_nodes)
     if nodes != default.nodes and not services_of(system, spec):
         parts += ["--nodes", str(len(nodes))]
@@ -371,16 +376,18 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
     return shlex.join(parts)
 
 
-def _script_flags(spec: TestSpec, system: System, directory: Path) -> list[str]:
+def _script_flags(spec: TestSpec, system: SystemUnderTest, directory: Path) -> list[str]:
     """Return the flags for scheduled faults and scripted operations."""
     parts = []
     spec_path = str(directory / "spec.json")
     if spec.schedule or spec.left_out:
         shipped_names = dict.fromkeys(
-            bug.schedule for bug in system.bugs.values() if bug.schedule
+            bug.schedule for bug in instruments_of(system).bugs.values() if bug.schedule
         )
         names = (
-            name for name in shipped_names if tuple(system.schedule(name)) == spec.schedule
+            name
+            for name in shipped_names
+            if tuple(instruments_of(system).schedule(name)) == spec.schedule
         )
         parts += ["--faults", next(names, spec_path)]
     if spec.operations:
@@ -388,7 +395,7 @@ def _script_flags(spec: TestSpec, system: System, directory: Path) -> list[str]:
     return parts
 
 
-def _option_flags(spec: TestSpec, system: System) -> list[str]:
+def _option_flags(spec: TestSpec, system: SystemUnderTest) -> list[str]:
     """Return the flags for the options that differ from their defaults."""
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     parts = []

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event
@@ -19,7 +21,6 @@ from splitbrain.nemesis.trigger_points import (
     supports_trigger_points,
     trigger_point_names,
 )
-from splitbrain.systems.program import ProgramSystem
 
 
 class TriggerSupport:
@@ -30,13 +31,17 @@ class TriggerSupport:
     """
 
     def __init__(
-        self, spec: TestSpec, system: System, substrate: Substrate, reasons: Mapping[Fault, str]
+        self,
+        spec: TestSpec,
+        system: SystemUnderTest,
+        substrate: Substrate,
+        reasons: Mapping[Fault, str],
     ) -> None:
         self._spec = spec
         self._system = system
         self._reasons = reasons
-        self.own_points = trigger_point_names(system.places)
-        is_simulated_program = spec.substrate == "sim" and isinstance(system, ProgramSystem)
+        self.own_points = trigger_point_names(instruments_of(system).places)
+        is_simulated_program = spec.substrate == "sim" and capabilities_of(system).has_program
         self.has_own_points = not is_simulated_program and supports_trigger_points(
             system, substrate
         )
@@ -74,9 +79,9 @@ class TriggerSupport:
             )
         if event.name == LEADER_CHANGE and len(spec.nodes) < 2:
             return "the leader of a single node cannot change. Increase --nodes"
-        if event.name == LEADER_CHANGE and not _reports_leaders(self._system):
+        if event.name == LEADER_CHANGE and not capabilities_of(self._system).has_leaders:
             return f"{spec.system} does not report its leader. Define its method leads"
-        if event.is_disk_call and not self._system.needs_mounts:
+        if event.is_disk_call and not capabilities_of(self._system).is_external:
             return (
                 f"{spec.system} does not run on the file system that observes disk calls. Use "
                 "another trigger point"
@@ -110,14 +115,6 @@ class TriggerSupport:
             yield "parameter delay_s cannot be used with a disk call, which holds the node"
 
 
-def _reports_leaders(system: System) -> bool:
-    """Return False if the system inherits every method that could name a leader."""
-    return not isinstance(system, ProgramSystem) or any(
-        getattr(type(system), name) is not getattr(ProgramSystem, name)
-        for name in ("leads", "primaries", "start")
-    )
-
-
 def reject_idle_triggers(spec: TestSpec) -> None:
     """Raise RequestError if a new test without a schedule names events, but has no faults."""
     points = TriggerOptions.of(spec).points
@@ -129,7 +126,7 @@ def reject_idle_triggers(spec: TestSpec) -> None:
 
 
 def trigger_options(
-    spec: TestSpec, system: System, substrate: Substrate, reasons: Mapping[Fault, str]
+    spec: TestSpec, system: SystemUnderTest, substrate: Substrate, reasons: Mapping[Fault, str]
 ) -> TriggerPointOptions:
     """Return the options that control which random faults wait for a trigger point.
 

@@ -6,7 +6,6 @@ environment.
 
 from __future__ import annotations
 
-import os
 import re
 import ssl
 from collections.abc import Mapping, Sequence
@@ -35,7 +34,7 @@ _NAME_OPTION: Final = re.compile(
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of one server.
+    """The URL of one server in ``--endpoints``.
 
     Attributes:
         url: the address as the user wrote it. The other fields are empty if only the user's client
@@ -60,10 +59,64 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}"
 
+    @staticmethod
+    def addresses(
+        spec: TestSpec,
+        noun: str = "an address",
+        remedy: str = "let the client read it from the environment instead",
+    ) -> tuple[str, ...]:
+        """Return the addresses of ``--endpoints`` unparsed. See ``password_error``.
 
-def has_endpoints(spec: TestSpec) -> bool:
-    """Whether the test uses existing servers instead of starting its own."""
-    return RunOptions.of(spec).endpoints is not None
+        Raises:
+            RequestError: an address contains a password.
+        """
+        addresses = addresses_in(RunOptions.of(spec).endpoints or "")
+        if _may_contain_password(addresses):
+            raise Endpoint.password_error(noun, remedy)
+        return addresses
+
+    @staticmethod
+    def parse_all(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, ...]:
+        """Return the servers of ``--endpoints``, or nothing if the test starts its own servers.
+
+        ``schemes`` maps each URL scheme of the system to its default port.
+
+        Raises:
+            RequestError: an address is not a URL with one of these schemes, or contains a password.
+        """
+        urls = Endpoint.addresses(
+            spec, "a URL", "provide the password in an environment variable instead"
+        )
+        return tuple(_parse_url(url, schemes) for url in urls)
+
+    @staticmethod
+    def password_error(noun: str, remedy: str) -> RequestError:
+        """Return the error for a password in an address, which it calls ``noun`` and never quotes."""
+        return RequestError(
+            f"{noun} in --endpoints contains a password, which would be saved with the run. "
+            f"Remove the password, and {remedy}. Write any other @ after a colon as %40."
+        )
+
+    def tls_context(self) -> ssl.SSLContext:
+        """Return a TLS context for the URL options ``cafile``, ``certfile`` and ``keyfile``.
+
+        Without ``cafile``, the context trusts the operating system's certificates.
+
+        Raises:
+            RequestError: a file is missing, or contains no certificate or key.
+        """
+        cafile, certfile = self.options.get("cafile"), self.options.get("certfile")
+        try:
+            context = ssl.create_default_context(cafile=cafile)
+            if certfile:
+                context.load_cert_chain(certfile, self.options.get("keyfile"))
+        except (OSError, ssl.SSLError) as error:
+            files = ", ".join(file for file in (cafile, certfile) if file)
+            reason = error.strerror or "expected a certificate and key in PEM format"
+            raise RequestError(
+                f"cannot load the TLS files for --endpoints {self.address}: {files}: {reason}"
+            ) from error
+        return context
 
 
 def addresses_in(value: object) -> tuple[str, ...]:
@@ -86,22 +139,6 @@ def addresses_in(value: object) -> tuple[str, ...]:
     return tuple(dict.fromkeys(addresses))
 
 
-def addresses_of(
-    spec: TestSpec,
-    noun: str = "an address",
-    remedy: str = "let the client read it from the environment instead",
-) -> tuple[str, ...]:
-    """Return the addresses of ``--endpoints``.
-
-    Raises:
-        RequestError: an address contains a password.
-    """
-    addresses = addresses_in(RunOptions.of(spec).endpoints or "")
-    if _may_contain_password(addresses):
-        raise password_error(noun, remedy)
-    return addresses
-
-
 def _may_contain_password(addresses: Sequence[str]) -> bool:
     """Whether the addresses have an option such as ``token=``, or could mean ``user:password@``.
 
@@ -120,28 +157,6 @@ def _may_contain_password(addresses: Sequence[str]) -> bool:
         if (is_malformed or is_bare) and "@" in "".join(addresses[index + 1 :]):
             return True
     return False
-
-
-def password_error(noun: str, remedy: str) -> RequestError:
-    """Return the error for an address with a password. It omits the address to avoid a leak."""
-    return RequestError(
-        f"{noun} in --endpoints contains a password, which would be saved with the run. "
-        f"Remove the password, and {remedy}. Write any other @ after a colon as %40."
-    )
-
-
-def endpoints_of(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, ...]:
-    """Return the servers of ``--endpoints``, or nothing if the test starts its own servers.
-
-    ``schemes`` maps each URL scheme of the system to its default port.
-
-    Raises:
-        RequestError: an address is not a URL with one of these schemes, or contains a password.
-    """
-    urls = addresses_of(
-        spec, "a URL", "provide the password in an environment variable instead"
-    )
-    return tuple(_parse_url(url, schemes) for url in urls)
 
 
 def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
@@ -167,30 +182,3 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
         path=unquote(parts.path.removeprefix("/")),
         options=options,
     )
-
-
-def secret_of(*names: str) -> str:
-    """Return the value of the first of these environment variables that is set, or ""."""
-    return next((os.environ[name] for name in names if os.environ.get(name)), "")
-
-
-def tls_of(endpoint: Endpoint) -> ssl.SSLContext:
-    """Return a TLS context for the URL options ``cafile``, ``certfile`` and ``keyfile``.
-
-    Without ``cafile``, the context trusts the operating system's certificates.
-
-    Raises:
-        RequestError: a file is missing, or contains no certificate or key.
-    """
-    cafile, certfile = endpoint.options.get("cafile"), endpoint.options.get("certfile")
-    try:
-        context = ssl.create_default_context(cafile=cafile)
-        if certfile:
-            context.load_cert_chain(certfile, endpoint.options.get("keyfile"))
-    except (OSError, ssl.SSLError) as error:
-        files = ", ".join(file for file in (cafile, certfile) if file)
-        reason = error.strerror or "expected a certificate and key in PEM format"
-        raise RequestError(
-            f"cannot load the TLS files for --endpoints {endpoint.address}: {files}: {reason}"
-        ) from error
-    return context

@@ -13,20 +13,33 @@ from collections.abc import Callable, Mapping, Sequence
 from http.client import HTTPConnection
 from typing import Any, Final, Literal
 
-from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import OnlyIf, Values
-from splitbrain.contracts.workload import Taken
-from splitbrain.errors import Definite, NotInstalled, Undetermined
-from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.binaries import selected_program
-from splitbrain.systems.existing_system import may_have_failed
-from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
-from splitbrain.systems.read_back import GO_UNITS, QUERY_TIMEOUT_S, Setting
-from splitbrain.systems.sessions import decoded, encoded
+from splitbrain import (
+    Definite,
+    Deployment,
+    Driver,
+    Fault,
+    FaultModel,
+    Installation,
+    Links,
+    Node,
+    NotInstalled,
+    OnlyIf,
+    Options,
+    Program,
+    Server,
+    Setting,
+    SystemUnderTest,
+    Taken,
+    TestSpec,
+    Undetermined,
+    Variations,
+    decode_value,
+    option,
+    outcome,
+    split_address,
+)
+from splitbrain.systems.common.options import may_have_failed
+from splitbrain.systems.common.sessions import GO_UNITS, QUERY_TIMEOUT_S, encoded
 
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
 _ACK_WAIT_S: Final = 2.0  # an unacknowledged element is redelivered after this time
@@ -74,7 +87,7 @@ class Session:
             )
         if status := (message.headers or {}).get("Status"):
             raise Definite("empty" if status == "404" else "refused", f"status {status}")
-        element = decoded(message.data, queue)
+        element = decode_value(message.data, queue)
         with outcome(lambda code, detail: Taken(code, [element], detail)):
             await message.ack_sync(self._timeout_s)
         if element is None:
@@ -171,47 +184,96 @@ def _since(*version: int) -> Callable[[TestSpec], bool]:
     """Return a condition that holds if the server is known to have at least this version."""
 
     def holds(spec: TestSpec) -> bool:
-        program = selected_program(spec, "nats-server") or find_program("nats-server")
-        return bool(
-            spec.substrate in ON_THIS_MACHINE and program and _version(program) >= version
-        )
+        program = Installation(spec).find("nats-server")
+        return bool(spec.uses_local_programs and program and _version(program) >= version)
 
     return holds
 
 
-class Nats(ProgramSystem):
+class NatsDeployment(Deployment):
+    def open_client(self, address: str, vocabulary: str) -> Session:
+        options = NatsOptions.of(self.spec)
+        return Session(
+            address,
+            self.timeout_s,
+            storage=options.storage,
+            retention=options.stream_retention,
+            num_replicas=min(len(self.spec.nodes), 5),
+        )
+
+    async def is_ready(self, node: str) -> bool:
+        with outcome(Definite):
+            async with await _connect(self.address(node)) as connection:
+                await connection.jetstream(timeout=1).account_info()
+        return True
+
+    async def server_version(self, node: str) -> str:
+        """Return the version from the INFO message that the server sends on each connection."""
+        reader, writer = await asyncio.open_connection(*split_address(self.address(node)))
+        try:
+            version = re.search(rb'"version":"([^"]+)"', await reader.readline())
+        finally:
+            writer.close()
+        return f"NATS {version[1].decode()}" if version else ""
+
+    async def applied_settings(self, node: str) -> Sequence[Setting]:
+        """Return the intervals that ``/varz`` reports, in nanoseconds."""
+        if "monitor" not in self.system.server.ports:
+            return ()
+        varz = await asyncio.to_thread(_varz, self.testbed.client_address(node, port="monitor"))
+        reported = varz | varz.get("jetstream", {}).get("config", {})
+        wanted, settings = self.system.variations.settings_for(self.spec), []
+        if (interval := NatsOptions.of(self.spec).sync_interval) == "always":
+            settings.append(Setting("sync_always", True, reported.get("sync_always", False)))
+        elif interval:
+            wanted["sync_interval"] = interval
+        return settings + [
+            Setting(name, wanted[name], f"{reported[name]}ns", units=GO_UNITS)
+            for name in wanted
+            if name in reported
+        ]
+
+
+class NatsSystem(SystemUnderTest):
     """A NATS JetStream cluster that splitbrain starts."""
 
-    simulated = False
     name, client, vocabularies, election_s = "nats", Session, frozenset({"queue"}), 2.0
-    ports, same_addresses, data_files = ("routes", "monitor"), True, ("**/*.blk",)
-    needs: Mapping[str, str] = {"nats-server": "nats-server"}
-    drivers: Mapping[str, str] = {"nats": "splitbrain[nats]"}
-    hunt_options: Mapping[str, Values] = {
-        "sync-interval": OnlyIf(_since(*_SYNC_INTERVAL_SINCE), "always"),
-        "stream-retention": ("workqueue",),
-    }
-    hunt_settings: Mapping[str, Values] = {
-        "ping_interval": ("1s",),
-        "write_deadline": ("1s",),
-        "jetstream.max_outstanding_catchup": OnlyIf(_since(2, 9), "1KB", "16KB"),
-        "jetstream.key": OnlyIf(_since(2, 3), "splitbrain"),  # encrypts the files
-    }
+    server = Server(
+        requires={"nats-server": "nats-server"},
+        ports=("routes", "monitor"),
+        same_addresses=True,
+        data_files=("**/*.blk",),
+        native=True,
+    )
+    driver = Driver(requires={"nats": "splitbrain[nats]"})
+    options = NatsOptions
+    Deployment = NatsDeployment
+    variations = Variations(
+        options={
+            "sync-interval": OnlyIf(_since(*_SYNC_INTERVAL_SINCE), "always"),
+            "stream-retention": ("workqueue",),
+        },
+        settings={
+            "ping_interval": ("1s",),
+            "write_deadline": ("1s",),
+            "jetstream.max_outstanding_catchup": OnlyIf(_since(2, 9), "1KB", "16KB"),
+            "jetstream.key": OnlyIf(_since(2, 3), "splitbrain"),  # encrypts the files
+        },
+    )
 
-    def level(self, spec: TestSpec) -> str:
+    def consistency(self, spec: TestSpec) -> str:
         return "at-least-once"
 
-    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
+    def faults(self, spec: TestSpec) -> FaultModel:
         """Return the tolerated faults, which include power loss with ``sync-interval=always``."""
         synced = NatsOptions.of(spec).sync_interval == "always"
-        return {**self.fault_model, Fault.POWER: Limit()} if synced else self.fault_model
+        return FaultModel([*FaultModel.DEFAULT, Fault.POWER]) if synced else FaultModel()
 
-    def refuse_missing(self, spec: TestSpec) -> None:
-        """Also raise NotInstalled if the server is too old for ``sync-interval``."""
-        super().refuse_missing(spec)
-        program = selected_program(spec, "nats-server") or find_program("nats-server")
+    def validate(self, spec: TestSpec) -> None:
+        """Raise NotInstalled if the server is too old for ``sync-interval``."""
+        program = Installation(spec).find("nats-server")
         has_interval = NatsOptions.of(spec).sync_interval is not None
-        if has_interval and program and spec.substrate in ON_THIS_MACHINE:
+        if has_interval and program and spec.uses_local_programs:
             version = _version(program)
             if version < _SYNC_INTERVAL_SINCE:
                 raise NotInstalled(
@@ -219,16 +281,6 @@ class Nats(ProgramSystem):
                     f"{'.'.join(map(str, version))}. Put a newer nats-server first on the "
                     "PATH."
                 )
-
-    def open_client(self, spec: TestSpec, address: str) -> Session:
-        options = NatsOptions.of(spec)
-        return Session(
-            address,
-            self.op_timeout_s(spec),
-            storage=options.storage,
-            retention=options.stream_retention,
-            num_replicas=min(len(spec.nodes), 5),
-        )
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
@@ -250,7 +302,7 @@ class Nats(ProgramSystem):
         jetstream = [f"store_dir: {_quoted(node.data_dir)}"]
         if (interval := NatsOptions.of(spec).sync_interval) is not None:
             jetstream.append(f"sync_interval: {_quoted(interval)}")
-        for name, value in self.settings_for(spec).items():
+        for name, value in self.variations.settings_for(spec).items():
             block, _, key = name.rpartition(".")
             text = value if value.removesuffix("KB").isdecimal() else _quoted(value)
             (jetstream if block else lines).append(f"{key}: {text}")
@@ -261,43 +313,8 @@ class Nats(ProgramSystem):
         argv = ("nats-server", "-c", f"{node.config_dir}/nats.conf")
         return Program(name="nats", argv=argv, files={"nats.conf": "\n".join(lines).encode()})
 
-    async def _read_back_settings(
-        self, spec: TestSpec, testbed: Testbed, node: str
-    ) -> Sequence[Setting]:
-        """Return the intervals that ``/varz`` reports, in nanoseconds."""
-        if "monitor" not in self.ports:
-            return ()
-        varz = await asyncio.to_thread(_varz, testbed.client_address(node, port="monitor"))
-        reported = varz | varz.get("jetstream", {}).get("config", {})
-        wanted, settings = self.settings_for(spec), []
-        if (interval := NatsOptions.of(spec).sync_interval) == "always":
-            settings.append(Setting("sync_always", True, reported.get("sync_always", False)))
-        elif interval:
-            wanted["sync_interval"] = interval
-        return settings + [
-            Setting(name, wanted[name], f"{reported[name]}ns", units=GO_UNITS)
-            for name in wanted
-            if name in reported
-        ]
-
     def connection_url(self, addresses: Sequence[str]) -> str:
         return f"nats://{addresses[0]}"
 
-    async def serves(self, address: str) -> bool:
-        with outcome(Definite):
-            async with await _connect(address) as connection:
-                await connection.jetstream(timeout=1).account_info()
-        return True
 
-    async def server_version(self, address: str) -> str:
-        """Return the version from the INFO message that the server sends on each connection."""
-        reader, writer = await asyncio.open_connection(*split_address(address))
-        try:
-            version = re.search(rb'"version":"([^"]+)"', await reader.readline())
-        finally:
-            writer.close()
-        return f"NATS {version[1].decode()}" if version else ""
-
-
-SYSTEMS = {"nats": Nats}
-OPTIONS = NatsOptions.declarations() | Nats.setting_options()
+SYSTEMS = {"nats": NatsSystem}

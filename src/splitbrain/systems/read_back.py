@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 
-QUERY_TIMEOUT_S: Final = 10.0
-
 _QUANTITY: Final = re.compile(r"(-?\d+(?:\.\d+)?) ?([a-z]*)")
 _SYNONYMS: Final = {"on": "1", "yes": "1", "true": "1", "off": "0", "no": "0", "false": "0"}
 _BYTES: Final = {
@@ -25,15 +23,16 @@ _BYTES: Final = {
     "gb": 2**30,
 }
 _SECONDS: Final = {"ns": 1e-9, "us": 1e-6, "ms": 1e-3, "s": 1, "min": 60, "h": 3600, "d": 86400}
-GO_UNITS: Final = {"m": 60}
 
 _logger = logging.getLogger(__name__)
 
 
 class Setting(NamedTuple):
-    """One setting of one server.
+    """A setting that a server was given, and the value that it reports. See ``applied_settings``.
 
     Attributes:
+        name: the name of the setting.
+        wanted: the value in the command or the configuration file.
         reported: None if the server does not have the setting.
         is_essential: whether another value changes what the test checks.
         units: the factors of the units that differ from the usual ones. The unit of a plain number
@@ -51,7 +50,7 @@ class Setting(NamedTuple):
 
         >>> [Setting("size", "8M", value).is_applied() for value in (8388608, "8192kB", 8, None)]
         [True, True, False, False]
-        >>> Setting("time", "90s", "1m30s", units=GO_UNITS).is_applied()
+        >>> Setting("time", "90s", "1m30s", units={"m": 60}).is_applied()
         True
         """
         wanted, reported = self._meaning(self.wanted), self._meaning(self.reported)

@@ -1,46 +1,21 @@
-"""Building blocks for database sessions: value encoding, versioned writes and transactions."""
+"""Building blocks for database sessions: value decoding, versioned writes and transactions."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Final, NoReturn, Protocol, TypeVar
+from collections.abc import Sequence
+from typing import Any, Final, NoReturn
 
 import msgspec
 
 from splitbrain.env.nesting import decode_json
-from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
+from splitbrain.errors import Definite, HarnessError, Undecodable
+from splitbrain.systems.common.sessions import OTHER_VERSION, WithoutTimestamps
 
-OTHER_VERSION: Final = "other-version"
 _TRIES: Final = 10
 
 
-class _Closable(Protocol):
-    async def close(self) -> None: ...
-
-
-C = TypeVar("C", bound=_Closable)
-
-
-@contextlib.asynccontextmanager
-async def closing(connection: C) -> AsyncIterator[C]:
-    try:
-        yield connection
-    finally:
-        await connection.close()
-
-
-def encoded(value: Any) -> bytes:
-    """Encode a value as canonical JSON, so that the database can compare values as bytes.
-
-    >>> encoded({"b": 1, "a": [2]}) == encoded({"a": [2], "b": 1})
-    True
-    """
-    return msgspec.json.encode(value, order="deterministic")
-
-
-def decoded(data: Any, key: str) -> Any:
-    """Decode the data that was read for a key. Return None if the key is absent.
+def decode_value(data: Any, key: str) -> Any:
+    """Decode the JSON that was read for a key. Return None if the key is absent.
 
     Raises:
         Undecodable: the data is not a value that the test could have written.
@@ -49,17 +24,6 @@ def decoded(data: Any, key: str) -> Any:
         return None if data is None else decode_json(data)
     except msgspec.DecodeError:
         raise Undecodable(data, key=key) from None
-
-
-def after_retry(failure: Definite) -> Undetermined:
-    """Return the outcome of an operation whose last attempt failed after an earlier one was sent.
-
-    The earlier attempt may have taken effect, and may even be the reason for the failure.
-
-    >>> after_retry(Definite("lock-held"))
-    Undetermined('retried: a later attempt failed with lock-held')
-    """
-    return Undetermined("retried", f"a later attempt failed with {failure}")
 
 
 class Versioned:
@@ -124,25 +88,6 @@ class Versioned:
         )
 
 
-class WithoutTimestamps:
-    """Rejects the methods of ``contracts.workload.Transactions`` that require timestamps.
-
-    Attributes:
-        system: the name of the database, for use in messages.
-    """
-
-    system: str = ""
-
-    async def timestamp(self) -> int:
-        raise Definite("not-supported", f"{self.system} has no timestamps")
-
-    async def safe_timestamp(self, keys: Sequence[str]) -> int:
-        raise Definite("not-supported", f"{self.system} has no timestamps")
-
-    async def dump(self) -> Mapping[str, Any]:
-        raise Definite("no-dump")
-
-
 class WholeTransactions(WithoutTimestamps):
     """Runs transactions whose steps are all known in advance, on keys with the run's prefix.
 
@@ -173,49 +118,3 @@ class WholeTransactions(WithoutTimestamps):
             f"{self.system} receives each transaction as one request, so it cannot run a "
             "transaction whose writes depend on its reads"
         )
-
-
-class OptimisticTxn:
-    """A ``contracts.workload.Txn`` that takes no locks and buffers its writes until the commit.
-
-    Attributes:
-        changes: the buffered writes. None marks a deleted key.
-    """
-
-    def __init__(self) -> None:
-        self.changes: dict[str, Any] = {}
-
-    async def read(self, key: str) -> Any:
-        """Return the committed value, which must be unchanged at commit time."""
-        raise NotImplementedError
-
-    async def get(self, key: str) -> Any:
-        return self.changes[key] if key in self.changes else await self.read(key)
-
-    async def get_for_update(self, key: str) -> Any:
-        return await self.get(key)
-
-    async def put(self, key: str, value: Any) -> None:
-        self.changes[key] = value
-
-    async def insert(self, key: str, value: Any) -> None:
-        if await self.get(key) is not None:
-            raise Definite("already-exists", key)
-        self.changes[key] = value
-
-    async def delete(self, key: str) -> None:
-        self.changes[key] = None
-
-    def changes_in(self, start: str, end: str) -> dict[str, Any]:
-        """Return the buffered writes to keys in [start, end). An empty ``end`` is unbounded."""
-        return {
-            key: value
-            for key, value in self.changes.items()
-            if start <= key and (not end or key < end)
-        }
-
-
-def pairs_of(values: Mapping[str, Any], limit: int) -> list[tuple[str, Any]]:
-    """Return the first ``limit`` pairs in key order, skipping None values (0: no limit)."""
-    pairs = [(key, value) for key, value in sorted(values.items()) if value is not None]
-    return pairs[: limit or None]

@@ -10,17 +10,32 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.contracts.clients import DriverOptions
-from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import Preset, Values
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.addresses import split_address
-from splitbrain.systems.existing_system import may_have_failed, reads_own_node
-from splitbrain.systems.program import ProgramSystem, outcome
-from splitbrain.systems.read_back import Setting
-from splitbrain.systems.sessions import OTHER_VERSION, Versioned, after_retry, decoded, encoded
+from msgspec.structs import replace
+
+from splitbrain import (
+    Definite,
+    Deployment,
+    Driver,
+    DriverOptions,
+    Fault,
+    FaultModel,
+    Links,
+    Node,
+    Program,
+    Server,
+    Setting,
+    SystemUnderTest,
+    TestSpec,
+    Timeouts,
+    Undetermined,
+    Variations,
+    Versioned,
+    decode_value,
+    outcome,
+    split_address,
+)
+from splitbrain.systems.common.options import may_have_failed, reads_own_node
+from splitbrain.systems.common.sessions import OTHER_VERSION, after_retry, encoded
 
 _LAUNCH: Final = """cd "$2" && echo "$1" >myid || exit
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
@@ -95,7 +110,7 @@ class Session(Versioned):
                 self._call(self._zk.sync_async, key)
             with contextlib.suppress(NoNodeError):
                 data, stat = self._call(self._zk.get_async, key)
-                return decoded(data or None, key), stat.version
+                return decode_value(data or None, key), stat.version
         return None, 0  # the same as a new, empty znode
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
@@ -123,51 +138,75 @@ class Session(Versioned):
         self._zk.close()
 
 
-class ZooKeeper(ProgramSystem):
+class ZooKeeperDeployment(Deployment):
+    def open_client(self, address: str, vocabulary: str) -> Session:
+        synced = not reads_own_node(self.spec)
+        retries = DriverOptions.of(self.spec).driver_retries
+        return Session(address, self.timeout_s, synced=synced, retries=retries)
+
+    async def is_ready(self, node: str) -> bool:
+        return b"Mode: " in await _server_status(self.address(node))
+
+    async def is_leader(self, node: str) -> bool:
+        return b"Mode: leader" in await _server_status(self.address(node))
+
+    async def server_version(self, node: str) -> str:
+        version = re.search(rb"version: ([\d.]+)", await _server_status(self.address(node)))
+        return f"ZooKeeper {version[1].decode()}" if version else ""
+
+    async def applied_settings(self, node: str) -> Sequence[Setting]:
+        """Return the few settings that ``conf`` reports. It omits Java system properties."""
+        text = await _server_status(self.testbed.client_address(node), b"conf")
+        reported = dict(re.findall(r"(\w+)=(.*)", text.decode()))
+        wanted = {**_SETTINGS, **self.system.variations.settings_for(self.spec)}
+        return [
+            Setting(name, wanted[name], reported[name]) for name in wanted if name in reported
+        ]
+
+
+class ZooKeeperSystem(SystemUnderTest):
     """A ZooKeeper ensemble that splitbrain starts."""
 
-    simulated = False
-    name, client, election_s, bound = "zookeeper", Session, 2.0, True
-    ports, same_addresses, data_files = ("quorum", "election"), True, ("**/log.*",)
-    needs: Mapping[str, str] = {"/usr/share/zookeeper/bin/zkServer.sh": "zookeeper"}
-    drivers: Mapping[str, str] = {"kazoo": "splitbrain[zookeeper]"}
-    retried_vocabularies = frozenset({"kv"})
-    fault_model: Mapping[Fault, Limit] = dict.fromkeys(
-        (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), Limit()
+    name, client, election_s = "zookeeper", Session, 2.0
+    server = Server(
+        requires={"/usr/share/zookeeper/bin/zkServer.sh": "zookeeper"},
+        ports=("quorum", "election"),
+        same_addresses=True,
+        data_files=("**/log.*",),
+        native=True,
     )
-    also_withstands = ("clock",)
-    # ZooKeeper turns unknown keys into Java system properties, so every version accepts these.
-    hunt_presets: Mapping[str, Preset] = {
-        "always": {"zookeeper.tickTime": 250},
-        "snapshots": {"zookeeper.snapCount": 10},
-        "small-batches": {"zookeeper.maxBatchSize": 1},
-    }
-    hunt_settings: Mapping[str, Values] = {
-        "tickTime": (100, 250),
-        "snapCount": (2, 10, 100),
-        "preAllocSize": (8, 64),  # kilobytes
-        "txnLogSizeLimitInKb": (16,),
-        "snapshotSizeFactor": (-1, 1000),  # never or always synchronize from the log on disk
-        "snapshot.compression.method": ("gz",),
-        "autopurge.purgeInterval": (1,),  # also purges at every start
-        "maxBatchSize": (1, 5),
-        "flushDelay": (5, 20),
-        "globalOutstandingLimit": (10,),
-        "commitProcessor.numWorkerThreads": (0, 1),
-        "learner.asyncSending": (True,),
-    }
+    driver = Driver(requires={"kazoo": "splitbrain[zookeeper]"}, retries=("kv",), sticky=True)
+    faults = FaultModel((Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), also=("clock",))
+    Deployment = ZooKeeperDeployment
+    variations = Variations(
+        # ZooKeeper turns unknown keys into Java system properties, so every version accepts these.
+        presets={
+            "always": {"zookeeper.tickTime": 250},
+            "snapshots": {"zookeeper.snapCount": 10},
+            "small-batches": {"zookeeper.maxBatchSize": 1},
+        },
+        settings={
+            "tickTime": (100, 250),
+            "snapCount": (2, 10, 100),
+            "preAllocSize": (8, 64),  # kilobytes
+            "txnLogSizeLimitInKb": (16,),
+            "snapshotSizeFactor": (
+                -1,
+                1000,
+            ),  # never or always synchronize from the log on disk
+            "snapshot.compression.method": ("gz",),
+            "autopurge.purgeInterval": (1,),  # also purges at every start
+            "maxBatchSize": (1, 5),
+            "flushDelay": (5, 20),
+            "globalOutstandingLimit": (10,),
+            "commitProcessor.numWorkerThreads": (0, 1),
+            "learner.asyncSending": (True,),
+        },
+    )
 
-    def election_timeout_s(self, spec: TestSpec) -> float:
-        return self.election_s * self._milliseconds(spec, "tickTime", _TICK_MS) / _TICK_MS
-
-    def validate(self, spec: TestSpec) -> None:
-        self.election_timeout_s(spec)
-        super().validate(spec)
-
-    def open_client(self, spec: TestSpec, address: str) -> Session:
-        synced = not reads_own_node(spec)
-        retries = DriverOptions.of(self._for_builtins(spec)).driver_retries
-        return Session(address, self.op_timeout_s(spec), synced=synced, retries=retries)
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        tick_ms = self.variations.milliseconds(spec, "tickTime", _TICK_MS)
+        return replace(super().timeouts(spec), election_s=self.election_s * tick_ms / _TICK_MS)
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
@@ -188,15 +227,17 @@ class ZooKeeper(ProgramSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         host, port = split_address(node.address)
-        init_ticks = max(4, _INITIAL_SYNC_MS // self._milliseconds(spec, "tickTime", _TICK_MS))
-        settings = {**_SETTINGS, "initLimit": init_ticks, **self.settings_for(spec)}
+        init_ticks = max(
+            4, _INITIAL_SYNC_MS // self.variations.milliseconds(spec, "tickTime", _TICK_MS)
+        )
+        settings = {**_SETTINGS, "initLimit": init_ticks, **self.variations.settings_for(spec)}
         lines = [f"{name}={value}" for name, value in settings.items()]
         # Java and zkServer.sh disagree on how to escape a path, and "." crashes the server.
         lines.append("dataDir=./.")
         lines += [f"clientPort={port}", f"clientPortAddress={host}"]
         quorum, election = (
             {node.name: node.ports[port_name], **links.at(port_name)}
-            for port_name in self.ports
+            for port_name in self.server.ports
         )
         for server_id, name in enumerate(spec.nodes, 1):
             lines.append(
@@ -210,29 +251,8 @@ class ZooKeeper(ProgramSystem):
             files={"zoo.cfg": "\n".join(lines).encode()},
         )
 
-    async def _read_back_settings(
-        self, spec: TestSpec, testbed: Testbed, node: str
-    ) -> Sequence[Setting]:
-        """Return the few settings that ``conf`` reports. It omits Java system properties."""
-        text = await _server_status(testbed.client_address(node), b"conf")
-        reported = dict(re.findall(r"(\w+)=(.*)", text.decode()))
-        wanted = {**_SETTINGS, **self.settings_for(spec)}
-        return [
-            Setting(name, wanted[name], reported[name]) for name in wanted if name in reported
-        ]
-
     def connection_url(self, addresses: Sequence[str]) -> str:
         return ",".join(addresses)
-
-    async def serves(self, address: str) -> bool:
-        return b"Mode: " in await _server_status(address)
-
-    async def server_version(self, address: str) -> str:
-        version = re.search(rb"version: ([\d.]+)", await _server_status(address))
-        return f"ZooKeeper {version[1].decode()}" if version else ""
-
-    async def leads(self, address: str) -> bool:
-        return b"Mode: leader" in await _server_status(address)
 
 
 async def _server_status(address: str, command: bytes = b"srvr") -> bytes:
@@ -245,5 +265,4 @@ async def _server_status(address: str, command: bytes = b"srvr") -> bytes:
         writer.close()
 
 
-SYSTEMS = {"zookeeper": ZooKeeper}
-OPTIONS = ZooKeeper.setting_options()
+SYSTEMS = {"zookeeper": ZooKeeperSystem}

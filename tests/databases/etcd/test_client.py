@@ -12,11 +12,12 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
-from splitbrain.systems.etcd import Etcd
+from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.etcd import EtcdSystem
 from splitbrain.systems.etcd import etcd_pb2 as pb
-from splitbrain.systems.etcd.cluster import Sessions, status_of
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
+from splitbrain.systems.etcd.status import status_of
 from tests.databases.etcd.server import ETCD, MISSING, etcd
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(ETCD is None, reason=MISSING)]
@@ -167,17 +168,14 @@ def test_member_too_old_to_compare_ranges_is_rejected():
 
 
 def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
-    class Cluster(Sessions):
-        test = TestSpec(workload="register", nodes=("n1", "n2"), nemesis=("pause",))
-
-        def member(self, node):
-            return Member(address, Access(timeout_s=5))
+    spec = TestSpec(workload="register", nodes=("n1", "n2"), nemesis=("pause",))
 
     async def main():
         await (await connect(address)).close()
-        return await Cluster().settings()
+        existing = msgspec.structs.replace(spec, options={"endpoints": f"http://{address}"})
+        return await Cluster(EtcdSystem(), existing, None).settings()
 
-    spec, settings = Cluster.test, asyncio.run(main())
+    settings = asyncio.run(main())
     assert settings["version"].startswith("3.")
     for version, has_bug in (
         ("3.4.41", True),
@@ -185,11 +183,13 @@ def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
         ("3.5.1", True),
         ("3.7.0", False),
     ):
-        explanation = Etcd().explain(spec, "stale-read", {"version": version})
+        explanation = EtcdSystem().explain(spec, "stale-read", {"version": version})
         assert explanation.startswith(f"etcd {version} may return stale reads") == has_bug
     with_kills = msgspec.structs.replace(spec, nemesis=("kill",))
-    assert "may lose writes" in Etcd().explain(with_kills, "lost-write", {"version": "3.5.1"})
-    assert Etcd().explain(spec, "stale-read") == ""
+    assert "may lose writes" in EtcdSystem().explain(
+        with_kills, "lost-write", {"version": "3.5.1"}
+    )
+    assert EtcdSystem().explain(spec, "stale-read") == ""
 
 
 def test_lock_is_held_while_its_lease_is_renewed(address):

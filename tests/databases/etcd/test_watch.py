@@ -7,7 +7,7 @@ import json
 import pytest
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.systems.etcd import Etcd
+from splitbrain.systems.etcd import EtcdSystem
 from splitbrain.systems.etcd.settings import numbers_of
 from tests.databases.etcd.server import ETCD, MISSING, etcd
 
@@ -66,7 +66,7 @@ def test_requested_progress_overtakes_events_on_an_existing_server(tool, tmp_pat
 )
 def test_known_bug_is_named_only_if_the_test_can_trigger_it(kind, faults, version, bug):
     spec = TestSpec(workload="watch", system="etcd", vocabulary="watch", nemesis=faults)
-    cause = Etcd().explain(spec, kind, {"version": version})
+    cause = EtcdSystem().explain(spec, kind, {"version": version})
     assert f"etcd bug {bug}" in cause if bug else cause == ""
 
 

@@ -25,11 +25,11 @@ from splitbrain.contracts.testbed import Links
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS
 from splitbrain.systems.mysql.replication import galera_settings as settings_of
-from splitbrain.systems.sql.driver import Connection
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.sql_system import SqlSystem
 from splitbrain.systems.sql.sql_system import _Connection as OwnConnection

@@ -11,7 +11,7 @@ import pytest
 from splitbrain import TestSpec
 from splitbrain.runner.catalog import builtin, with_variant
 from splitbrain.substrates.tools import procfs
-from splitbrain.systems.mysql import OracleMySql
+from splitbrain.systems.mysql import OracleMySqlSystem
 from splitbrain.systems.mysql.oracle.launch import find_server
 
 pytest.importorskip("pymysql", reason="pip install 'splitbrain[mysql]'")
@@ -167,7 +167,7 @@ def test_multi_primary_group_promises_only_read_committed_by_default() -> None:
         TestSpec(workload="predicate", vocabulary="txn", options=options | more)
         for more in ({}, {"isolation": "serializable"})
     )
-    assert OracleMySql().level(default) == "read-committed"
-    assert "gap locks" in OracleMySql().explain(strict, "G-single-predicate")
+    assert OracleMySqlSystem().level(default) == "read-committed"
+    assert "gap locks" in OracleMySqlSystem().explain(strict, "G-single-predicate")
     for kind in ("lost-write", "G1a", "incompatible-order"):
-        assert OracleMySql().explain(strict, kind) == ""
+        assert OracleMySqlSystem().explain(strict, kind) == ""

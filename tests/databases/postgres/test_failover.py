@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.systems.failover import (
+from splitbrain.systems.common.failover import (
     Copy,
     Demote,
     Follow,

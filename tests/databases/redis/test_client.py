@@ -18,7 +18,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undecodable, Undetermined
-from splitbrain.systems.redis import Redis, node
+from splitbrain.systems.redis import RedisSystem, node
 
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 
@@ -312,7 +312,7 @@ async def explained(server: Server) -> None:
     async def explanation(connection: ReconnectingConnection, *changes: tuple[str, str]) -> str:
         for change in changes:
             await control.ask("CONFIG", "SET", *change)
-        return Redis().explain(spec, "lost-write", await settings_of(connection))
+        return RedisSystem().explain(spec, "lost-write", await settings_of(connection))
 
     assert "appendfsync=everysec" in await explanation(control, ("appendfsync", "everysec"))
     assert await explanation(control, ("appendfsync", "always")) == ""
@@ -323,9 +323,9 @@ async def explained(server: Server) -> None:
     login = ("silent", f">{PASSWORD}")
     await control.ask("ACL", "SETUSER", login[0], "on", login[1], "~*", "+@all", "-config")
     assert await explanation(server.connect(username=login[0])) == ""
-    assert Redis().explain(spec, "lost-write") == ""
+    assert RedisSystem().explain(spec, "lost-write") == ""
     without_faults = TestSpec(workload="set", nodes=("n1",))
-    assert Redis().explain(without_faults, "lost-write", {"appendonly": "no"}) == ""
+    assert RedisSystem().explain(without_faults, "lost-write", {"appendonly": "no"}) == ""
 
 
 def test_lost_write_is_explained_only_by_the_servers_actual_settings(server: Server) -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from splitbrain import TestSpec
-from splitbrain.systems.redis_cluster import RedisCluster
+from splitbrain.systems.redis_cluster import RedisClusterSystem
 
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 
@@ -151,6 +151,8 @@ def test_interrupted_migration_completes_and_loses_nothing(tool: Any, fault: str
 
 def test_loss_after_a_power_cut_names_both_possible_causes() -> None:
     spec = TestSpec(workload="set", nemesis=("power",))
-    cause = RedisCluster().explain(spec, "lost-element", {"replicas": "3", "appendfsync": "no"})
+    cause = RedisClusterSystem().explain(
+        spec, "lost-element", {"replicas": "3", "appendfsync": "no"}
+    )
     assert "failover" in cause
     assert "appendfsync=no" in cause

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.contracts.fault import Shape
 from splitbrain.env.random import Random
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 pytestmark = pytest.mark.processes
 
@@ -38,7 +38,7 @@ def cluster(local_case):
 
         async def with_system(testbed) -> None:
             spec = local_case.run_info().spec
-            running = await Minitikv().start(spec, testbed, Random(7), RealTime())
+            running = await MinitikvSystem().start(spec, testbed, Random(7), RealTime())
             await running.ready()
             await body(testbed, running)
 

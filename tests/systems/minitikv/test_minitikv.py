@@ -10,14 +10,16 @@ from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from tests.runs import run_in_memory
 
 
 def test_lost_update_is_explained_only_by_pessimistic_reads_without_locks() -> None:
     def explanation(kind: str, **options: str | bool) -> str:
         dashed_options = {name.replace("_", "-"): value for name, value in options.items()}
-        return Minitikv().explain(TestSpec(workload="append", options=dashed_options), kind)
+        return MinitikvSystem().explain(
+            TestSpec(workload="append", options=dashed_options), kind
+        )
 
     assert "locking-reads=false" in explanation(
         "lost-update", txn_mode="pessimistic", locking_reads=False

@@ -13,12 +13,12 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 
 def test_declared_defaults_match_the_node_configuration() -> None:
     spec = TestSpec(workload="append", vocabulary="txn", options={"gc-life-s": 60})
-    system, declared = Minitikv(), builtin().options
+    system, declared = MinitikvSystem(), builtin().options
     configs = (system.config(spec, "n1"), KNOBS), (system.pd_config(spec, "n1"), PD_KNOBS)
     for config, names in configs:
         for name in names:
@@ -29,7 +29,7 @@ def test_declared_defaults_match_the_node_configuration() -> None:
 
 def test_sizes_have_a_minimum_but_no_maximum() -> None:
     spec = TestSpec(workload="append", substrate="sim", options={"split-bytes": 1e9})
-    assert Minitikv().config(resolve(spec, builtin()).spec, "n1").split_bytes == 10**9
+    assert MinitikvSystem().config(resolve(spec, builtin()).spec, "n1").split_bytes == 10**9
     with pytest.raises(RequestError, match="invalid value 0 for option id-block"):
         resolve(TestSpec(workload="append", options={"id-block": 0}), builtin())
 

@@ -14,7 +14,7 @@ from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from tests.runs import record_run
 
 CATALOG = catalogs.builtin()
@@ -71,7 +71,10 @@ def test_replicas_stay_spread_over_the_sites() -> None:
 
 def test_topology_is_passed_to_stores_and_placement_driver() -> None:
     test = resolve(SPEC, CATALOG)
-    store, driver = (Minitikv().config(test.spec, "n5"), Minitikv().pd_config(test.spec, "n1"))
+    store, driver = (
+        MinitikvSystem().config(test.spec, "n5"),
+        MinitikvSystem().pd_config(test.spec, "n1"),
+    )
     assert driver is not None
     assert (driver.replicas, driver.location_labels) == (3, ("zone",))
     assert store.labels["n5"] == (("zone", "dc2"),)
@@ -118,7 +121,7 @@ def test_stores_report_regions_as_often_as_the_placement_driver_expects() -> Non
         nodes=("n1", "n2", "n3"),
         options={"region-heartbeat-s": 1.5},
     )
-    system = Minitikv()
+    system = MinitikvSystem()
     driver = system.pd_config(spec, "n1")
     assert driver is not None
     assert system.config(spec, "n1").region_heartbeat_s == driver.region_heartbeat_s == 1.5

@@ -23,10 +23,12 @@ from splitbrain.campaigns.hunt.plan import Inventory, Plan, lead_workloads
 from splitbrain.campaigns.hunt.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.scope import Scope
 from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
+from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.trigger_points import TriggerOptions
@@ -34,7 +36,7 @@ from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import options_of
-from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.lifecycle import validate_system
 
 _REDRAWS = 20
 """How often a simulated configuration is drawn again if it conflicts with the user's options."""
@@ -89,7 +91,7 @@ class Target:
         if (substrates := self._substrates()) != ("sim",):
             self._scope = self.real = self._best_scope(substrates)
             return
-        if isinstance(self._simulated_system()[0], ProgramSystem) or settings.get(
+        if capabilities_of(self._simulated_system()[0]).has_program or settings.get(
             "client_program"
         ):
             self._scope = Scope(workloads, settings, catalog)
@@ -123,7 +125,7 @@ class Target:
             sizes={workload: sizes for workload, (sizes, _) in self._surveys.items()},
             sequences=self._catalog.sequences,
             calm_runs=0 if needs_faults else calm_runs,
-            has_disk_calls=make_system(lead, self._catalog).needs_mounts,
+            has_disk_calls=capabilities_of(make_system(lead, self._catalog)).is_external,
             faults=self.faults,
             is_stack=bool(services_of(make_system(lead, self._catalog), lead)),
         )
@@ -210,16 +212,16 @@ class Target:
         system, spec = self._simulated_system()
         if services_of(system, spec):
             return ("local",)  # only its proxies can lose the replies between services
-        if settings.get("client_program") or isinstance(system, ProgramSystem):
+        if settings.get("client_program") or capabilities_of(system).is_external:
             return "local", "netns"
         try:
             with contextlib.suppress(RequestError):  # it is raised again for a complete spec
-                system.validate(spec)
+                validate_system(system, spec)
         except Unsupported:
             return "local", "netns"
         return ("sim",)
 
-    def _simulated_system(self) -> tuple[System, TestSpec]:
+    def _simulated_system(self) -> tuple[SystemUnderTest, TestSpec]:
         """Return the system, and the incomplete spec from which it was created."""
         spec = TestSpec(
             workload="",
@@ -248,7 +250,9 @@ class Target:
         """The coverage points that a simulated run can reach, whatever its workload."""
         if not self.simulated:
             return ()
-        places = make_system(self.configuration(Choice(0)), self._catalog).places
+        places = instruments_of(
+            make_system(self.configuration(Choice(0)), self._catalog)
+        ).places
         return tuple(name for name, point in places.items() if not point.prevented)
 
     def configuration(self, choice: Choice) -> TestSpec:

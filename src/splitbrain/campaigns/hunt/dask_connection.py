@@ -20,7 +20,7 @@ from splitbrain.campaigns.hunt.code_digest import (
     read_code,
 )
 from splitbrain.errors import HostError, RequestError
-from splitbrain.systems.program import need_driver
+from splitbrain.systems.requirements import need_driver
 
 _CONNECT_S: Final = 10.0
 _COUNT_INTERVAL_S: Final = 1.0

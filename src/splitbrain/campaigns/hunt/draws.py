@@ -33,12 +33,15 @@ from splitbrain.campaigns.hunt.fault_draws import (
     draw_faults,
 )
 from splitbrain.campaigns.hunt.scope import WORKLOADS, Scope
+from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.choices import Choices, sparse_choice
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, minority_kinds
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of, sparse_choice
+from splitbrain.contracts.system import SystemUnderTest, draw_options, op_timeout_of
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.events import DISK_CALL, RESTART
@@ -123,7 +126,7 @@ class Draws:
         return replace(scope.plain[workloads[seed % len(workloads)]], seed=seed)
 
     def _with_cluster(
-        self, plain: TestSpec, system: System, choices: Choices, hints: Hints
+        self, plain: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
     ) -> TestSpec:
         """Draw the nodes, the clients, their options, and the role that faults target."""
         scope, values, workload = self._scope, self._values, plain.workload
@@ -146,9 +149,9 @@ class Draws:
         return self._scope.builtin({**self._values.options, **(_RESTING if rests else {})})
 
     def _system_options(
-        self, spec: TestSpec, system: System, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
     ) -> dict[str, Scalar]:
-        return self._own(spec, system.world_options(spec, choices))
+        return self._own(spec, draw_options(system, spec, choices))
 
     def _own(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
         """Return a system's options, without those of a bundled one that a plugin has taken over."""
@@ -174,7 +177,7 @@ class Draws:
         return options
 
     def _with_faults(
-        self, spec: TestSpec, system: System, choices: Choices, hints: Hints
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
     ) -> TestSpec:
         """Draw the kinds of faults, and add those that the user named."""
         if not self._scope.draws_faults:
@@ -189,7 +192,7 @@ class Draws:
         return replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._scope.named_faults))))
 
     def _crash_loop(
-        self, spec: TestSpec, system: System, choices: Choices, trigger: str
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, trigger: str
     ) -> TestSpec | None:
         """Return a crash loop, or None if the fault model or the user's settings rule it out."""
         options = {
@@ -206,7 +209,7 @@ class Draws:
         interval_t = choices.choice("interval", _CRASH_LOOP_INTERVALS_T)
         interval_s = spec.nemesis_interval_s or round(
             max(
-                interval_t * system.election_timeout_s(spec),
+                interval_t * system.timeouts(spec).election_s,
                 self._values.restart_interval_min_s,
             ),
             3,
@@ -214,7 +217,9 @@ class Draws:
         spec = replace(spec, options={**spec.options, **options}, nemesis_interval_s=interval_s)
         return replace(spec, nemesis=faults) if faults else None
 
-    def _with_schedule(self, spec: TestSpec, system: System, choices: Choices) -> TestSpec:
+    def _with_schedule(
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
+    ) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
         options = _knobs(spec, system, choices) if spec.substrate == "sim" else {}
         if sizes := [it for it in self._values.burst_sizes if spec.nemesis or it > 1]:
@@ -239,12 +244,12 @@ class Draws:
         return {}
 
     def _fault_options(
-        self, spec: TestSpec, system: System, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
     ) -> dict[str, Scalar]:
         """Draw how the faults overlap, the shapes of partitions, and the event that faults wait for."""
         values = self._values
         options: dict[str, Scalar] = {}
-        own_shapes = bundled_faults(system.faults_of).system.hunt_shapes(spec)
+        own_shapes = bundled_faults(instruments_of(system).faults_of).system.hunt_shapes(spec)
         shapes = choices.choice("shapes", (*values.shapes, *own_shapes))
         if shapes and "partition" in spec.nemesis:
             options |= PartitionOptions.named(shapes=shapes)
@@ -263,7 +268,7 @@ class Draws:
         return {**options, **RotationOptions.named(rotation=rotation)}
 
     def _timeout_option(
-        self, spec: TestSpec, system: System, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
     ) -> Mapping[str, Scalar]:
         """Draw the clients' timeout. It is never shorter than half of the system's default."""
         timeout_t = choices.choice("timeout", self._values.op_timeouts_t)
@@ -272,18 +277,18 @@ class Draws:
         if timeout_t is None:
             return {}
         timeout_s = max(
-            timeout_t * system.election_timeout_s(spec), system.op_timeout_s(spec) / 2
+            timeout_t * system.timeouts(spec).election_s, op_timeout_of(system, spec) / 2
         )
         return RunOptions.named(op_timeout=round(timeout_s, 3))
 
     def _with_pace(
-        self, spec: TestSpec, system: System, choices: Choices, hints: Hints
+        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
     ) -> TestSpec:
         """Draw the rate, the nemesis interval and the duration."""
         values, settings = self._values, self._scope.settings
         interval_s, stretch = spec.nemesis_interval_s, 1
         if spec.nemesis:
-            election_s = system.election_timeout_s(spec)
+            election_s = system.timeouts(spec).election_s
             if not interval_s:
                 interval_s, stretch = self._interval(spec, election_s, choices, hints)
             rate_hz = choices.choice("rate", values.rates) / (
@@ -338,21 +343,23 @@ def _crashes_only_node(spec: TestSpec) -> bool:
     return is_single and not RESTARTING.isdisjoint(spec.nemesis)
 
 
-def _can_await(event: str, spec: TestSpec, system: System) -> bool:
+def _can_await(event: str, spec: TestSpec, system: SystemUnderTest) -> bool:
     restarts = not {*RESTARTING, "restart"}.isdisjoint(spec.nemesis)
-    if (event == RESTART and not restarts) or (event == DISK_CALL and not system.needs_mounts):
+    if (event == RESTART and not restarts) or (
+        event == DISK_CALL and not capabilities_of(system).is_external
+    ):
         return False
     return _may_overlap(spec, system)
 
 
-def _may_overlap(spec: TestSpec, system: System) -> bool:
+def _may_overlap(spec: TestSpec, system: SystemUnderTest) -> bool:
     """Whether faults may affect any number of nodes, as those that wait for events can."""
-    return not minority_kinds(fault_model_of(system, spec))
+    return not minority_kinds(system.faults(spec).kinds)
 
 
-def _knobs(spec: TestSpec, system: System, choices: Choices) -> dict[str, Scalar]:
+def _knobs(spec: TestSpec, system: SystemUnderTest, choices: Choices) -> dict[str, Scalar]:
     """Draw the simulator's timing settings, except those that are outside the fault model."""
-    fault_model = fault_model_of(system, spec)
+    fault_model = system.faults(spec).kinds
 
     def is_suitable(fault: Fault) -> bool:
         if fault == Fault.CLIENT_LINKS and _crashes_only_node(spec):

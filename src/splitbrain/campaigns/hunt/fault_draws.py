@@ -13,10 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog
@@ -42,7 +44,7 @@ _OWN_PER_DRAW = 8
 
 def draw_faults(
     spec: TestSpec,
-    system: System,
+    system: SystemUnderTest,
     catalog: Catalog,
     choices: Choices,
     *,
@@ -67,7 +69,7 @@ def draw_faults(
 
 
 def draw_crash(
-    spec: TestSpec, system: System, catalog: Catalog, choices: Choices
+    spec: TestSpec, system: SystemUnderTest, catalog: Catalog, choices: Choices
 ) -> tuple[str, ...]:
     """Return one of the ``RESTARTING`` faults, or none if the system withstands neither."""
     crashes = [
@@ -90,10 +92,13 @@ def _calm_draws(spec: TestSpec) -> Sequence[bool]:
 
 
 def fault_groups(
-    spec: TestSpec, system: System, catalog: Catalog
+    spec: TestSpec, system: SystemUnderTest, catalog: Catalog
 ) -> Mapping[str, Sequence[str]]:
     """Return the faults of each group, repeated by weight."""
-    own, generic = bundled_faults(system.faults_of).system, bundled_faults("").nemeses
+    own, generic = (
+        bundled_faults(instruments_of(system).faults_of).system,
+        bundled_faults("").nemeses,
+    )
     weights = {**_MAIN, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
     groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
     for name, fault in _candidates(spec, catalog, system).items():
@@ -103,7 +108,7 @@ def fault_groups(
     return groups
 
 
-def _candidates(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+def _candidates(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -> Faults:
     """Return the faults to draw from. A fault that is a member of another is not drawn alone."""
     faults = withstood_faults(spec, catalog, system)
     grouped = {member.name for fault in faults.values() for member in fault.members}

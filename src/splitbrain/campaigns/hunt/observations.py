@@ -13,7 +13,6 @@ import msgspec
 from splitbrain.checkers.bands import effect_of, fault_bands, phase_marks
 from splitbrain.checkers.plays import PlayRecord, plays
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.system import fault_model_of
 from splitbrain.contracts.test import Test
 from splitbrain.harness.driver import Progress
 from splitbrain.harness.setup import LINK_DIAGNOSIS
@@ -73,8 +72,8 @@ class Observer:
     def observation(self, test: Test, run: StoredRun) -> Observation:
         """Summarize the finished run."""
         least_s, most_s = _STALL_RANGE_S
-        tolerated_s = min(most_s, max(least_s, test.system.election_timeout_s(run.spec) / 2))
-        if Fault.PAUSE in fault_model_of(test.system, run.spec):
+        tolerated_s = min(most_s, max(least_s, test.system.timeouts(run.spec).election_s / 2))
+        if Fault.PAUSE in test.system.faults(run.spec).kinds:
             tolerated_s = _PAUSE_MAX_S
         return msgspec.structs.replace(
             history_observation(run), overloaded=self.stall_s > tolerated_s

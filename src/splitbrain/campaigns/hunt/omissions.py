@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import fault_model_of
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.old_plugins import why_missing
 from splitbrain.runner.resolve import abilities_of
 
 UNNAMED_WORKLOAD = "not named as an argument"
@@ -37,11 +37,11 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
     """Return a reason for each fault that is not ``used``. A group stands for its members."""
     system = make_system(spec, catalog)
     nemeses = faults_of(spec, system, catalog.families).nemeses
-    model = fault_model_of(system, spec)
+    model = system.faults(spec).kinds
     available, reasons = abilities_of(spec, system, make_substrate(spec, catalog), catalog)
 
     def reason_for(fault: type[FaultInjector]) -> str:
-        is_promised = fault.name in system.further_faults(spec)
+        is_promised = fault.name in system.faults(spec).also
         kinds = fault.kinds if is_promised else fault.kinds.intersection(model)
         if len(spec.nodes) == 1 and fault.kinds & {*BETWEEN_NODES, Fault.PAUSE}:
             return "the system has only one node"
@@ -49,7 +49,7 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
             return f"not in the fault model of {spec.system}"
         if kinds and kinds.isdisjoint(available):
             return reasons[min(kinds)]
-        missing = fault.missing(spec, system) or ""
+        missing = why_missing(fault, spec, system) or ""
         if issubclass(fault, RoutineFault) and "does not declare" in missing:
             return f"{spec.system} declares no such operation. See docs/guides/routine-operations.md"
         return missing or _UNNAMED_FAULT

@@ -19,12 +19,13 @@ from splitbrain.campaigns.hunt.goals import (
     Smoke,
 )
 from splitbrain.campaigns.hunt.scope import WORKLOADS
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.variation import values_for
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
@@ -95,7 +96,7 @@ class PlanDraws(Draws):
         largest = 0
         for _, (spec, *_) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
             try:
-                reject_conflicts(self._catalog.spec_for_builtins(spec))
+                reject_conflicts(spec)
             except RequestError:
                 return {}, dict.fromkeys(
                     reasons, "the given settings apply only to random faults"
@@ -116,7 +117,7 @@ class PlanDraws(Draws):
 
     def _clusters(
         self, goal: Goal, seed: int, hints: Hints, presets: Sequence[str]
-    ) -> Iterator[tuple[TestSpec, System, Choices]]:
+    ) -> Iterator[tuple[TestSpec, SystemUnderTest, Choices]]:
         """Yield candidates. Unless the goal is varied, each size comes first with default settings."""
         scope = self._scope
         workloads = [name for name in scope.workloads if name not in hints.skipped]
@@ -146,15 +147,19 @@ class PlanDraws(Draws):
             if spec.level == default.level or not isinstance(goal, FullLoad):
                 yield self._with_presets(spec, system, presets), system, choices
 
-    def _with_presets(self, spec: TestSpec, system: System, presets: Sequence[str]) -> TestSpec:
+    def _with_presets(
+        self, spec: TestSpec, system: SystemUnderTest, presets: Sequence[str]
+    ) -> TestSpec:
         """Set those options of the presets that the test accepts and the system's tables allow."""
-        for name, options in system.hunt_presets.items():
+        for name, options in system.variations.presets.items():
             if name not in (_ALWAYS, *PRESETS):
-                raise UnknownName("preset in hunt_presets", name, (_ALWAYS, *PRESETS))
+                raise UnknownName("preset in the system's presets", name, (_ALWAYS, *PRESETS))
             for option in self._catalog.stored_options(options):
                 if option not in self._catalog.options:
-                    raise UnknownName("option in hunt_presets", option, self._catalog.options)
-        tables = {**system.hunt_options, **system.hunt_client_options}
+                    raise UnknownName(
+                        "option in the system's presets", option, self._catalog.options
+                    )
+        tables = {**system.variations.options, **system.variations.client_options}
         wanted: dict[str, Scalar] = {}
         if "many-keys" in presets:
             wanted |= self._declared(spec, _MANY_KEYS)
@@ -163,7 +168,7 @@ class PlanDraws(Draws):
                 k: v for k, v in _RETRIES.items() if v in values_for(spec, k, tables.get(k, ()))
             }
         for preset in () if RunOptions.of(spec).endpoints else presets:
-            wanted |= self._own(spec, system.hunt_presets.get(preset, {}))
+            wanted |= self._own(spec, system.variations.presets.get(preset, {}))
         for name, value in wanted.items():
             is_ruled_out = name in tables and not values_for(spec, name, tables[name])
             if name not in self._scope.given and not is_ruled_out:
@@ -191,7 +196,7 @@ class PlanDraws(Draws):
         self,
         goal: Smoke | FullLoad,
         spec: TestSpec,
-        system: System,
+        system: SystemUnderTest,
         choices: Choices,
         hints: Hints,
     ) -> TestSpec:
@@ -207,7 +212,7 @@ class PlanDraws(Draws):
         self,
         names: Sequence[str],
         spec: TestSpec,
-        system: System,
+        system: SystemUnderTest,
         choices: Choices,
         hints: Hints,
     ) -> TestSpec:
@@ -221,9 +226,9 @@ class PlanDraws(Draws):
             self._with_schedule(spec, system, choices), system, choices, hints
         )
 
-    def _on_each_service(self, fault: str, spec: TestSpec, system: System) -> TestSpec:
+    def _on_each_service(self, fault: str, spec: TestSpec, system: SystemUnderTest) -> TestSpec:
         """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""
-        election_s = system.election_timeout_s(spec)
+        election_s = system.timeouts(spec).election_s
         interval_s = spec.nemesis_interval_s or election_s * (
             _SILENT_T if fault in SILENT else 1
         )
@@ -233,9 +238,9 @@ class PlanDraws(Draws):
         return self._paced(self._with_defaults(spec, FAULT_OPTIONS), _SERVICE_RATE_HZ, length_s)
 
     def _sequenced(
-        self, goal: Sequences, spec: TestSpec, system: System, hints: Hints
+        self, goal: Sequences, spec: TestSpec, system: SystemUnderTest, hints: Hints
     ) -> TestSpec:
-        election_s = system.election_timeout_s(spec)
+        election_s = system.timeouts(spec).election_s
         options = SequenceOptions.named(
             sequence_rounds=goal.rounds,
             sequence_variant=goal.variant,

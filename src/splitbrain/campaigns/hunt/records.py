@@ -23,7 +23,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage, location_of
 from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, by_cause, is_violation
 from splitbrain.campaigns.hunt.tasks import command_of
-from splitbrain.contracts.system import with_defaults
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.results.hunt_page import (
@@ -37,6 +37,7 @@ from splitbrain.results.hunt_page import (
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.old_plugins import current_system
 
 FORMAT = 1
 """The format version of ``hunt.json``. Readers reject newer versions."""
@@ -117,7 +118,7 @@ class Records:
 
 def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]:
     """List the coverage points of the systems that the hunts have simulated."""
-    systems = [with_defaults(make()) for make in catalog.systems.values()]
+    systems = [current_system(make()) for make in catalog.systems.values()]
     return [
         PlaceCoverage(
             name=name,
@@ -126,8 +127,8 @@ def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]
             runs=knowledge.places.get(name, Tally()).runs,
         )
         for system in systems
-        if system.places.keys() & knowledge.places
-        for name, point in system.places.items()
+        if instruments_of(system).places.keys() & knowledge.places
+        for name, point in instruments_of(system).places.items()
     ]
 
 

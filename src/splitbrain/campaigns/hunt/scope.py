@@ -17,7 +17,7 @@ from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import fault_model_of
+from splitbrain.contracts.variation import node_counts
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import Catalog, builtin, make_system
 from splitbrain.runner.resolve import abilities_of, resolve
@@ -127,7 +127,7 @@ class Scope:
         if not self.draws_faults or self._has_endpoints:
             return []
         test = resolve(next(iter(self.plain.values())), self.catalog)
-        spec, model = test.spec, fault_model_of(test.system, test.spec)
+        spec, model = test.spec, test.system.faults(test.spec).kinds
         available, reasons = abilities_of(
             spec, test.system, test.substrate, self.catalog, clocks=False
         )
@@ -208,7 +208,7 @@ class Scope:
     def node_counts(self, spec: TestSpec) -> Sequence[int]:
         if self.has_existing_nodes or "nodes" in self.settings:
             return (self.settings.get("nodes", DEFAULTS["nodes"]),)
-        return make_system(spec, self.catalog).hunt_node_counts(spec)
+        return node_counts(make_system(spec, self.catalog).variations, spec)
 
     def allows(self, spec: TestSpec) -> bool:
         """Whether a test leaves the fault model no further than the user has requested.

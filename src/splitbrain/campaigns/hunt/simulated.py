@@ -12,11 +12,13 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, fault_model_of
+from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.contracts.testbed import TOPOLOGIES
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
@@ -30,6 +32,7 @@ from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.specify import with_checks
 from splitbrain.substrates.sim.knobs import draw_hunt_options
+from splitbrain.systems.lifecycle import validate_system
 from splitbrain.workloads.keys import StalenessOptions
 from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.mix import MixOptions
@@ -173,8 +176,10 @@ def draw_configuration(
     spec = with_checks(
         _with_options(spec, _draw_options(spec, workload, target, choices)), target
     )
-    spec = msgspec.structs.replace(spec, nodes=(*spec.nodes, *target.further_nodes(spec)))
-    election_s = target.election_timeout_s(spec)
+    spec = msgspec.structs.replace(
+        spec, nodes=(*spec.nodes, *instruments_of(target).further_nodes(spec))
+    )
+    election_s = target.timeouts(spec).election_s
     interval_s = round(choices.choice("interval", _INTERVALS_T) * election_s, 3)
     time_limit_s = round(choices.choice("time-limit", _LENGTHS_T) * election_s, 3)
     max_rate_hz = _OPERATIONS.get(spec.vocabulary, 600) / time_limit_s
@@ -190,11 +195,11 @@ def _with_options(spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
     return msgspec.structs.replace(spec, options={**spec.options, **options})
 
 
-def _with_sites(spec: TestSpec, target: System, choices: Choices) -> TestSpec:
+def _with_sites(spec: TestSpec, target: SystemUnderTest, choices: Choices) -> TestSpec:
     """Sometimes spread the nodes over sites, which affects where a system places its replicas."""
     topology = choices.choice("topology", _TOPOLOGIES)
     is_possible = topology and len(spec.nodes) >= len(TOPOLOGIES[topology])
-    if not is_possible or Fault.DELAY not in fault_model_of(target, spec):
+    if not is_possible or Fault.DELAY not in target.faults(spec).kinds:
         return spec
     delay_ms = choices.choice("site-delay-ms", _SITE_DELAYS_MS)
     spec = _with_options(spec, TestbedOptions.named(site_delay_ms=delay_ms))
@@ -206,14 +211,16 @@ def _takes_locks(spec: TestSpec) -> bool:
 
 
 def _draw_options(
-    spec: TestSpec, workload: Workload, target: System, choices: Choices
+    spec: TestSpec, workload: Workload, target: SystemUnderTest, choices: Choices
 ) -> dict[str, Scalar]:
     """Draw the options of the system, the trigger points, the simulator and the workload."""
-    options = dict(target.world_options(spec, choices))
-    if trigger_point_names(target.places):
+    options = dict(draw_options(target, spec, choices))
+    if trigger_point_names(instruments_of(target).places):
         share = choices.choice("moments", _TRIGGERED_FRACTIONS)
         options |= TriggerOptions.named(moments=share)
-        halfway_triggers = [name for name, point in target.places.items() if point.halfway]
+        halfway_triggers = [
+            name for name, point in instruments_of(target).places.items() if point.halfway
+        ]
         max_triggers = choices.choice("halfway", _HALFWAY_COUNTS)
         if share and max_triggers and halfway_triggers:
             at = choices.sample("at", halfway_triggers, 1, max_triggers)
@@ -232,10 +239,14 @@ def _draw_options(
 
 
 def _with_faults(
-    spec: TestSpec, catalog: Catalog, target: System, choices: Choices, interval_s: float
+    spec: TestSpec,
+    catalog: Catalog,
+    target: SystemUnderTest,
+    choices: Choices,
+    interval_s: float,
 ) -> TestSpec:
     """Add a few faults of each class to the spec, together with their options."""
-    own = bundled_faults(target.faults_of).system
+    own = bundled_faults(instruments_of(target).faults_of).system
     unsuitable = own.unsuitable(spec)
     faults = {
         name: fault
@@ -263,7 +274,9 @@ def _with_faults(
     shapes = choices.choice("shapes", (*_SHAPES, *own.hunt_shapes(spec)))
     if shapes and "partition" in drawn:
         spec = _with_options(spec, PartitionOptions.named(shapes=shapes))
-        if shapes == _NEXT_LEADER and own.election_moment in trigger_point_names(target.places):
+        if shapes == _NEXT_LEADER and own.election_moment in trigger_point_names(
+            instruments_of(target).places
+        ):
             at_election = TriggerOptions.named(
                 moments=max(_TRIGGERED_FRACTIONS), at=own.election_moment
             )
@@ -279,17 +292,17 @@ def _with_caused_triggers(
     options: Mapping[str, Scalar],
     faults: Sequence[type[FaultInjector]],
     choices: Choices,
-    target: System,
+    target: SystemUnderTest,
 ) -> Mapping[str, Scalar]:
     """Restrict the awaited trigger points to those that the configuration's faults can cause.
 
     Otherwise half of the faults would wait for a trigger point that never occurs. For a custom
     system the causes are unknown, so the drawn trigger points are kept.
     """
-    existing_triggers = frozenset(trigger_point_names(target.places))
+    existing_triggers = frozenset(trigger_point_names(instruments_of(target).places))
     is_foreign_system = all(
         existing_triggers.isdisjoint(fault.caused_moments)
-        for fault in bundled_faults(target.faults_of).nemeses.values()
+        for fault in bundled_faults(instruments_of(target).faults_of).nemeses.values()
     )
     awaits_election = PartitionOptions.of(options).shapes == (_NEXT_LEADER,)
     if TriggerOptions.of(options).at is None or awaits_election or is_foreign_system:
@@ -321,9 +334,11 @@ def _class_of(fault: type[FaultInjector]) -> str:
     return "disturbances" if fault.first_alone or fault.name in _CLOCKS else "failures"
 
 
-def suitable_workloads(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]:
+def suitable_workloads(
+    system: SystemUnderTest, spec: TestSpec, catalog: Catalog
+) -> Iterator[str]:
     """Yield each default workload that the system can run, repeated according to its weight."""
-    spec = msgspec.structs.replace(spec, timestamps=system.timestamps)
+    spec = msgspec.structs.replace(spec, timestamps=system.driver.timestamps)
     for name, weight in _WORKLOADS.items():
         if name not in system.vocabularies:
             try:
@@ -336,7 +351,9 @@ def suitable_workloads(system: System, spec: TestSpec, catalog: Catalog) -> Iter
         yield from (name,) * weight
     for name, weight in _OWN_WORKLOADS.get(spec.system, {}).items():
         with contextlib.suppress(NotInstalled):
-            system.validate(msgspec.structs.replace(spec, workload=name, vocabulary="txn"))
+            validate_system(
+                system, msgspec.structs.replace(spec, workload=name, vocabulary="txn")
+            )
             yield from (name,) * weight
 
 
@@ -347,11 +364,11 @@ def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
     a short hunt varied, and inheriting those settings does not find more bugs.
     """
     system = make_system(spec, catalog)
-    election_s = system.election_timeout_s(spec)
+    election_s = system.timeouts(spec).election_s
     return {
         **spec.options,
         "workload": spec.workload,
-        "nodes": len(spec.nodes) - len(system.further_nodes(spec)),
+        "nodes": len(spec.nodes) - len(instruments_of(system).further_nodes(spec)),
         "topology": spec.topology,
         "concurrency": spec.concurrency,
         "rate": spec.rate_hz,

@@ -34,6 +34,7 @@ from splitbrain.campaigns.hunt.observations import Observation, Observer, histor
 from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
@@ -50,7 +51,6 @@ from splitbrain.runner.run import BrokenRun, check_unfinished, run
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.overload import Overloaded, stopping_overloads
 from splitbrain.substrates.sim.python.preloads import observing_imports
-from splitbrain.systems.program import ProgramSystem
 
 _RUN_CPU_S = 300.0
 """The CPU time after which a simulation is considered hung. A normal one takes a few seconds."""
@@ -196,7 +196,7 @@ def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation 
     with observing_imports() as imports:
         result = run(test, catalog, store=None, check_after=(Overloaded,))
     assert result.in_memory is not None
-    if not isinstance(test.system, ProgramSystem):
+    if not capabilities_of(test.system).has_program:
         return result.portable(), None
     observation = history_observation(result.in_memory)
     if spec.options.keys().isdisjoint(PythonOptions.named(sim_preload=None)):

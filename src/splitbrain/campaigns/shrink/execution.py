@@ -11,6 +11,7 @@ from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import Search
 from splitbrain.campaigns.shrink.spec import with_options
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
@@ -18,7 +19,6 @@ from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
-from splitbrain.systems.program import ProgramSystem
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,7 +56,7 @@ def shrink_spec(
         CannotError: the original spec does not reproduce the anomaly.
     """
     reductions = None
-    if isinstance(make_system(spec, catalog), ProgramSystem):
+    if capabilities_of(make_system(spec, catalog)).has_program:
         reductions = Reductions(spec, kind, catalog, is_invalid=True, fixed=frozenset())
 
     def run_test(candidate: TestSpec) -> RunResult:

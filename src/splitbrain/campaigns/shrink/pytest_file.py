@@ -12,8 +12,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.campaigns.shrink.spec import faults_of
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
@@ -36,7 +37,7 @@ def file_name(kind: str) -> str:
 
 def python_test(
     spec: TestSpec,
-    system: System,
+    system: SystemUnderTest,
     kind: str,
     verdict: str,
     *,
@@ -147,10 +148,10 @@ def _arguments(
 
 
 def settings_of(
-    spec: TestSpec, system: System, catalog: Catalog | None = None
+    spec: TestSpec, system: SystemUnderTest, catalog: Catalog | None = None
 ) -> Mapping[str, Any]:
     """Return the ``splitbrain.run`` arguments for a spec, except its script and seed."""
-    added_nodes = system.further_nodes(spec)
+    added_nodes = instruments_of(system).further_nodes(spec)
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     return {
         "system": spec.system,

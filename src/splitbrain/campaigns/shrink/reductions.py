@@ -13,11 +13,15 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.flaky_search import Reduction
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
+from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import Choices, explanation_of, fault_model_of
+from splitbrain.contracts.system import DrawsOptions, draw_options
 from splitbrain.contracts.test import Test
+from splitbrain.contracts.variation import node_counts, values_for, varied_options
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -110,7 +114,7 @@ class Reductions:
     ) -> None:
         self._kind, self._catalog, self._suspect = kind, catalog, suspect
         self._original = test = resolve(original, catalog)
-        self._explanation = explanation_of(test.system, test.spec, kind, None)
+        self._explanation = test.system.explain(test.spec, kind, None)
         self._fixed = frozenset(map(catalog.option_key, fixed))
         self._is_scripted = bool(original.schedule or original.operations)
         self._optional = self._builtin(_SCHEDULE | _LOAD).union(
@@ -129,10 +133,13 @@ class Reductions:
         """Whether the system lets hunts vary an option. Any other one may be required for safety."""
         spec, system = self._original.spec, self._original.system
         without = replace(spec, options={n: v for n, v in spec.options.items() if n != name})
-        return any(
+        for key, values in varied_options(system.variations, without).items():
+            if self._catalog.option_key(key) == name and not isinstance(system, SelfManaged):
+                return bool(values_for(without, key, values))
+        return isinstance(system, DrawsOptions) and any(
             self._catalog.option_key(drawn) == name
             for seed in range(_SYSTEM_DRAWS)
-            for drawn in system.world_options(without, Choices(Random(seed), spec.options))
+            for drawn in draw_options(system, without, Choices(Random(seed), spec.options))
         )
 
     def of(self, spec: TestSpec) -> Sequence[Reduction]:
@@ -164,7 +171,7 @@ class Reductions:
             return
         count = len(self._counted_nodes(spec))
         if _LOCATIONS.isdisjoint(spec.options):
-            counts = {*self._original.system.hunt_node_counts(spec)}
+            counts = {*node_counts(self._original.system.variations, spec)}
             counts |= set() if spec.nemesis else {1}
             if fewer := max((n for n in counts if n < count), default=0):
                 risk = 0.2 if fewer > 1 else 0.5
@@ -184,7 +191,7 @@ class Reductions:
             return
         interval_s = 0.0
         if spec.nemesis:
-            election_s = self._original.system.election_timeout_s(spec)
+            election_s = self._original.system.timeouts(spec).election_s
             interval_s = spec.nemesis_interval_s or election_s
         length_s = round(max(spec.time_limit_s / 2, _LENGTH_MIN_S, _INTERVALS_MIN * interval_s))
         if length_s <= 0.75 * spec.time_limit_s:
@@ -193,7 +200,7 @@ class Reductions:
             )
 
     def _counted_nodes(self, spec: TestSpec) -> tuple[str, ...]:
-        further_nodes = make_system(spec, self._catalog).further_nodes(spec)
+        further_nodes = instruments_of(make_system(spec, self._catalog)).further_nodes(spec)
         return tuple(name for name in spec.nodes if name not in further_nodes)
 
     def apply(self, spec: TestSpec, reductions: Sequence[Reduction]) -> TestSpec | None:
@@ -235,7 +242,9 @@ class Reductions:
             time_limit_s=number("length", spec.time_limit_s),
             options={name: v for name, v in spec.options.items() if name not in removed},
         )
-        further_nodes = make_system(smaller, self._catalog).further_nodes(smaller)
+        further_nodes = instruments_of(make_system(smaller, self._catalog)).further_nodes(
+            smaller
+        )
         return replace(smaller, nodes=(*nodes, *further_nodes))
 
     def _without_sequences(self, spec: TestSpec, removed: Sequence[object]) -> TestSpec:
@@ -264,30 +273,30 @@ class Reductions:
         optional = self._optional | self._unneeded | self._builtin(_TIMING | _BOOKKEEPING)
         if not original.spec.options.keys() - spec.options.keys() <= optional:
             return False
-        fault_model = fault_model_of(test.system, spec)
+        fault_model = test.system.faults(spec).kinds
         if len(spec.nodes) < len(original.spec.nodes):
             limited = {f"start-{kind}" for kind in minority_kinds(fault_model) & test.named}
             sizes = [len(fault.targets) for fault in spec.schedule if fault.f in limited]
             if limited and 2 * max([1, *sizes]) >= len(spec.nodes):
                 return False
-        outside = original.named.difference(fault_model_of(original.system, original.spec))
+        outside = original.named.difference(original.system.faults(original.spec).kinds)
         return test.named.difference(fault_model) <= outside and self._has_same_guarantee(test)
 
     def _has_same_guarantee(self, test: Test) -> bool:
-        explanation = explanation_of(test.system, test.spec, self._kind, None)
+        explanation = test.system.explain(test.spec, self._kind, None)
         is_same_level = test.spec.level == self._original.spec.level
         return is_same_level and explanation in ("", self._explanation)
 
     def _keeps_promises(self, spec: TestSpec) -> bool:
         """Whether the failure would be no more expected than in the original configuration."""
         original, test = self._original, resolve(spec, self._catalog)
-        builtin_spec = self._catalog.spec_for_builtins(spec)
+        builtin_spec = spec
         if not spec.schedule:
             reject_idle_triggers(builtin_spec)
         if not {*(RotationOptions.of(builtin_spec).required or ())} <= {*spec.nemesis}:
             return False
         if len(spec.nodes) < min(len(original.spec.nodes), 3):
-            needs_more = minority_kinds(fault_model_of(test.system, spec))
+            needs_more = minority_kinds(test.system.faults(spec).kinds)
             if test.named & (needs_more | (BETWEEN_NODES if len(spec.nodes) == 1 else set())):
                 return False
         return test.outside <= original.outside and self._has_same_guarantee(test)

@@ -24,6 +24,8 @@ from splitbrain.errors import RequestError
 
 NS = 1_000_000_000
 
+PD_LOG_FILE = "pd.log"
+
 
 class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One member's configuration. All times are before scaling.

@@ -15,7 +15,7 @@ from splitbrain.cluster.failpoints import FailPoints
 from splitbrain.cluster.messages import PdRaftBatch, RaftMessage
 from splitbrain.cluster.messages.pd_types import PdBusy, PdError, PdNotLeader
 from splitbrain.cluster.pd import invariants
-from splitbrain.cluster.pd.config import PdConfig
+from splitbrain.cluster.pd.config import PD_LOG_FILE, PdConfig
 from splitbrain.cluster.pd.state import Command, PdState, decode_command, encode_command
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.invariants import Member
@@ -23,7 +23,6 @@ from splitbrain.cluster.raft.types import Entry, EntryKind, Ready, RestoredState
 from splitbrain.cluster.storage.logfile import LogFile, Stored
 from splitbrain.env import Env
 
-PD_LOG_FILE = "pd.log"
 LEADER = Role.LEADER
 
 

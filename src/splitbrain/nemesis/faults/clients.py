@@ -23,7 +23,7 @@ from splitbrain.contracts.clients import Call, DriverOptions, LeaseOptions
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.env.tasks import end_tasks
 from splitbrain.history.op import Op
@@ -82,10 +82,10 @@ class _ClientFault(FaultInjector):
     _defaults: ClassVar[Mapping[str, float]]
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if spec.substrate == "sim" or not hasattr(os, "pidfd_open"):
             return "needs real TCP connections and Linux 5.3 or newer. Use --on local"
-        if not system.proxied_clients:
+        if not system.driver.proxied:
             return (
                 f"needs a separate connection for each client, but the clients of {spec.system} "
                 "share their connections or choose their own addresses. Use a system that is "
@@ -509,7 +509,7 @@ class ClientPause(_ClientFault):
     _defaults: ClassVar[Mapping[str, float]] = {"count": 1, "ttls": _TTLS[0]}
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if spec.vocabulary != "lock":
             return (
                 "needs clients that hold locks with a lease. Use the lock workload, with a "

@@ -28,7 +28,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.node_crash import lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.errors import HostError, NodeFailed, Unsupported
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
@@ -98,13 +98,13 @@ class _DataFault(FaultInjector):
         return None
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
-        if not system.data_files:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
+        if not system.server.data_files:
             return (
                 f"needs to know which files hold a node's data, but {spec.system} does not "
                 "list any. Add them to the system's class, as in data_files = ('my.log',)"
             )
-        for file in system.data_files:
+        for file in system.server.data_files:
             if ".." in file.split("/"):
                 return (
                     "only corrupts files inside a node's data directory, but the data_files "

@@ -6,14 +6,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
-from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program, Testbed
+from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, HostError, NodeFailed
 from splitbrain.nemesis.base import FaultContext
@@ -79,19 +80,17 @@ class ChangeMembers(RoutineFault):
     runs_in_background = True
     is_instant = True
 
-    joining_program: ClassVar[Callable[[TestSpec, Testbed, str], Program]]
-
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
         self._lock = asyncio.Lock()
         self._pending: _Replacement | None = None
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
-        if not hasattr(system, "program_for_joining"):
-            return f"needs a subclass of ProgramSystem, and {spec.system} is not one"
+        if not capabilities_of(system).has_program:
+            return f"needs the method program, which {spec.system} does not define"
         if in_existing_containers(spec):
             return (
                 "cannot run in existing containers, because it erases a node's data. Remove "
@@ -348,7 +347,7 @@ class ChangeMembers(RoutineFault):
         return cause is not None
 
     def _program(self, change: _Replacement) -> Program:
-        return type(self).joining_program(self.run.spec, self.run.testbed, change.node.name)
+        return self.run.running.program_for_joining(change.node.name)
 
     def _idle_program(self, change: _Replacement) -> Program:
         if self.run.spec.substrate == "sim":

@@ -7,10 +7,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import ClassVar, Final
 
+from splitbrain.contracts.capabilities import routines_of
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.routine import Routine
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.members import ChangeMembers
@@ -54,7 +55,7 @@ class Transfer(_BriefFault):
     is_instant = True
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         for start in (each for each in spec.schedule if each.f == f"start-{cls.name}"):
             # A recorded transfer also has ``from``, and may come from a larger cluster.
             to = start.parameters.get("to")
@@ -115,7 +116,7 @@ class Maintenance(_BriefFault):
     role: ClassVar[str] = "one"
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
         if not cls.routines[cls.methods[0]].keeps_data and in_existing_containers(spec):
@@ -198,15 +199,11 @@ def _with_error(observed: str, reply: Reply) -> str:
     return f"{observed} (the operation failed: {reply.error})" if reply.error else observed
 
 
-def routine_faults(system: System) -> Mapping[str, type[FaultInjector]]:
+def routine_faults(system: SystemUnderTest) -> Mapping[str, type[FaultInjector]]:
     """Return the faults that call this system's routine operations, by name."""
-    routines = system.routine_operations()
-    bound = {
-        "routines": routines,
-        "joining_program": getattr(system, "program_for_joining", None),
-    }
+    routines = routines_of(system)
     faults = [
-        type(fault.__name__, (fault,), {**bound, "__doc__": fault.__doc__})
+        type(fault.__name__, (fault,), {"routines": routines, "__doc__": fault.__doc__})
         for fault in (Transfer, ChangeMembers)
         if not routines.keys().isdisjoint(fault.methods)
     ]

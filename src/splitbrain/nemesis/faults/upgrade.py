@@ -11,7 +11,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.binaries import LAUNCH_ID, BinariesOptions
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HostError, NodeFailed, Undetermined
 from splitbrain.nemesis.base import FaultContext, FaultInjector
@@ -64,7 +64,7 @@ class Upgrade(FaultInjector):
         self._old_version = ""
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if BinariesOptions.of(spec).upgrade_binaries:
             return None
         return (
@@ -158,12 +158,9 @@ class Upgrade(FaultInjector):
 
     async def _query(self, name: str) -> str | None:
         """Like ``_version``, but return None if the server does not respond."""
-        query = getattr(self.run.running, "version_on", None)
-        if query is None:
-            return ""
         try:
             async with asyncio.timeout(_QUERY_S):
-                version: str | None = await query(name)
+                version = await self.run.running.version_on(name)
         except (OSError, Definite, Undetermined):
             return None
         return None if not version and self._old_version else version

@@ -134,7 +134,7 @@ class Play:
         If the system reports no leader, each variant takes another node for it.
         """
         excluded = self._names([besides])
-        is_sharded = getattr(self._run.running, "has_leader_per_shard", False)
+        is_sharded = self._run.running.has_leader_per_shard
         if excluded and (is_sharded or not self._stage.reports_leader):
             await self.sleep(_FAILOVER_T)
         try:

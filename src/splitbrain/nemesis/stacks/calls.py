@@ -7,11 +7,12 @@ from collections.abc import Collection, Sequence
 from typing import Final, cast
 
 from splitbrain.checkers.result_text import counted
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.clients import Call
 from splitbrain.contracts.fault import Cut, Injection, Proof
 from splitbrain.contracts.services import service_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.nemesis.base import FaultInjector
@@ -188,13 +189,13 @@ class _CallFault(MessageFault, _BetweenServices):
     """Affects the calls of each service, and those of splitbrain's clients, in turn."""
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         starts = (each for each in spec.schedule if each.f == f"start-{cls.name}")
         targets = {
             *(RotationOptions.of(spec).targets or ()),
             *(t for it in starts for t in it.targets),
         }
-        named = targets.intersection(system.targets) - {*system.client_nodes(spec)}  # type: ignore[attr-defined]
+        named = targets.intersection(system.targets) - {*client_nodes_of(system, spec)}  # type: ignore[attr-defined]
         if named and not _has_link_proxies(spec):
             return f"can target {min(named)} only with the proxies of --on local"
         return super().missing(spec, system)

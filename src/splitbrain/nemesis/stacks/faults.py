@@ -10,7 +10,7 @@ from typing import ClassVar, Final, cast
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.services import Composite, ServiceView, service_of, services_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet
 from splitbrain.nemesis.faults.routines import routine_faults
@@ -44,7 +44,7 @@ class _ServiceRoutine(RoutineFault):
         )
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         reasons = [cls._reason(it) for it in services_of(system, spec) if it.name in cls.owners]
         return reasons[0] if all(reasons) else None
 

@@ -13,14 +13,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Fault, Injection
-from splitbrain.contracts.services import (
-    Composite,
-    RunningComposite,
-    ServiceView,
-    service_of,
-    unwrap,
-)
+from splitbrain.contracts.services import Composite, RunningComposite, ServiceView, service_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import RunContext
 from splitbrain.errors import RequestError, Unsupported
@@ -73,19 +68,17 @@ def _require_inner_partitions(spec: TestSpec, service: ServiceView, target: str)
     is_scheduled = any(
         it.f == "start-partition" and target in it.targets for it in spec.schedule
     )
-    reason = service.system.impossible(service.spec).get(Fault.PARTITION)
+    reason = service.impossible.get(Fault.PARTITION)
     if reason and (is_random or is_scheduled):
         raise Unsupported(f"cannot partition {target}: {reason}")
 
 
 def narrowed(run: RunContext, service: ServiceView) -> RunContext:
     """Return the run as the faults and routine operations of one service see it."""
-    if isinstance(
-        stack := unwrap(run.running), RunningComposite
-    ):  # not in Compose or a dry run
+    if isinstance(stack := run.running, RunningComposite):  # not in Compose or a dry run
         running, testbed = stack.service(service.name)
         run = replace(run, running=running, testbed=testbed)
-    serving = tuple(service.system.client_nodes(service.spec))
+    serving = tuple(client_nodes_of(service.system, service.spec))
     return replace(run, spec=service.spec, limits=service.model, serving=serving)
 
 

@@ -12,10 +12,11 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Shape
-from splitbrain.contracts.option import Options, milliseconds_by_node, option
+from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
 
 _MILLISECONDS = (0.0, 60_000.0)

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.option import milliseconds_by_node
+from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.testbed import (
     UNCAUGHT,

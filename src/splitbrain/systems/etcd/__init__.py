@@ -12,8 +12,6 @@ operations.py  membership changes, leader transfers, compaction and defragmentat
 etcd.proto   the subset of etcd's messages that splitbrain uses
 """
 
-from splitbrain.systems.etcd.settings import EtcdOptions
-from splitbrain.systems.etcd.system import Etcd
+from splitbrain.systems.etcd.system import EtcdSystem
 
-SYSTEMS = {"etcd": Etcd}
-OPTIONS = EtcdOptions.declarations() | Etcd.setting_options()
+SYSTEMS = {"etcd": EtcdSystem}

@@ -8,11 +8,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.binaries import printed_version, selected_program
-from splitbrain.systems.program import ON_THIS_MACHINE
-from splitbrain.systems.read_back import GO_UNITS, Setting
+from splitbrain import Installation, Setting, TestSpec
+from splitbrain.systems.common.sessions import GO_UNITS
 
 _RENAMED_IN: Final = (3, 6)
 """This version accepts either name, so one file also serves both versions of an upgrade."""
@@ -63,11 +60,11 @@ def logged_settings(wanted: Mapping[str, object], log: Sequence[str]) -> list[Se
 def for_version(spec: TestSpec, settings: Mapping[str, object]) -> dict[str, object]:
     """Translate the current names of settings to the keys that the test's etcd reads."""
     old = {key: settings[name] for name in settings for key in _OLD_KEYS.get(name, ())}
-    program = selected_program(spec, "etcd") or find_program("etcd")
-    if not (old and program and spec.substrate in ON_THIS_MACHINE):
+    program = Installation(spec).find("etcd")
+    if not (old and program and spec.uses_local_programs):
         # For an unknown version, write both names. etcd reads keys in any case, and 3.6 rejects
         # such a pair only if both are in lowercase.
         return {**settings, **{key.upper(): value for key, value in old.items()}}
-    if printed_version(program)[1] >= _RENAMED_IN:
+    if Installation.version(program)[1] >= _RENAMED_IN:
         return dict(settings)
     return {name: settings[name] for name in settings if name not in _OLD_KEYS} | old

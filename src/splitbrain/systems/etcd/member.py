@@ -12,9 +12,7 @@ import grpc.aio
 import msgspec
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.contracts.clients import proxied
-from splitbrain.env.grpc_channels import FOREIGN_CHANNEL, wait_connected
-from splitbrain.errors import Definite, Undetermined
+from splitbrain import Definite, Grpc, Undetermined, proxied
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "etcdserver: no leader": "no-leader",
@@ -171,7 +169,7 @@ class Member:
         if self._channel is None:
             target, access = await proxied(self._address), self._access
             options: dict[str, Any] = {
-                **dict(FOREIGN_CHANNEL),
+                **dict(Grpc.CHANNEL_OPTIONS),
                 # Connecting can be slow (TLS to a busy member), so gRPC must wait for the timeout.
                 "grpc.min_reconnect_backoff_ms": round(1000 * access.timeout_s),
                 "grpc.default_authority": self._address,  # the name in the certificate
@@ -257,7 +255,7 @@ class Member:
     async def _connected(self, timeout_s: float) -> Any:
         channel = await self._open_channel()
         try:
-            await wait_connected(channel, f"cannot connect to {self._address}", timeout_s)
+            await Grpc.wait_connected(channel, f"cannot connect to {self._address}", timeout_s)
         except ConnectionError as error:
             raise Definite("no-connection", str(error)) from None
         return channel

@@ -7,18 +7,22 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeVar
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.revisions import report_revision
-from splitbrain.contracts.workload import Body, TxnOptions
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.etcd.member import Member
-from splitbrain.systems.sessions import (
+from splitbrain import (
+    Definite,
+    Footprint,
+    TxnOptions,
+    Undetermined,
+    decode_value,
+    report_revision,
+)
+from splitbrain.systems.common.sessions import (
+    Body,
     OptimisticTxn,
     WithoutTimestamps,
-    decoded,
     encoded,
     pairs_of,
 )
+from splitbrain.systems.etcd.member import Member
 
 T = TypeVar("T")
 
@@ -95,7 +99,7 @@ def end_of(prefix: str) -> bytes:
 
 
 def _value_in(response: pb.RangeResponse, key: str) -> Any:
-    return decoded(response.kvs[0].value if response.kvs else None, key)
+    return decode_value(response.kvs[0].value if response.kvs else None, key)
 
 
 class TxnSession(WithoutTimestamps):
@@ -156,7 +160,7 @@ class _Txn(OptimisticTxn):
         stored_key = self._stored_key(key)
         self._revisions.setdefault(stored_key, 0)
         kvs = await self._read(pb.RangeRequest(key=stored_key))
-        return decoded(kvs[0].value if kvs else None, key)
+        return decode_value(kvs[0].value if kvs else None, key)
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
         own_changes = self.changes_in(start, end)
@@ -169,7 +173,7 @@ class _Txn(OptimisticTxn):
             last = kvs[-1].key + b"\0"
         self._scanned.append((first, last))
         stored = {kv.key.decode().removeprefix(self._prefix): kv.value for kv in kvs}
-        values = {key: decoded(value, key) for key, value in stored.items()} | own_changes
+        values = {key: decode_value(value, key) for key, value in stored.items()} | own_changes
         return pairs_of(values, limit)
 
     async def _read(self, request: pb.RangeRequest) -> Sequence[pb.KeyValue]:

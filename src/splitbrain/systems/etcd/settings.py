@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from splitbrain.contracts.clients import LeaseOptions
-from splitbrain.contracts.option import option
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Node
-from splitbrain.errors import RequestError
-from splitbrain.systems.existing_system import may_have_failed, reject_server_options
+from splitbrain import Node, Options, RequestError, TestSpec, option
+from splitbrain.systems.common.options import may_have_failed, reject_server_options
 
+CONFIG_FILE: Final = "etcd.yaml"
 PEER: Final = "peer"
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """For each minor version, the release that fixed stale reads after a pause."""
 
 
-class EtcdOptions(LeaseOptions, owner="etcd"):
+class EtcdOptions(Options, owner="etcd"):
     unsafe_no_fsync: bool = option(
         False,
         "Start the etcd members with fsync disabled. A power loss may then lose acknowledged "

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import Unsupported
-from splitbrain.systems.binaries import dotted, printed_version, upgrade_programs
+from splitbrain import Installation, TestSpec, Unsupported
+from splitbrain.systems.common.options import dotted
 
 
 def reject_impossible_upgrade(spec: TestSpec) -> None:
     """Raise Unsupported for a downgrade to another minor version, or an upgrade that skips one."""
-    if programs := upgrade_programs(spec, "etcd"):
-        old, new = (printed_version(program)[1] for program in programs)
+    if programs := Installation(spec).upgrade("etcd"):
+        old, new = (Installation.version(program)[1] for program in programs)
         if new[0] != old[0] or new[1] - old[1] not in (0, 1):
             raise Unsupported(
                 f"option upgrade-binaries: etcd does not support a rolling upgrade from "

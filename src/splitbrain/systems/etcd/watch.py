@@ -9,13 +9,18 @@ from typing import Any, Final
 import grpc.aio
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.contracts.revisions import report_revision
-from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart
-from splitbrain.errors import NOT_REPORTED, Definite
+from splitbrain import (
+    Compacted,
+    Definite,
+    WatchBatch,
+    WatchEvent,
+    WatchStart,
+    decode_value,
+    report_revision,
+)
 from splitbrain.systems.etcd.member import Member
 from splitbrain.systems.etcd.session import KvSession, change_of, end_of
 from splitbrain.systems.etcd.settings import EtcdOptions
-from splitbrain.systems.sessions import decoded
 
 _REQUEST_INTERVAL_S: Final = 0.2
 """The minimum time between two requests for a progress notification."""
@@ -77,8 +82,9 @@ class WatchSession(KvSession):
 
 def _event_of(event: pb.Event) -> WatchEvent:
     key, revision = event.kv.key.decode(errors="replace"), event.kv.mod_revision
-    value = None if event.type == pb.Event.DELETE else decoded(event.kv.value, key)
+    value = None if event.type == pb.Event.DELETE else decode_value(event.kv.value, key)
     if event.HasField("prev_kv"):
-        return WatchEvent(revision, key, value, decoded(event.prev_kv.value, key))
-    is_new = event.kv.create_revision == revision
-    return WatchEvent(revision, key, value, None if is_new else NOT_REPORTED)
+        return WatchEvent(revision, key, value, decode_value(event.prev_kv.value, key))
+    if event.kv.create_revision == revision:
+        return WatchEvent(revision, key, value, None)
+    return WatchEvent(revision, key, value)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from splitbrain.contracts.spec import TestSpec
+from splitbrain import TestSpec
+from splitbrain.systems.common.options import may_have_failed
 from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
-from splitbrain.systems.existing_system import may_have_failed
 
 _BUGS: Final = {
     15220: ("send a requested progress notification out of order", "3.4.25", "3.5.8"),

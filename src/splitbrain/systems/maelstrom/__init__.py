@@ -6,7 +6,7 @@ switchboard.py  clients and services, which share one connection to each node
 services.py     deliberately weak stores that nodes may use
 """
 
-from splitbrain.systems.maelstrom.system import Maelstrom, MaelstromOptions
+from splitbrain.systems.maelstrom.system import MaelstromOptions, MaelstromSystem
 
-SYSTEMS = {"maelstrom": Maelstrom}
+SYSTEMS = {"maelstrom": MaelstromSystem}
 OPTIONS = MaelstromOptions.declarations()

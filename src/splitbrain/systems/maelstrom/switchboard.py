@@ -18,9 +18,9 @@ import msgspec
 from splitbrain.env.nesting import NestedTooDeeply, decode_json
 from splitbrain.errors import Definite, HarnessError, ReplyTooDeep, Undetermined
 from splitbrain.substrates.addresses import split_address
+from splitbrain.systems.common.sessions import WithoutTimestamps
 from splitbrain.systems.jsonlines import KvByMessages, completed, confirmed
 from splitbrain.systems.maelstrom.services import Body, Service
-from splitbrain.systems.sessions import WithoutTimestamps
 
 _RECONNECT_S = 0.05
 _LINE_MAX = 1 << 28

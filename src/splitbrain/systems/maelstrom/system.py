@@ -19,10 +19,14 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from splitbrain.checkers import messages
-from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
+from splitbrain.contracts.capabilities import Capabilities, SelfManaged
+from splitbrain.contracts.declarations import Driver, FaultModel, Timeouts
+from splitbrain.contracts.deployment import raise_crash
+from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.system import op_timeout_of
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
@@ -35,10 +39,12 @@ from splitbrain.errors import (
 )
 from splitbrain.guest import COMPANION
 from splitbrain.substrates.tools.procfs import LAUNCHER
+from splitbrain.systems.cluster import Cluster
 from splitbrain.systems.maelstrom import relay
 from splitbrain.systems.maelstrom.services import Service, services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
-from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, Running, fault_names
+from splitbrain.systems.programs import start_programs
+from splitbrain.systems.requirements import require_simulator
 
 _POLL_S: Final = 0.05
 _DELAYING_FAULTS: Final = frozenset(
@@ -66,29 +72,26 @@ class MaelstromOptions(Options, owner="maelstrom"):
     )
 
 
-class Maelstrom(ProgramSystem):
+class MaelstromSystem(SelfManaged):
     """Your own nodes in any language, using Maelstrom's JSON protocol on stdin and stdout."""
 
     name = "maelstrom"
     vocabularies = frozenset({"kv", "txn", "rpc"})
-    isolation = ("serializable",)
-    timestamps = False
-    proxied_clients = False  # all sessions share one switchboard
-    fault_model: Mapping[Fault, Limit] = dict.fromkeys(
-        (*BETWEEN_NODES, Fault.CLIENT_LINKS, Fault.PAUSE), Limit()
+    # All sessions share one switchboard.
+    driver = Driver(isolation_levels=("serializable",), proxied=False)
+    faults = FaultModel((*BETWEEN_NODES, Fault.CLIENT_LINKS, Fault.PAUSE), restarts=False)
+    """Kills and restarts are excluded, because most such programs keep their data in memory."""
+    capabilities = Capabilities(
+        is_external=True, has_program=True, simulates_program=True, polls_leaders=True
     )
-    """Kills are outside the fault model, because most such programs keep their data in memory."""
-    in_memory = True
-    """Hunts do not restart the nodes, because even a clean restart would lose their data."""
 
-    def election_timeout_s(self, spec: TestSpec) -> float:
-        """Return the default election timeout plus the latency of ten messages."""
-        return self.election_s + 10 * MaelstromOptions.of(spec).latency_ms / 1000
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        """Allow for the latency of ten messages."""
+        return Timeouts(
+            election_s=self.election_s + 10 * MaelstromOptions.of(spec).latency_ms / 1000
+        )
 
-    def default_op_timeout_s(self, spec: TestSpec) -> float:
-        return 2 * self.election_timeout_s(spec)
-
-    def level(self, spec: TestSpec) -> str:
+    def consistency(self, spec: TestSpec) -> str:
         """Return the model that transactions must satisfy, unless ``--level`` selects a weaker one."""
         return "strong-serializable"
 
@@ -113,9 +116,7 @@ class Maelstrom(ProgramSystem):
                 "Use the workload lin-kv instead."
             )
         argv = program_of(spec)
-        is_here = spec.substrate in ON_THIS_MACHINE or (
-            spec.substrate == "sim" and "/" in argv[0]
-        )
+        is_here = spec.uses_local_programs or (spec.substrate == "sim" and "/" in argv[0])
         if is_here and shutil.which(argv[0]) is None:
             if "/" not in argv[0]:
                 raise NotInstalled(
@@ -126,7 +127,7 @@ class Maelstrom(ProgramSystem):
                 f"cannot execute the Maelstrom node program {argv[0]!r}. Build it, or "
                 "make it executable with chmod +x."
             )
-        self.refuse_control(spec)
+        require_simulator(self, spec, is_allowed=True)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the relay, configured to run the user's program."""
@@ -138,18 +139,18 @@ class Maelstrom(ProgramSystem):
             topology = neighbours(spec.nodes, options.neighbours)
             greetings.append({"type": "topology", "topology": topology})
         # Nodes on other machines cannot read the user's directory, so the files are copied.
-        is_remote = spec.substrate not in (*ON_THIS_MACHINE, "sim")
+        is_remote = not spec.uses_local_programs and spec.substrate != "sim"
         argv, copied_files = _relocate_command(
             program_of(spec), node.config_dir if is_remote else ""
         )
-        only_delays = _DELAYING_FAULTS.issuperset(fault_names(spec))
+        only_delays = _DELAYING_FAULTS.issuperset(spec.fault_names)
         settings = {
             "node": node.name,
             "listen": node.address,
             "peers": dict(links),
             "program": argv,
             "greetings": greetings,
-            "patience_s": None if only_delays else self.election_timeout_s(spec),
+            "patience_s": None if only_delays else self.timeouts(spec).election_s,
             "latency_ms": options.latency_ms,
             "spread": options.latency_spread,
             "seed": Random(spec.seed).draw("maelstrom", node.name),
@@ -171,8 +172,8 @@ class Maelstrom(ProgramSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        await self.launch(spec, testbed)
-        running = _Running(self, spec, testbed)
+        await start_programs(self, spec, testbed, testbed.nodes)
+        running = _Running(spec, testbed, op_timeout_of(self, spec))
         await running.connect(services(random.child("services")))
         return running
 
@@ -201,23 +202,25 @@ def _hash_of_files(argv: Sequence[str]) -> str:
     return f"sha256 {digest[:12]}" if contents else "version unknown"
 
 
-class _Running(Running):
+class _Running(Cluster):
     """A running Maelstrom cluster, whose sessions share one switchboard."""
 
     _switchboard: Switchboard
 
-    def __init__(self, system: Maelstrom, spec: TestSpec, testbed: Testbed) -> None:
-        super().__init__(system, spec, testbed)
-        self._timeout_s = system.op_timeout_s(spec)
+    def __init__(self, spec: TestSpec, testbed: Testbed, timeout_s: float) -> None:
+        super().__init__(MaelstromSystem(), spec, testbed)
+        self.simulate_clients(MaelstromSystem)
+        self.openers = dict.fromkeys(MaelstromSystem.vocabularies, self.rpc)
+        self._timeout_s = timeout_s
         self._client_numbers = itertools.count(1)
 
     async def connect(self, stores: Mapping[str, Service]) -> None:
         """Create the switchboard, which starts to connect to the nodes."""
-        addresses = {name: self._client_address(name) for name in self._testbed.nodes}
-        if self._simulated is None:
+        addresses = {name: self._testbed.client_address(name) for name in self._testbed.nodes}
+        if self.client_process is None:
             self._switchboard = Switchboard(addresses, stores)
         else:
-            self._switchboard = await self._simulated.call(
+            self._switchboard = await self.client_process.call(
                 "create", Switchboard, addresses, stores
             )
 
@@ -228,7 +231,7 @@ class _Running(Running):
             try:
                 while not ready_task.done():
                     await self._switchboard.check()
-                    self.raise_crash()
+                    raise_crash(self._testbed)
                     await asyncio.wait([ready_task], timeout=_POLL_S)
             finally:
                 ready_task.cancel()
@@ -238,7 +241,7 @@ class _Running(Running):
     async def server_versions(self) -> Sequence[str]:
         """Return the command and a hash of its files, because the protocol reports no version."""
         argv = program_of(self._spec)
-        if self._simulated is None:
+        if self.client_process is None:
             version = await asyncio.to_thread(_hash_of_files, argv)
         else:  # the simulator has no threads
             version = _hash_of_files(argv)
@@ -266,8 +269,6 @@ class _Running(Running):
         nodes = list(self._testbed.nodes)
         index, name = nodes.index(node), f"c{next(self._client_numbers)}"
         return Session(self._switchboard, name, nodes[index:] + nodes[:index], self._timeout_s)
-
-    kv = txn = rpc
 
     async def probes(self) -> Mapping[str, int]:
         """Return the message counts, or nothing if a node was killed and lost its counters."""

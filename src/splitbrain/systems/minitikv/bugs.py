@@ -9,8 +9,8 @@ import msgspec
 
 from splitbrain.cluster.bugs import all_bugs
 from splitbrain.cluster.bugs.base import SeededBug, Step, at, cut, heal, scenes, transfer
+from splitbrain.contracts.instrumented import Bug
 from splitbrain.contracts.spec import ScheduledFault
-from splitbrain.contracts.system import Bug
 
 
 def _bug_of(bug: type[SeededBug]) -> Bug:

@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.cluster.config import StoreConfig
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.shared_options import NO_CHECK, ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
 from splitbrain.nemesis.faults.clock import DriftOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd

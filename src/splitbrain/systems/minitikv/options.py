@@ -222,7 +222,7 @@ _TRANSACTION_OPTIONS = (
 
 def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
     """Raise RequestError for options that contradict each other or have no effect."""
-    for name, value in spec.options.items():
+    for name, value in spec.builtin_options.items():
         if name in _GC_OPTIONS and spec.vocabulary != "txn":
             raise RequestError(
                 f"--option {name} does not apply to the workload {spec.workload}. This "

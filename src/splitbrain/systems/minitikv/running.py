@@ -27,6 +27,7 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.messages.pd import AllocId
 from splitbrain.cluster.pd.config import PdConfig
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, Program, Testbed, site_of
@@ -82,7 +83,7 @@ class NodePlan(msgspec.Struct, frozen=True):
     is_spare: bool = False
 
 
-class RunningMinitikv:
+class RunningMinitikv(RunningSystem):
     """A started cluster, and the clients that have been created for it."""
 
     def __init__(
@@ -99,6 +100,7 @@ class RunningMinitikv:
         self._random = random
         self._pacer = pacer
         self._plans = plans
+        self.openers = {"kv": self.kv, "txn": self.txn}
         self._config = next(plan.store for plan in plans.values() if plan.store is not None)
         self._stores = self._config.nodes
         self._options = options = SessionOptions.of(spec)

@@ -26,7 +26,8 @@ from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, RequestError, Undecodable
-from splitbrain.systems.sessions import decoded, encoded
+from splitbrain.systems.common.sessions import encoded
+from splitbrain.systems.sessions import decode_value
 
 T = TypeVar("T")
 
@@ -56,7 +57,7 @@ def as_stored(data: bytes | None, key: str) -> Any:
     {'undecodable': {'seen': '[1, 2', 'key': 'x'}}
     """
     try:
-        return decoded(data, key)
+        return decode_value(data, key)
     except Undecodable as error:
         return error.ext
 
@@ -77,7 +78,7 @@ class KvSession:
         self.replicas = compare
 
     async def get(self, key: str) -> Any:
-        return decoded(await self._client.get(self._stored_key(key)), key)
+        return decode_value(await self._client.get(self._stored_key(key)), key)
 
     async def put(self, key: str, value: Any) -> None:
         await self._client.put(self._stored_key(key), encoded(value))
@@ -91,7 +92,7 @@ class KvSession:
         except Definite as error:
             if error.code != "cas-mismatch":
                 raise
-            current = decoded(error.observed, key)
+            current = decode_value(error.observed, key)
             raise Definite("cas-mismatch", f"found {current}", observed=current) from None
 
     async def close(self) -> None:
@@ -236,7 +237,7 @@ class TxnSession:
     async def peek(self, key: str) -> Any:
         """Return the current value of a key, without recording the read."""
         txn = await self._client.begin()
-        return decoded(await txn.get(f"{self._prefix}{key}".encode()), key)
+        return decode_value(await txn.get(f"{self._prefix}{key}".encode()), key)
 
     async def timestamp(self) -> int:
         """Return a fresh timestamp from the timestamp oracle."""
@@ -287,7 +288,7 @@ class SessionTxn:
         )
         stored = await self._txn.scan(self._stored_key(start), end_key, limit=limit)
         encoded_pairs = [(_plain_key(key, self._prefix), value) for key, value in stored]
-        pairs = [(key, decoded(value, key)) for key, value in encoded_pairs]
+        pairs = [(key, decode_value(value, key)) for key, value in encoded_pairs]
         recorded = [list(pair) for pair in pairs]
         self._steps.append(Step("scan", [start, end, limit], recorded, self._txn.read_at))
         return pairs
@@ -317,7 +318,7 @@ class SessionTxn:
         by_key = {
             _plain_key(stored_key, self._prefix): value for stored_key, value in values.items()
         }
-        return {key: decoded(value, key) for key, value in by_key.items()}
+        return {key: decode_value(value, key) for key, value in by_key.items()}
 
     def _stored_key(self, key: str) -> bytes:
         return f"{self._prefix}{key}".encode()
@@ -404,7 +405,7 @@ class VariedKvSession(KvSession):
                 return await super().get(key)
         if len(values) == _SCAN_LIMIT and stored_key not in values:
             return await super().get(key)  # the scan may have ended before the key
-        return decoded(values.get(stored_key), key)
+        return decode_value(values.get(stored_key), key)
 
     async def put(self, key: str, value: Any) -> None:
         if self._recent_keys.choice("put", "batch") == "put":

@@ -10,14 +10,19 @@ import msgspec
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.coverage import COVERAGE_POINTS
-from splitbrain.cluster.pd.config import PdConfig
+from splitbrain.cluster.pd.config import PD_LOG_FILE, PdConfig
 from splitbrain.cluster.storage.logfile import LOG_FILE
+from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.declarations import Driver, FaultModel, Server, Timeouts
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.instrumented import Bug, Instrumented
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
-from splitbrain.contracts.system import Bug, Choices, RunningSystem, System
+from splitbrain.contracts.system import op_timeout_of
 from splitbrain.contracts.testbed import Testbed
-from splitbrain.contracts.variation import Preset
+from splitbrain.contracts.variation import Variations
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
@@ -96,7 +101,7 @@ DRIFT_MAX = 0.1
 """The default maximum clock drift. The lease tolerates more than this."""
 
 
-class Minitikv(System):
+class MinitikvSystem(SelfManaged, Instrumented):
     """The bundled Raft key-value cluster, modeled on TiKV."""
 
     name = "minitikv"
@@ -129,19 +134,25 @@ class Minitikv(System):
             "pd-failpoint-list",
         }
     )
-    hunt_presets: Mapping[str, Preset] = {
-        "always": {"scale": 0.2},
-        "snapshots": {"snapshot-every": 10, "snapshot-tail": 0},
-        "small-batches": {"entries-per-append": 1, "inflight": 1},
-        "retries": {"clients": "cut"},
-        "leases": {"lease-reads": True},
-    }
+    variations = Variations(
+        presets={
+            "always": {"scale": 0.2},
+            "snapshots": {"snapshot-every": 10, "snapshot-tail": 0},
+            "small-batches": {"entries-per-append": 1, "inflight": 1},
+            "retries": {"clients": "cut"},
+            "leases": {"lease-reads": True},
+        },
+    )
     places = COVERAGE_POINTS
-    fault_model: Mapping[Fault, Limit] = {
-        **{fault: Limit() for fault in _TOLERATED_FAULTS},
-        Fault.CLOCK_DRIFT: Limit(size=DRIFT_MAX),
-        **dict.fromkeys((Fault.BIT_FLIP, Fault.TRUNCATE), Limit(nodes="minority")),
-    }
+    faults = FaultModel(
+        {
+            **{fault: Limit() for fault in _TOLERATED_FAULTS},
+            Fault.CLOCK_DRIFT: Limit(size=DRIFT_MAX),
+            **dict.fromkeys((Fault.BIT_FLIP, Fault.TRUNCATE), Limit(nodes="minority")),
+        }
+    )
+    driver = Driver(timestamps=True, proxied=False)
+    server = Server(data_files=(LOG_FILE, PD_LOG_FILE))
 
     @property
     def bugs(self) -> Mapping[str, Bug]:  # type: ignore[override] # imported lazily
@@ -149,17 +160,11 @@ class Minitikv(System):
 
         return BUGS
 
-    @property
-    def data_files(self) -> tuple[str, ...]:  # type: ignore[override] # imported lazily
-        from splitbrain.cluster.pd.group import PD_LOG_FILE
-
-        return (LOG_FILE, PD_LOG_FILE)
-
     def config(self, spec: TestSpec, node: str) -> StoreConfig:
         from splitbrain.systems.minitikv.garbage import garbage_times
 
         config = _store_config(spec, node)
-        if garbage_times(spec, self.op_timeout_s(spec)).any:
+        if garbage_times(spec, op_timeout_of(self, spec)).any:
             return config
         return msgspec.structs.replace(config, gc_poll_s=0.0)  # the safe point never advances
 
@@ -176,8 +181,8 @@ class Minitikv(System):
     def client_nodes(self, spec: TestSpec) -> tuple[str, ...]:
         return stores_of(spec)
 
-    def election_timeout_s(self, spec: TestSpec) -> float:
-        return _store_config(spec, spec.nodes[0]).election_timeout_s
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        return Timeouts(election_s=_store_config(spec, spec.nodes[0]).election_timeout_s)
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
         """Return the protocol's timeouts and intervals, in seconds."""
@@ -186,7 +191,7 @@ class Minitikv(System):
             "election_timeout": round(config.election_timeout_s, 4),
             "heartbeat": round(config.heartbeat_s * config.scale, 4),
             "lease": round(config.lease_s * config.scale, 4),
-            "operation_timeout": round(self.op_timeout_s(spec), 4),
+            "operation_timeout": round(op_timeout_of(self, spec), 4),
         }
 
     def validate(self, spec: TestSpec) -> None:
@@ -199,7 +204,7 @@ class Minitikv(System):
                 f"{', '.join(modes)}, because the workload {spec.workload} uses "
                 f"{_KINDS[spec.vocabulary]}"
             )
-        check_client_options(spec, self.op_timeout_s(spec))
+        check_client_options(spec, op_timeout_of(self, spec))
         for node in spec.nodes:
             self._plan(spec, node)
         check_installed(spec)
@@ -219,9 +224,9 @@ class Minitikv(System):
 
     def draws(self, spec: TestSpec) -> Mapping[str, Scalar]:
         """Return the options that a run with ``--nemesis all`` draws from its seed."""
-        return drawn_options(spec, stores_of(spec), self.election_timeout_s(spec))
+        return drawn_options(spec, stores_of(spec), self.timeouts(spec).election_s)
 
-    def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
         return hunt_options(spec, stores_of(spec), choices, SCALE)
 
     def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
@@ -243,7 +248,7 @@ class Minitikv(System):
         from splitbrain.systems.minitikv.running import start_nodes
 
         plans = {node: self._plan(spec, node) for node in spec.nodes}
-        return start_nodes(spec, testbed, random, pacer, plans, self.op_timeout_s(spec))
+        return start_nodes(spec, testbed, random, pacer, plans, op_timeout_of(self, spec))
 
     def _plan(self, spec: TestSpec, node: str) -> NodePlan:
         from splitbrain.systems.minitikv.running import NodePlan
@@ -268,7 +273,7 @@ def _pd_config(spec: TestSpec, node: str) -> PdConfig:
         location_labels=(ZONE,) if spec.topology else (),
         bugs=spec.bugs,
     )
-    return base.with_options(spec.options)
+    return base.with_options(spec.builtin_options)
 
 
 def _store_config(spec: TestSpec, node: str) -> StoreConfig:
@@ -286,7 +291,7 @@ def _store_config(spec: TestSpec, node: str) -> StoreConfig:
         bugs=spec.bugs,
     )
     knobs = drawn_knobs(spec) if spec.substrate == "sim" else {}
-    return base.with_options({**knobs, **spec.options})
+    return base.with_options({**knobs, **spec.builtin_options})
 
 
-SYSTEMS = {"minitikv": Minitikv}
+SYSTEMS = {"minitikv": MinitikvSystem}

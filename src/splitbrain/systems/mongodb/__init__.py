@@ -10,8 +10,6 @@ session.py   keys and transactions
 Only the last three import pymongo, which is optional.
 """
 
-from splitbrain.systems.mongodb.settings import MongoOptions
-from splitbrain.systems.mongodb.system import MongoDB
+from splitbrain.systems.mongodb.system import MongoDBSystem
 
-SYSTEMS = {"mongodb": MongoDB}
-OPTIONS = MongoOptions.declarations() | MongoDB.setting_options()
+SYSTEMS = {"mongodb": MongoDBSystem}

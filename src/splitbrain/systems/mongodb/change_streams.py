@@ -15,10 +15,16 @@ import pymongo
 from bson import Timestamp
 from pymongo import errors
 
-from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart
-from splitbrain.contracts.workload import Txn, TxnOptions
-from splitbrain.errors import Undecodable
+from splitbrain import (
+    Compacted,
+    Footprint,
+    Txn,
+    TxnOptions,
+    Undecodable,
+    WatchBatch,
+    WatchEvent,
+    WatchStart,
+)
 from splitbrain.systems.mongodb import driver
 from splitbrain.systems.mongodb.session import Session
 

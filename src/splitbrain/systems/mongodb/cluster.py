@@ -11,9 +11,7 @@ from typing import Any, Final
 
 from bson import Int64
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Testbed
-from splitbrain.errors import Definite, HostError, Undetermined
+from splitbrain import Definite, HostError, Setting, Testbed, TestSpec, Undetermined
 from splitbrain.systems.mongodb.driver import Admin, reading, writing
 from splitbrain.systems.mongodb.servers import (
     CONFIG,
@@ -23,7 +21,6 @@ from splitbrain.systems.mongodb.servers import (
     replica_sets,
 )
 from splitbrain.systems.mongodb.settings import DATABASE
-from splitbrain.systems.read_back import Setting
 
 _TIMEOUTS: Final = {
     "heartbeatIntervalMillis": 250,

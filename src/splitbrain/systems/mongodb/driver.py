@@ -13,8 +13,8 @@ import pymongo
 from pymongo import errors
 from pymongo.common import MIN_SUPPORTED_SERVER_VERSION
 
-from splitbrain.errors import Definite, NotInstalled, RequestError, Undetermined
-from splitbrain.systems.binaries import dotted
+from splitbrain import Definite, NotInstalled, RequestError, Undetermined
+from splitbrain.systems.common.options import dotted
 from splitbrain.systems.mongodb.settings import PASSWORD, URL
 
 Client = pymongo.AsyncMongoClient[dict[str, Any]]

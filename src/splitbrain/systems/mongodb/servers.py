@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Program
-from splitbrain.errors import NotInstalled, Unsupported
-from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.binaries import (
-    dotted,
-    printed_version,
-    selected_program,
-    upgrade_programs,
+from splitbrain import (
+    Installation,
+    Links,
+    Node,
+    NotInstalled,
+    Program,
+    TestSpec,
+    Unsupported,
+    split_address,
+    together,
 )
+from splitbrain.systems.common.options import dotted
 from splitbrain.systems.mongodb.settings import MAX_SHARDS, MongoOptions
-from splitbrain.systems.together import together
 
 REPLICA_SET: Final = "rs"
 CONFIG: Final = "config"
@@ -107,8 +107,8 @@ def _launch(name: str, node: Node, shutdown: str, argv: Sequence[str]) -> Progra
 def reject_unusable_servers(spec: TestSpec) -> None:
     """Raise NotInstalled or Unsupported if the servers on this machine cannot run the test."""
     is_sharded = MongoOptions.of(spec).shards > 0
-    if upgrade := upgrade_programs(spec, "mongod"):
-        old, new = (printed_version(program)[1] for program in upgrade)
+    if upgrade := Installation(spec).upgrade("mongod"):
+        old, new = (Installation.version(program)[1] for program in upgrade)
         if old[:2] != new[:2] and (is_sharded or not _is_next_series(old, new)):
             raise Unsupported(
                 f"option upgrade-binaries: cannot upgrade MongoDB from {dotted(old)} to "
@@ -116,15 +116,17 @@ def reject_unusable_servers(spec: TestSpec) -> None:
                 "of the next release series"
             )
     for name in ("mongod", "mongos") if is_sharded else ("mongod",):
-        selected = selected_program(spec, "mongod")
-        program = selected_program(spec, name) if selected else find_program(name)
+        selected = Installation(spec).selected("mongod")
+        program = (
+            Installation(spec).selected(name) if selected else Installation(spec).find(name)
+        )
         if program is None:
             raise NotInstalled(
                 f"mongodb requires {name}, which is not installed. Run micromamba create -y -p "
                 "servers/mongodb -c conda-forge mongodb, and pass --option "
                 "binaries=servers/mongodb/bin, or add the program's directory to the PATH."
             )
-    version = printed_version(str(program))[1]
+    version = Installation.version(str(program))[1]
     if version < _OLDEST:
         raise Unsupported(
             f"{program} is MongoDB {dotted(version)}, but splitbrain requires "

@@ -16,13 +16,10 @@ from pymongo import errors
 from pymongo.asynchronous.client_session import AsyncClientSession
 from pymongo.asynchronous.collection import AsyncCollection
 
-from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.clients import proxied
-from splitbrain.contracts.workload import Body, TxnOptions
-from splitbrain.errors import Definite, Undecodable, Undetermined
+from splitbrain import Definite, Footprint, TxnOptions, Undecodable, Undetermined, proxied
+from splitbrain.systems.common.sessions import Body, WithoutTimestamps
 from splitbrain.systems.mongodb import driver
 from splitbrain.systems.mongodb.settings import DATABASE, Settings
-from splitbrain.systems.sessions import WithoutTimestamps
 
 T = TypeVar("T")
 Collection = AsyncCollection[dict[str, Any]]

@@ -9,17 +9,17 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
-from splitbrain.contracts.clients import DriverOptions
-from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.shared_options import ConsistencyOptions
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import RequestError, Unsupported
-from splitbrain.systems.endpoints import addresses_of, has_endpoints, password_error
-from splitbrain.systems.existing_system import (
-    client_faults_of,
-    may_have_failed,
-    reject_value,
+from splitbrain import (
+    DriverOptions,
+    Endpoint,
+    Options,
+    RequestError,
+    StandardOptions,
+    TestSpec,
+    Unsupported,
+    option,
 )
+from splitbrain.systems.common.options import may_have_failed, reject_value
 
 DATABASE: Final = "splitbrain"
 """The database of the run's collection, unless the connection string names another."""
@@ -85,7 +85,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, spec: TestSpec) -> Settings:
-        options, read_from = MongoOptions.of(spec), ConsistencyOptions.of(spec).read_from
+        options, read_from = MongoOptions.of(spec), StandardOptions.of(spec).read_from
         strongest = "linearizable" if read_from == "leader" else "majority"
         strongest = {"txn": "snapshot", "watch": "majority"}.get(spec.vocabulary, strongest)
         members = options.write_concern
@@ -99,9 +99,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 def reject_invalid_settings(spec: TestSpec) -> None:
     """Raise RequestError or Unsupported for options that MongoDB or the client cannot honor."""
-    options, read_from = MongoOptions.of(spec), ConsistencyOptions.of(spec).read_from
+    options, read_from = MongoOptions.of(spec), StandardOptions.of(spec).read_from
     settings = Settings.of(spec)
-    most = 50 if has_endpoints(spec) else len(spec.nodes)  # MongoDB allows 50 members
+    most = 50 if spec.has_endpoints else len(spec.nodes)  # MongoDB allows 50 members
     if settings.write_concern not in ("majority", *range(1, most + 1)):
         raise RequestError(
             f"invalid value {options.write_concern} for option write-concern: expected "
@@ -122,20 +122,20 @@ def reject_invalid_settings(spec: TestSpec) -> None:
                 f"option read-from={read_from} cannot be used, because MongoDB serves "
                 "transactions and linearizable reads only on the primary. Remove the option"
             )
-        if read_from == "follower" and len(spec.nodes) == 1 and not has_endpoints(spec):
+        if read_from == "follower" and len(spec.nodes) == 1 and not spec.has_endpoints:
             raise RequestError("option read-from=follower needs a secondary. Increase --nodes")
-        if (faults := client_faults_of(spec)) and not options.shards:
+        if (faults := spec.client_faults) and not options.shards:
             raise Unsupported(
                 f"option read-from={read_from} cannot be combined with the fault {faults[0]!r}, "
                 "because clients then connect only to the primary. Remove one of them"
             )
-    if has_endpoints(spec):
+    if spec.has_endpoints:
         if options.shards:
             raise RequestError(
                 "option shards applies only to a cluster that splitbrain starts. To test an "
                 "existing sharded cluster, pass its mongos routers to --endpoints"
             )
-        urls = addresses_of(spec, "a URL", f"set {PASSWORD} instead")
+        urls = Endpoint.addresses(spec, "a URL", f"set {PASSWORD} instead")
         databases = {unquote(_parse_url(spec, url)["database"] or DATABASE) for url in urls}
         if len(databases) > 1:
             raise RequestError(
@@ -160,7 +160,9 @@ def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
         for name, value in parse_qsl((parts["query"] or "").replace(";", "&"))
     }
     if "token:" in query.get("authmechanismproperties", "").lower():
-        raise password_error("a URL", "provide the token in an environment variable instead")
+        raise Endpoint.password_error(
+            "a URL", "provide the token in an environment variable instead"
+        )
     for name in sorted(query.keys() & _URL_OPTIONS.keys()):
         raise RequestError(
             f"the URL in --endpoints sets {name}, which the test controls. Remove it, and use "
@@ -173,7 +175,7 @@ def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
     has_tls = implies_tls and "false" not in (query.get("tls"), query.get("ssl"))
     checks_name = has_tls and enabled.isdisjoint(_ANY_HOST_NAME)
     is_local = re.fullmatch(r"((localhost|127\.0\.0\.1):\d+,?)+", parts["hosts"])
-    if (faults := client_faults_of(spec)) and checks_name and not is_local:
+    if (faults := spec.client_faults) and checks_name and not is_local:
         raise Unsupported(
             f"the fault {faults[0]!r} connects clients to a proxy on 127.0.0.1, which the "
             "server's TLS certificate would not match. Add tlsAllowInvalidHostnames=true to the URL"
@@ -190,7 +192,7 @@ def level_of(spec: TestSpec) -> str:
     """Return the level that the workload checks. Existing servers may be a sharded cluster."""
     if spec.workload in ("register", "set"):  # other key-value workloads have no weaker level
         return "" if Settings.of(spec).read_concern == "linearizable" else "eventual"
-    is_replica_set = not MongoOptions.of(spec).shards and not has_endpoints(spec)
+    is_replica_set = not MongoOptions.of(spec).shards and not spec.has_endpoints
     if spec.vocabulary == "watch":
         return "linearizable" if is_replica_set and _has_majority_writes(spec) else "ordered"
     if not _has_majority_writes(spec):
@@ -220,7 +222,7 @@ def explanation_of(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
     if spec.vocabulary == "watch":  # read settings do not weaken a change stream
         return "; ".join(causes)
     if settings.read_preference != "primary":
-        read_from = ConsistencyOptions.of(spec).read_from
+        read_from = StandardOptions.of(spec).read_from
         causes.append(
             f"read-from={read_from} (read preference {settings.read_preference}) reads from "
             "secondaries, which lag behind the primary"

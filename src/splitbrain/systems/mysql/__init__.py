@@ -9,16 +9,7 @@ replication.py  a primary with replicas, or a Galera cluster
 oracle/         starts Oracle's MySQL server instead of MariaDB
 """
 
-from splitbrain.systems.existing_system import FailoverOptions
-from splitbrain.systems.mysql.oracle.options import OracleOptions
-from splitbrain.systems.mysql.oracle.system import OracleMySql
-from splitbrain.systems.mysql.system import MySql, MySqlOptions
+from splitbrain.systems.mysql.oracle.system import OracleMySqlSystem
+from splitbrain.systems.mysql.system import MySqlSystem
 
-SYSTEMS = {"mysql": MySql, "mariadb": MySql, "oracle-mysql": OracleMySql}
-OPTIONS = (
-    MySqlOptions.declarations()
-    | OracleOptions.declarations()
-    | FailoverOptions.declarations()
-    | MySql.setting_options()
-    | OracleMySql.setting_options()
-)
+SYSTEMS = {"mysql": MySqlSystem, "mariadb": MySqlSystem, "oracle-mysql": OracleMySqlSystem}

@@ -8,9 +8,8 @@ from typing import Final, Literal
 
 import msgspec
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import RequestError
-from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
+from splitbrain import Endpoint, RequestError, TestSpec
+from splitbrain.systems.common.sessions import secret_of
 
 _SCHEMES: Final = {"mysql": 3306, "mariadb": 3306}
 _FILES: Final = ("cafile", "certfile", "keyfile")
@@ -40,7 +39,7 @@ def servers_of(spec: TestSpec) -> Mapping[str, Server]:
     Raises:
         RequestError: a URL is invalid, or has a password or an unknown option.
     """
-    endpoints = endpoints_of(spec, _SCHEMES)
+    endpoints = Endpoint.parse_all(spec, _SCHEMES)
     if len({endpoint.path for endpoint in endpoints}) > 1:
         raise RequestError(
             "the URLs in --endpoints name different databases. All servers must use the "
@@ -64,5 +63,9 @@ def _server(endpoint: Endpoint) -> Server:
         user=endpoint.user,
         password=secret_of("MYSQL_PWD"),
         database=endpoint.path,
-        tls=tls_of(endpoint) if verified else False if options.get("tls") == "off" else None,
+        tls=endpoint.tls_context()
+        if verified
+        else False
+        if options.get("tls") == "off"
+        else None,
     )

@@ -7,21 +7,16 @@ accepts writes, and a majority agrees on their order.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Node, Testbed
-from splitbrain.errors import Definite, HostError, Undetermined
+from splitbrain import Definite, HostError, Links, Node, Undetermined
+from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.mysql.endpoints import Server
-from splitbrain.systems.program import ProgramSystem
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.driver import Connection
-from splitbrain.systems.sql.running import Replicated, Started
-from splitbrain.systems.sql.table import Dialect
 
-_POLL_S: Final = 0.1
 _NET_TIMEOUT_S: Final = 2
 """The value of ``slave_net_timeout``. The default of one minute is longer than a test."""
 _FOLLOW: Final = (
@@ -57,46 +52,37 @@ def replica_settings(number: int, *, semi_synchronous: bool) -> Sequence[str]:
     )
 
 
-class Replicas(Replicated):
+class FixedPrimary(Replication):
     """A primary on the first node, and replicas on the others.
 
     Args:
-        connect: opens a connection to a node's own server.
         server: returns the credentials for an address.
     """
 
-    def __init__(
-        self,
-        system: ProgramSystem,
-        spec: TestSpec,
-        testbed: Testbed,
-        dialect: Dialect,
-        connect: Callable[[str], Awaitable[Connection]],
-        server: Callable[[str], Server],
-    ) -> None:
-        self._leader = spec.nodes[0]
-        self._open = connect
-        self._server = server
-        super().__init__(system, spec, testbed, dialect, lambda _: connect(self._leader))
+    has_replicas = True
 
-    async def _connect_to_node(self, node: str) -> Connection:
-        return await self._open(node)
+    def __init__(self, deployment: ReplicatedServers, server: Callable[[str], Server]) -> None:
+        super().__init__(deployment)
+        self._leader, *self._replicas = self.spec.nodes
+        self._server = server
+
+    async def connect_to_primary(self, node: str) -> Connection:
+        return await self._open(self._leader)
 
     async def ready(self) -> None:
-        """Start replication, and wait until all replicas have the test's table."""
-        replicas = [node for node in self._testbed.nodes if node != self._leader]
-        await asyncio.gather(*map(self._follow, replicas))
-        async with closing(await self._await_connection(self._leader)) as leader:
-            # Without replicas a semi-synchronous primary would block the first client.
-            while (await leader.ask(_REPLICA_COUNT)).rows != [(str(len(replicas)),)]:
-                self.raise_crash()
-                await asyncio.sleep(_POLL_S)
-        await super().ready()
-        await self._await_table()
+        await asyncio.gather(
+            *(self.wait_until(partial(self._follow, it)) for it in self._replicas)
+        )
+        # Without replicas a semi-synchronous primary would block the first client.
+        await self.wait_until(self._has_replicas, "the replicas to connect")
 
-    async def _follow(self, node: str) -> None:
-        connection = await self._await_connection(node)
-        leader = self._server(self._testbed.links(node)[self._leader])
+    async def _has_replicas(self) -> bool:
+        async with closing(await self._open(self._leader)) as leader:
+            return (await leader.ask(_REPLICA_COUNT)).rows == [(str(len(self._replicas)),)]
+
+    async def _follow(self, node: str) -> bool:
+        connection = await self._open(node)
+        leader = self._server(self.testbed.links(node)[self._leader])
         try:
             await connection.ask(
                 _FOLLOW, leader.host, leader.port, leader.user, leader.password
@@ -108,17 +94,9 @@ class Replicas(Replicated):
             ) from None
         finally:
             await connection.close()
+        return True
 
-    async def _await_connection(self, node: str) -> Connection:
-        """Connect to a server, retrying while it starts."""
-        while True:
-            try:
-                return await self._open(node)
-            except Definite:
-                self.raise_crash()
-                await asyncio.sleep(_POLL_S)
-
-    async def primaries(self) -> Sequence[str]:
+    async def leaders(self) -> Sequence[str]:
         return [self._leader]
 
 
@@ -155,21 +133,19 @@ def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
     )
 
 
-class Cluster(Started):
+class Galera(Replication):
     """A Galera cluster that the test started. Each client connects to its own node."""
 
     async def ready(self) -> None:
         """Wait until all nodes are synced."""
-        for node in self._addresses:
+        for node in self.spec.nodes:
             await self.wait_until(partial(self._is_synced, node))
-        await super().ready()
-        await self._await_table()
 
     async def _is_synced(self, node: str) -> bool:
-        async with closing(await self._connect(node)) as connection:
+        async with closing(await self._open(node)) as connection:
             rows = (await connection.ask(_STATUS)).rows
         status = {str(name).lower(): value for name, value in rows}
         return status == {
-            "wsrep_cluster_size": str(len(self._addresses)),
+            "wsrep_cluster_size": str(len(self.spec.nodes)),
             "wsrep_local_state_comment": "Synced",
         }

@@ -13,12 +13,10 @@ import msgspec
 import pymysql
 from pymysql.constants import CLIENT
 
-from splitbrain.contracts.clients import proxied_host
-from splitbrain.env.threads import CallThread
-from splitbrain.errors import Definite, Undetermined
+from splitbrain import CallThread, Definite, Dialect, Undetermined
+from splitbrain.systems.common.sessions import routed
+from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.mysql.endpoints import Server
-from splitbrain.systems.sql.driver import Answer
-from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[int, str]] = {
     1020: "write-conflict",  # innodb_snapshot_isolation: the row changed after the snapshot
@@ -190,7 +188,7 @@ class Connection:
         Raises:
             Definite: the server does not respond, or rejects the login.
         """
-        address = await proxied_host(server.host, server.port)
+        address = await routed(server.host, server.port)
         thread = CallThread()
         create = functools.partial(
             pymysql.connect,

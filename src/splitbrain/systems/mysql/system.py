@@ -10,37 +10,51 @@ import os
 import re
 import secrets
 import subprocess
-from collections.abc import Awaitable, Mapping, Sequence
-from itertools import cycle
+from collections.abc import Mapping, Sequence
 from typing import Final, Literal
 
-from splitbrain.contracts.binaries import BinariesOptions
-from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
-from splitbrain.contracts.option import option
-from splitbrain.contracts.shared_options import ConsistencyOptions
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
-from splitbrain.contracts.testbed import Links, Node, Program, Testbed
-from splitbrain.contracts.variation import OnlyIf, Values
-from splitbrain.env import Pacer
-from splitbrain.env.random import Random
-from splitbrain.errors import RequestError, Unsupported
-from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.clocks.client import impossible_as_nobody
-from splitbrain.substrates.tools.procfs import find_program
-from splitbrain.systems.binaries import selected_program
-from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import (
+from msgspec.structs import replace
+
+import splitbrain as sb
+from splitbrain import (
+    Dialect,
+    Driver,
+    Fault,
+    FaultModel,
+    Installation,
+    Links,
+    Node,
+    OnlyIf,
+    Options,
+    Program,
+    RequestError,
+    SqlDatabase,
+    StandardOptions,
+    TestSpec,
+    Timeouts,
+    Unsupported,
+    Variations,
+    option,
+    split_address,
+)
+from splitbrain.systems.common.options import (
     READ_FROM,
-    DatabaseSystem,
     ReplicationOptions,
     may_have_failed,
+    op_timeout_s,
     reads_own_node,
-    reject_faults,
     reject_server_options,
     reject_value,
 )
-from splitbrain.systems.mysql import variables
+from splitbrain.systems.common.sql_guarantees import (
+    FAULT_MODEL,
+    SINGLE_KEYS,
+    has_setting,
+    is_late,
+    isolation_of,
+    may_vary_isolation,
+)
+from splitbrain.systems.mysql.deployment import MySqlDeployment
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.oracle.launch import find_server
@@ -48,30 +62,9 @@ from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.replication import (
     GALERA_PORTS,
     GALERA_PROVIDER,
-    Cluster,
-    Replicas,
     galera_settings,
     replica_settings,
 )
-from splitbrain.systems.program import (
-    ON_THIS_MACHINE,
-    need_driver,
-    program_on,
-    reject_existing_containers,
-)
-from splitbrain.systems.read_back import QUERY_TIMEOUT_S, Setting
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.guarantees import (
-    FAULT_MODEL,
-    SINGLE_KEYS,
-    by_isolation,
-    has_setting,
-    is_late,
-    isolation_of,
-)
-from splitbrain.systems.sql.running import ExistingServers, Started
-from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.variants import WithVariants, may_vary_isolation
 
 _FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(
     {
@@ -141,13 +134,13 @@ class MySqlOptions(ReplicationOptions, owner="mysql"):
 
 def replication_of(spec: TestSpec) -> str:
     """Return the kind of replication, or "" for a single server or existing servers."""
-    if len(spec.nodes) == 1 or has_endpoints(spec):
+    if len(spec.nodes) == 1 or spec.has_endpoints:
         return ""
     return MySqlOptions.of(spec).replication or _REPLICATION[0]
 
 
 def has_oracle_options(spec: TestSpec) -> bool:
-    return not spec.options.keys().isdisjoint(OracleOptions.declarations())
+    return not spec.builtin_options.keys().isdisjoint(OracleOptions.declarations())
 
 
 def _galera_reads_lag(spec: TestSpec) -> bool:
@@ -156,9 +149,8 @@ def _galera_reads_lag(spec: TestSpec) -> bool:
     )
 
 
-def require_snapshot_isolation_support(server: str | None = None) -> None:
+def require_snapshot_isolation_support(server: str) -> None:
     """Raise Unsupported if the installed MariaDB does not have innodb_snapshot_isolation."""
-    server = server or find_program("mariadbd") or "mariadbd"
     setting = "--innodb-snapshot-isolation=on"
     answer = subprocess.run(
         [server, "--no-defaults", setting, "--verbose", "--help"], capture_output=True
@@ -187,7 +179,7 @@ def _other_replication(spec: TestSpec) -> Sequence[str]:
     """Return the kinds of replication that are available besides the default."""
     if len(spec.nodes) == 1:
         return ()
-    has_galera = spec.substrate not in ON_THIS_MACHINE or os.path.exists(GALERA_PROVIDER)
+    has_galera = not spec.uses_local_programs or os.path.exists(GALERA_PROVIDER)
     return _REPLICATION[1:] if has_galera else _REPLICATION[1:-1]
 
 
@@ -199,77 +191,86 @@ def _other_isolation(spec: TestSpec) -> Sequence[str]:
     return ("repeatable-read", "read-committed") if has_snapshots else ("read-committed",)
 
 
-class MySql(WithVariants, DatabaseSystem):
+class MySqlSystem(SqlDatabase):
     """MariaDB servers that splitbrain starts, or any MySQL-compatible database (--endpoints)."""
 
     name = "mysql"
-    vocabularies = frozenset({"kv", "txn", "predicate"})
-    isolation = tuple(ISOLATION)
-    needs: Mapping[str, str] = dict.fromkeys(
-        ("mariadbd", "mariadb-install-db"), "mariadb-server"
+    levels = ISOLATION
+    server = sb.Server(
+        requires=dict.fromkeys(("mariadbd", "mariadb-install-db"), "mariadb-server"),
+        ports=GALERA_PORTS,
+        same_addresses=_is_galera,
+        data_files=("database/ib_logfile0", "database/splitbrain_*/*.ibd"),
+        native=True,
+        drops_root=True,
     )
-    ports: tuple[str, ...] = GALERA_PORTS
-    same_addresses = True
-    data_files = ("database/ib_logfile0", "database/splitbrain_*/*.ibd")
-    fault_model = FAULT_MODEL
-    hunt_options: Mapping[str, Values] = {
-        "replication": _other_replication,
-        "wsrep-sync-wait": OnlyIf(_is_galera, 1, 15),
-        "log-bin": OnlyIf(lambda spec: len(spec.nodes) == 1, "on"),
-        "innodb-snapshot-isolation": OnlyIf(
-            lambda spec: spec.substrate in ON_THIS_MACHINE, "on"
-        ),
-    }
-    hunt_client_options: Mapping[str, Values] = {"isolation": _other_isolation}
-    hunt_settings: Mapping[str, Values] = {
-        "innodb-buffer-pool-size": ("8M",),
-        "innodb-log-file-size": ("4M",),
-        "innodb-log-buffer-size": ("2M",),
-        "innodb-max-dirty-pages-pct": (0,),
-        "innodb-purge-batch-size": (1,),
-        "innodb-adaptive-hash-index": ("ON",),
-        "innodb-rollback-on-timeout": ("ON",),
-        "innodb-default-row-format": ("redundant",),
-        "table-open-cache": (10,),
-        "thread-handling": ("pool-of-threads",),
-        "max-binlog-size": OnlyIf(_has_binary_log, 4096, 65536),
-        "sync-binlog": OnlyIf(_has_binary_log, 1),
-        "slave-parallel-threads": OnlyIf(_has_replicas, 2, 8),
-    }
+    driver = Driver(requires={"pymysql": "splitbrain[mysql]"})
+    options: type[Options] = MySqlOptions
+    Deployment: type[MySqlDeployment] = MySqlDeployment
+    variations = Variations(
+        options={
+            "replication": _other_replication,
+            "wsrep-sync-wait": OnlyIf(_is_galera, 1, 15),
+            "log-bin": OnlyIf(lambda spec: len(spec.nodes) == 1, "on"),
+            "innodb-snapshot-isolation": OnlyIf(lambda spec: spec.uses_local_programs, "on"),
+        },
+        client_options={"isolation": _other_isolation},
+        settings={
+            "innodb-buffer-pool-size": ("8M",),
+            "innodb-log-file-size": ("4M",),
+            "innodb-log-buffer-size": ("2M",),
+            "innodb-max-dirty-pages-pct": (0,),
+            "innodb-purge-batch-size": (1,),
+            "innodb-adaptive-hash-index": ("ON",),
+            "innodb-rollback-on-timeout": ("ON",),
+            "innodb-default-row-format": ("redundant",),
+            "table-open-cache": (10,),
+            "thread-handling": ("pool-of-threads",),
+            "max-binlog-size": OnlyIf(_has_binary_log, 4096, 65536),
+            "sync-binlog": OnlyIf(_has_binary_log, 1),
+            "slave-parallel-threads": OnlyIf(_has_replicas, 2, 8),
+        },
+        nodes=(1, 3),
+    )
 
     def __init__(self) -> None:
-        self._password = secrets.token_urlsafe(16)
-        self.login = {"MYSQL_USER": USER, "MYSQL_PWD": self._password}
+        self.password = secrets.token_urlsafe(16)
+        self.driver = replace(
+            self.driver, login={"MYSQL_USER": USER, "MYSQL_PWD": self.password}
+        )
 
-    def _variant(self, spec: TestSpec) -> str:
+    def replication(self, spec: TestSpec) -> str:
+        return replication_of(spec)
+
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        if not replication_of(spec):
+            return super().timeouts(spec)
+        return Timeouts(
+            election_s=_REJOIN_S if _is_galera(spec) else self.election_s, operation_s=_REJOIN_S
+        )
+
+    def alternative(self, spec: TestSpec) -> str:
         """Return the system that a new test should use instead of ``mysql``, or ""."""
-        if spec.system != "mysql" or has_endpoints(spec):
+        if spec.system != "mysql" or spec.has_endpoints:
             return ""
         if MySqlOptions.of(spec).replication == "group" or has_oracle_options(spec):
             return "oracle-mysql"
-        if spec.substrate not in ON_THIS_MACHINE or not find_server(spec):
+        if not spec.uses_local_programs or not find_server(spec):
             return ""
-        is_selected = BinariesOptions.of(spec).binaries
-        return "oracle-mysql" if is_selected or not find_program("mariadbd") else ""
+        is_selected = Installation(spec).directory
+        return "oracle-mysql" if is_selected or not Installation(spec).find("mariadbd") else ""
 
     def connection_url(self, addresses: Sequence[str]) -> str:
-        return "" if addresses[1:] else f"mysql://{USER}:{self._password}@{addresses[0]}"
-
-    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
-        return 1, 3
+        return "" if addresses[1:] else f"mysql://{USER}:{self.password}@{addresses[0]}"
 
     def _setting_flags(self, spec: TestSpec) -> list[str]:
         """Return flags for the test's settings. A version without a setting only logs a warning."""
-        return [f"--loose-{name}={value}" for name, value in self.settings_for(spec).items()]
+        return [
+            f"--loose-{name}={value}"
+            for name, value in self.variations.settings_for(spec).items()
+        ]
 
-    def election_timeout_s(self, spec: TestSpec) -> float:
-        """Return roughly how long it takes after a failure until clients are served again."""
-        return _REJOIN_S if replication_of(spec) == _GALERA else self.election_s
-
-    def default_op_timeout_s(self, spec: TestSpec) -> float:
-        return _REJOIN_S if replication_of(spec) else super().default_op_timeout_s(spec)
-
-    def level(self, spec: TestSpec) -> str:
+    def consistency(self, spec: TestSpec) -> str:
         """Return the consistency model that transactions guarantee with the test's options.
 
         On a single server, every commit is visible before it is acknowledged. Existing servers may
@@ -280,63 +281,43 @@ class MySql(WithVariants, DatabaseSystem):
         level, replication = ISOLATION[isolation_of(spec)], replication_of(spec)
         if replication == _GALERA:
             level = level.replace("serializable", "snapshot-isolation")
-        if has_endpoints(spec) or _galera_reads_lag(spec):
+        if spec.has_endpoints or _galera_reads_lag(spec):
             return f"strong-session-{level}"
         if replication not in ("", _GALERA) and reads_own_node(spec):
             return level
         return f"strong-{level}"
 
-    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
+    def faults(self, spec: TestSpec) -> FaultModel:
         """Return the tolerated faults. A single server without a binary log tolerates power loss.
 
         Partitions and pauses are excluded if they would make single-key reads stale.
         """
         reads_may_lag = reads_own_node(spec) or _galera_reads_lag(spec)
-        guarantee = ConsistencyOptions.of(spec).promise
+        guarantee = StandardOptions.of(spec).promise
         if reads_may_lag and spec.vocabulary == "kv" and guarantee != "eventual":
-            return {Fault.KILL: Limit()}
+            return FaultModel([Fault.KILL])
         if len(spec.nodes) == 1 and MySqlOptions.of(spec).log_bin == "off":
-            return {**self.fault_model, Fault.POWER: Limit()}
-        return self.fault_model
+            return FaultModel([*FAULT_MODEL, Fault.POWER])
+        return FaultModel(FAULT_MODEL)
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         """Describe the server setting that allows this kind of anomaly, or return ""."""
-        allowed = by_isolation(spec, kind, self.level(spec))
+        allowed = super().explain(spec, kind)
         return allowed or cause_of(spec, kind, replication_of(spec), settings)
 
-    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Allow partitions on every substrate, unless Galera requires fixed peer addresses."""
-        reasons = {**impossible_as_nobody(self._for_builtins(spec)), **super().impossible(spec)}
-        if replication_of(spec) == _GALERA:
-            return reasons
-        return {
-            fault: reason for fault, reason in reasons.items() if fault not in BETWEEN_NODES
-        }
-
     def validate(self, spec: TestSpec) -> None:
-        """Reject an invalid test before anything is started.
-
-        Raises:
-            RequestError: an address is invalid or contains a password.
-            NotInstalled: the driver or the server is missing.
-            Unsupported: a requested fault or substrate is not supported.
-        """
-        need_driver("pymysql", "mysql")
-        if has_oracle_options(self._for_builtins(spec)) and not spec.load:
+        if has_oracle_options(spec) and not spec.load:
             raise RequestError(
                 "the options group-replication-* and "
                 "rpl-semi-sync-source-timeout apply only to Oracle MySQL servers that splitbrain "
                 "starts. Remove them, or use --system oracle-mysql without --endpoints"
             )
-        self._reject_unused_settings(spec)
         if servers_of(spec):
-            reject_server_options(self._for_builtins(spec), MySqlOptions.declarations())
-            reject_faults(spec)
+            reject_server_options(spec, MySqlOptions.declarations())
             return
-        reject_existing_containers(spec, "MariaDB")
-        replication, read_from = replication_of(spec), ConsistencyOptions.of(spec).read_from
+        replication, read_from = replication_of(spec), StandardOptions.of(spec).read_from
         if replication:
             reject_value("replication", replication, "mysql", _REPLICATION)
         if read_from not in READ_FROM or (read_from == "eventual" and replication == _GALERA):
@@ -346,11 +327,10 @@ class MySql(WithVariants, DatabaseSystem):
                 "replication=galera, only 'leader' is allowed, because Galera has no "
                 "separate replicas."
             )
-        self.refuse_control(spec)
-        self.refuse_missing(spec)
+        server = Installation(spec).find("mariadbd")
         snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation
-        if snapshots is not None and spec.substrate in ON_THIS_MACHINE:
-            require_snapshot_isolation_support(selected_program(spec, "mariadbd"))
+        if server and snapshots is not None and spec.uses_local_programs:
+            require_snapshot_isolation_support(server)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restart reuses the database from the first start."""
@@ -360,7 +340,7 @@ class MySql(WithVariants, DatabaseSystem):
             f"--bind-address={host}",
             f"--port={port}",
             # The minimum is 1 s. The default of 50 s is longer than many tests.
-            f"--innodb-lock-wait-timeout={max(1, int(self.op_timeout_s(spec) / 2))}",
+            f"--innodb-lock-wait-timeout={max(1, int(op_timeout_s(self, spec) / 2))}",
             # A paused server keeps old connections
             f"--max-connections={100 + 4 * spec.concurrency}",
         ]
@@ -383,59 +363,21 @@ class MySql(WithVariants, DatabaseSystem):
         settings += self._setting_flags(spec)
         return Program(
             name="mariadb",
-            argv=command(node.data_dir, self._password, settings, first=first_start),
+            argv=command(node.data_dir, self.password, settings, first=first_start),
         )
 
-    async def _read_back_settings(
-        self, spec: TestSpec, testbed: Testbed, node: str
-    ) -> Sequence[Setting]:
-        from splitbrain.systems.mysql.session import Connection
+    def credentials(self, address: str) -> Server:
+        host, port = split_address(address)
+        return Server(host=host, port=port, user=USER, password=self.password, tls=False)
 
-        server = self._server(testbed.client_address(node))
-        async with closing(await Connection.open(server, QUERY_TIMEOUT_S)) as connection:
-            rows = (await connection.ask("SHOW GLOBAL VARIABLES")).rows
-        argv = program_on(self, spec, testbed, node).argv
-        return variables.settings_of(argv, {row[0]: row[1] for row in rows})
-
-    def _sql_dialect(self, spec: TestSpec) -> Dialect:
-        need_driver("pymysql", "mysql")
+    @property
+    def dialect(self) -> Dialect:  # type: ignore[override] # its module imports the driver
         from splitbrain.systems.mysql.session import DIALECT
 
         return DIALECT
 
-    def _knows_server(self, spec: TestSpec) -> bool:
-        return not has_endpoints(spec)
-
-    def _server(self, address: str) -> Server:
-        host, port = split_address(address)
-        return Server(host=host, port=port, user=USER, password=self._password, tls=False)
-
-    async def start(
-        self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
-    ) -> RunningSystem:
-        from splitbrain.systems.mysql.session import DIALECT, IN_DATABASE, Connection
-
-        existing_servers = servers_of(spec)
-        if existing_servers:
-            addresses = dict(zip(spec.nodes, cycle(existing_servers), strict=False))
-            servers = {name: existing_servers[address] for name, address in addresses.items()}
-        else:
-            servers = {name: self._server(testbed.client_address(name)) for name in spec.nodes}
-
-        def connect(node: str) -> Awaitable[Connection]:
-            return Connection.open(servers[node], self.op_timeout_s(spec))
-
-        if existing_servers:
-            dialect = IN_DATABASE if servers[spec.nodes[0]].database else DIALECT
-            running = ExistingServers(self, spec, testbed, dialect, connect, addresses)
-            await running.check_logins()
-            return running
-        await self.launch(spec, testbed)
-        replication = replication_of(spec)
-        if replication and replication != _GALERA:
-            return Replicas(self, spec, testbed, DIALECT, connect, self._server)
-        running_class = Cluster if replication else Started
-        return running_class(self, spec, testbed, DIALECT, connect)
+    def known_dialect(self, spec: TestSpec) -> Dialect | None:
+        return None if spec.has_endpoints else self.dialect
 
 
 def cause_of(
@@ -457,7 +399,7 @@ def cause_of(
     ''
     """
     if settings is None:
-        settings = {} if has_endpoints(spec) else _initial_settings(spec, replication)
+        settings = {} if spec.has_endpoints else _initial_settings(spec, replication)
     if is_late(kind):
         if has_setting(settings, "wsrep_on", "ON") and not reads_wait(
             settings["wsrep_sync_wait"]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from splitbrain.systems.read_back import Setting
+from splitbrain import Setting
 
 _FLAG: Final = re.compile(r"--(?:loose-)?([\w-]+)=(.*)")
 _SWITCHES: Final = {"--log-bin=binlog": "--log-bin=ON", "--skip-log-bin": "--log-bin=OFF"}

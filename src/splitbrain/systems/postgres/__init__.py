@@ -6,7 +6,6 @@ session.py     connections, error classification and the SQL dialect
 replicated.py  executes the orders of ``systems/failover`` on a primary and its standbys
 """
 
-from splitbrain.systems.postgres.system import Postgres, PostgresOptions
+from splitbrain.systems.postgres.system import PostgresSystem
 
-SYSTEMS = {"postgres": Postgres}
-OPTIONS = PostgresOptions.declarations() | Postgres.setting_options()
+SYSTEMS = {"postgres": PostgresSystem}

@@ -7,7 +7,6 @@ parent (``launch.ManagedServer``) reads. A node that is down reads the file when
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import json
 import time
@@ -17,16 +16,13 @@ from typing import Any, Final
 import psycopg
 from psycopg import sql
 
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Node, Testbed
-from splitbrain.substrates.addresses import split_address
-from splitbrain.systems.failover import Copy, Demote, Group, Promote, ServerStatus, Step
-from splitbrain.systems.failover_controller import Controller, Member
+from splitbrain import Node, split_address
+from splitbrain.systems.common.failover import Copy, Demote, Group, Promote, ServerStatus, Step
+from splitbrain.systems.common.failover_controller import Controller, Member
+from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.postgres.launch import USER
-from splitbrain.systems.postgres.session import DIALECT, Connection
-from splitbrain.systems.program import ProgramSystem
-from splitbrain.systems.sql import running as replicated
-from splitbrain.systems.sql.driver import Answer
+from splitbrain.systems.postgres.session import Connection
 
 _SEGMENT_BITS: Final = 24
 """A log segment is 16 MB."""
@@ -49,9 +45,6 @@ _STATUS_QUERY: Final = """SELECT current_setting('splitbrain.copy')::int,
 _FOLLOW: Final = "ALTER SYSTEM SET primary_conninfo = {}"
 _RELOAD: Final = "SELECT pg_reload_conf()"
 _PROMOTE: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END"
-
-
-_READY_POLL_S: Final = 0.05
 
 
 class Members(Controller):
@@ -160,20 +153,16 @@ class _Member(Member):
                 await connection.close()
 
 
-class Replicated(replicated.Replicated):
+class Standbys(Replication):
     """Several servers, with one primary at a time."""
 
+    has_replicas = True
+
     def __init__(
-        self,
-        system: ProgramSystem,
-        spec: TestSpec,
-        testbed: Testbed,
-        group: Group,
-        servers: Mapping[str, str],
+        self, deployment: ReplicatedServers, group: Group, servers: Mapping[str, str]
     ) -> None:
-        super().__init__(system, spec, testbed, DIALECT, self._open)
-        self._servers = servers
-        self._op_timeout_s = system.op_timeout_s(spec)
+        super().__init__(deployment)
+        self._servers, self._op_timeout_s, testbed = servers, deployment.timeout_s, self.testbed
         self._group = group
         sources = {
             name: {other: _source(address) for other, address in testbed.links(name).items()}
@@ -181,17 +170,14 @@ class Replicated(replicated.Replicated):
         }
         self._members = Members(group, testbed.nodes, servers, sources)
 
-    async def start(self) -> None:
-        await self._members.start()
-
     async def ready(self) -> None:
-        """Wait until the primary is ready and all standbys stream from it."""
-        while not self._members.whole():
-            self.raise_crash()
-            await asyncio.sleep(_READY_POLL_S)
-        await super().ready()
+        async def is_whole() -> bool:
+            return self._members.whole()
 
-    async def _open(self, node: str) -> Connection:
+        await self._members.start()
+        await self.wait_until(is_whole, "the standbys to stream from the primary")
+
+    async def connect_to_primary(self, node: str) -> Connection:
         """Connect to the primary, regardless of the client's node.
 
         A primary that restarted as a standby is rejected, because its data is about to be stale.
@@ -202,18 +188,14 @@ class Replicated(replicated.Replicated):
             confirms=self._group.synchronous,
         )
 
-    async def _connect_to_node(self, node: str) -> Connection:
-        return await Connection.open(self._servers[node], self._op_timeout_s)
-
-    async def primaries(self) -> Sequence[str]:
+    async def leaders(self) -> Sequence[str]:
         return [self._members.leader] if self._members.leads() else []
 
     async def switch_over(self, to: str) -> None:
         await self._members.switch_over(to)
 
-    async def stop(self) -> None:
+    async def close(self) -> None:
         await self._members.close()
-        await super().stop()
 
 
 def _source(address: str) -> str:

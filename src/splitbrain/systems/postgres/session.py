@@ -14,15 +14,20 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import TransactionStatus
 from psycopg.pq.abc import PGresult
 
-from splitbrain.contracts.clients import ROUTE, proxied_host
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.timeouts import ReusableTimeout
-from splitbrain.errors import Definite, HostError, RequestError, Undetermined, Unsupported
-from splitbrain.systems.endpoints import addresses_of, password_error
-from splitbrain.systems.existing_system import client_faults_of
+from splitbrain import (
+    Definite,
+    Dialect,
+    Endpoint,
+    HostError,
+    RequestError,
+    TestSpec,
+    Undetermined,
+    Unsupported,
+)
+from splitbrain.systems.common.sessions import routed
+from splitbrain.systems.common.sql_connection import Answer
+from splitbrain.systems.common.timeouts import ReusableTimeout
 from splitbrain.systems.postgres.statements import Statements
-from splitbrain.systems.sql.driver import Answer
-from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "0A": "not-supported",
@@ -149,8 +154,7 @@ class Connection:
             Definite: the server does not respond, or rejects the login.
             HostError: the server is too old.
         """
-        if ROUTE.get() is not None:
-            server = await _proxied(server)
+        server = await _proxied(server)
         try:
             async with asyncio.timeout(timeout_s):
                 # Most connection poolers do not support named prepared statements.
@@ -256,7 +260,11 @@ def _tcp_servers(parts: Mapping[str, object]) -> list[tuple[str, int]]:
 
 async def _proxied(server: str) -> str:
     """Point a connection string at the client's proxies. TLS still verifies the name in ``host``."""
-    ports = [(await proxied_host(*each))[1] for each in _tcp_servers(conninfo_to_dict(server))]
+    direct = list(_tcp_servers(conninfo_to_dict(server)))
+    routes = [await routed(*each) for each in direct]
+    if routes == direct:
+        return server
+    ports = [port for _, port in routes]
     return make_conninfo(
         server, hostaddr=",".join("127.0.0.1" for _ in ports), port=",".join(map(str, ports))
     )
@@ -281,12 +289,10 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
         RequestError: an address is not a PostgreSQL URL, or contains a password.
         Unsupported: the test has client faults, but a URL does not name a TCP server.
     """
-    urls = addresses_of(spec, *_PASSWORD_ERROR)
+    urls = Endpoint.addresses(spec, *_PASSWORD_ERROR)
     if any({"password", "sslpassword"} & _parse_url(url).keys() for url in urls):
-        raise password_error(*_PASSWORD_ERROR)
-    if (faults := client_faults_of(spec)) and not all(
-        _tcp_servers(_parse_url(u)) for u in urls
-    ):
+        raise Endpoint.password_error(*_PASSWORD_ERROR)
+    if (faults := spec.client_faults) and not all(_tcp_servers(_parse_url(u)) for u in urls):
         raise Unsupported(
             f"the fault {faults[0]!r} needs the TCP address of each server. Put the host and "
             "port in every URL of --endpoints, instead of a socket directory or a service"

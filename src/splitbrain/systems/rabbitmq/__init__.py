@@ -6,8 +6,6 @@ session.py   queue operations and error classification
 running.py   a started cluster, and existing brokers
 """
 
-from splitbrain.systems.rabbitmq.settings import RabbitOptions
-from splitbrain.systems.rabbitmq.system import RabbitMQ
+from splitbrain.systems.rabbitmq.system import RabbitMQSystem
 
-SYSTEMS = {"rabbitmq": RabbitMQ}
-OPTIONS = RabbitOptions.declarations() | RabbitMQ.setting_options()
+SYSTEMS = {"rabbitmq": RabbitMQSystem}

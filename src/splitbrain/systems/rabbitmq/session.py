@@ -23,11 +23,9 @@ from aiormq.exceptions import (
 )
 from yarl import URL
 
-from splitbrain.contracts.clients import proxied_host
-from splitbrain.contracts.workload import Taken
-from splitbrain.errors import Definite, Undecodable, Undetermined
+from splitbrain import Definite, Taken, Undecodable, Undetermined, decode_value
+from splitbrain.systems.common.sessions import encoded, routed
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
-from splitbrain.systems.sessions import decoded, encoded
 
 _POLL_S: Final = 0.05
 
@@ -138,7 +136,7 @@ class _Transport(TransportFactory):
         self, url: URL, **kwargs: Any
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         broker = self._broker
-        host, port = await proxied_host(broker.host, broker.port)
+        host, port = await routed(broker.host, broker.port)
         reader, self._writer = await asyncio.open_connection(
             host, port, ssl=broker.tls, server_hostname=broker.host if broker.tls else None
         )
@@ -288,7 +286,7 @@ class Session:
         if message.delivery_tag is None:
             return None
         try:
-            return message.delivery_tag, decoded(message.body, queue)
+            return message.delivery_tag, decode_value(message.body, queue)
         except Undecodable:
             self._disconnect()
             raise

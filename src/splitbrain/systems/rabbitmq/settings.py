@@ -10,11 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Node
-from splitbrain.errors import HostError
-from splitbrain.substrates.addresses import split_address
+from splitbrain import HostError, Node, Options, TestSpec, option, split_address
 
 Version = tuple[int, ...]
 
@@ -146,3 +142,9 @@ def member_name(node: str, address: str, spec: TestSpec) -> str:
     if spec.substrate == "local":
         host = f"127.{port >> 8}.{port & 255}.1"
     return f"{node}@{host}"
+
+
+def initial_settings(spec: TestSpec) -> Mapping[str, str]:
+    options = RabbitOptions.of(spec)
+    mirrored = "true" if options.queue_type == "classic" else "false"
+    return {"partition-handling": options.partition_handling, "mirrored": mirrored}

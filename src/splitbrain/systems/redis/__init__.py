@@ -7,7 +7,6 @@ session.py     the ``kv`` and ``txn`` sessions
 running.py     servers that the test started, and existing servers
 """
 
-from splitbrain.systems.redis.system import Redis, RedisOptions, Valkey
+from splitbrain.systems.redis.system import RedisSystem, ValkeySystem
 
-SYSTEMS = {"redis": Redis, "valkey": Valkey}
-OPTIONS = RedisOptions.declarations() | Redis.setting_options()
+SYSTEMS = {"redis": RedisSystem, "valkey": ValkeySystem}

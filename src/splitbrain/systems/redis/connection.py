@@ -17,12 +17,10 @@ from redis.asyncio.sentinel import Sentinel
 from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
-from splitbrain.contracts.clients import proxied_host
-from splitbrain.env.timeouts import ReusableTimeout
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.addresses import split_address
+from splitbrain import Definite, Undetermined, split_address
+from splitbrain.systems.common.sessions import after_retry, routed
+from splitbrain.systems.common.timeouts import ReusableTimeout
 from splitbrain.systems.redis.node import PRIMARY
-from splitbrain.systems.sessions import after_retry
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "READONLY": "read-only",  # the server is a replica
@@ -145,7 +143,7 @@ async def connected(
         socket_connect_timeout=None,
         **(tls or {}),
     )
-    connection.via = await proxied_host(connection.host, port)
+    connection.via = await routed(connection.host, port)
     await connection.connect()  # type: ignore[no-untyped-call]
     return connection
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.substrates.addresses import split_address
+from splitbrain import split_address
 
 PRIMARY: Final = "splitbrain"
 """The name under which the sentinels monitor the primary."""

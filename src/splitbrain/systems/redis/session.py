@@ -11,18 +11,15 @@ from typing import Any, Final, TypeVar
 from redis.asyncio import Connection
 from redis.exceptions import ResponseError
 
-from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.workload import Body, TxnOptions
-from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.redis.connection import Command, ReconnectingConnection, outcome
-from splitbrain.systems.sessions import (
+from splitbrain import Definite, Footprint, TxnOptions, Undetermined, decode_value, end_tasks
+from splitbrain.systems.common.sessions import (
+    Body,
     OptimisticTxn,
     WithoutTimestamps,
-    decoded,
     encoded,
     pairs_of,
 )
+from splitbrain.systems.redis.connection import Command, ReconnectingConnection, outcome
 
 T = TypeVar("T")
 
@@ -70,7 +67,7 @@ class KvSession:
         self._reads = reads or line
 
     async def get(self, key: str) -> Any:
-        return decoded(await self._reads.ask("GET", key), key)
+        return decode_value(await self._reads.ask("GET", key), key)
 
     async def put(self, key: str, value: Any) -> None:
         await self._primary.ask("SET", key, encoded(value))
@@ -83,7 +80,7 @@ class KvSession:
 
         def check(reply: Any) -> None:
             if isinstance(reply, list):
-                raise Definite("cas-mismatch", observed=decoded(reply[0], key))
+                raise Definite("cas-mismatch", observed=decode_value(reply[0], key))
 
         await self._primary.ask("EVAL", _CAS, "1", key, *arguments, check=check)
 
@@ -103,7 +100,6 @@ class LockSession:
         connection: the connection to the primary.
         renewals: a second connection to the primary, on which locks are extended.
         lease_s: how long a lock outlives its last renewal.
-        prefix: prepended to every key.
     """
 
     def __init__(
@@ -112,18 +108,16 @@ class LockSession:
         renewals: ReconnectingConnection,
         *,
         lease_s: int,
-        prefix: str = "",
     ) -> None:
         self._connection = connection
         self._renewals = renewals
         self._lease_s = lease_s
         self._lease_ms = str(1000 * lease_s)
-        self._prefix = prefix
         self._tokens: dict[str, str] = {}
         self._renewer: asyncio.Task[None] | None = None
 
-    async def acquire(self, name: str) -> None:
-        key, token = self._prefix + name, secrets.token_hex(16)
+    async def acquire(self, key: str) -> None:
+        token = secrets.token_hex(16)
 
         def check(reply: Any) -> None:
             if reply is None:
@@ -133,9 +127,8 @@ class LockSession:
         self._tokens[key] = token
         self._renewer = self._renewer or asyncio.create_task(self._renew())
 
-    async def release(self, name: str) -> None:
+    async def release(self, key: str) -> None:
         """Release the lock. After an error, the session still holds the lock and extends it."""
-        key = self._prefix + name
         if key not in self._tokens:
             raise Definite("not-held")
         token = self._tokens[key]
@@ -226,7 +219,7 @@ class _Txn(OptimisticTxn):
 
     async def read(self, key: str) -> Any:
         (value,) = await self._watch_and_read([key], "GET", self._prefix + key)
-        return decoded(value, key)
+        return decode_value(value, key)
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
         bounds = (f"[{start}" if start else "-", f"({end}" if end else "+")
@@ -238,7 +231,8 @@ class _Txn(OptimisticTxn):
             stored_keys = (self._prefix + key for key in keys)
             (stored_values,) = await self._watch_and_read(keys, "MGET", *stored_keys)
             values = {
-                key: decoded(value, key) for key, value in zip(keys, stored_values, strict=True)
+                key: decode_value(value, key)
+                for key, value in zip(keys, stored_values, strict=True)
             }
         return pairs_of({**values, **self.changes_in(start, end)}, limit)
 

@@ -19,9 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from splitbrain.contracts.testbed import Node
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.addresses import split_address
+from splitbrain import Definite, Node, Undetermined, split_address
 from splitbrain.systems.redis.connection import info_of
 from splitbrain.systems.redis.node import PRIMARY, sentinel_id
 

@@ -6,7 +6,6 @@ running.py     a cluster that the test started, and an existing cluster
 admin.py       forming the cluster, manual failover and slot migration
 """
 
-from splitbrain.systems.redis_cluster.system import ClusterOptions, RedisCluster, ValkeyCluster
+from splitbrain.systems.redis_cluster.system import RedisClusterSystem, ValkeyClusterSystem
 
-SYSTEMS = {"redis-cluster": RedisCluster, "valkey-cluster": ValkeyCluster}
-OPTIONS = ClusterOptions.declarations()
+SYSTEMS = {"redis-cluster": RedisClusterSystem, "valkey-cluster": ValkeyClusterSystem}

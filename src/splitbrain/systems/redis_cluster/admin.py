@@ -16,13 +16,9 @@ from typing import Any, Final
 import msgspec
 from redis.crc import REDIS_CLUSTER_HASH_SLOTS, key_slot
 
-from splitbrain.contracts.testbed import Node
-from splitbrain.env.random import Stream
-from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.addresses import split_address
+from splitbrain import Definite, Node, Stream, Undetermined, end_tasks, split_address
+from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.redis.connection import ReconnectingConnection, info_of
-from splitbrain.systems.sessions import closing
 
 _POLL_S: Final = 0.05
 _FAILOVER_TIMEOUT_S: Final = 5.5

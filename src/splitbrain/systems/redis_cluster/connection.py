@@ -15,8 +15,7 @@ from redis.asyncio import Connection, RedisCluster
 from redis.crc import key_slot
 from redis.exceptions import ResponseError
 
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.addresses import split_address
+from splitbrain import Definite, Undetermined, split_address
 from splitbrain.systems.redis.connection import Check, Command, ReconnectingConnection, outcome
 
 TXN_TAG: Final = "{txn}"

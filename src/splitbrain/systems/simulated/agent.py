@@ -8,19 +8,20 @@ import importlib
 import importlib.util
 import inspect
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from splitbrain.checkers.transactions.evidence import Footprint
+from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.revisions import collecting
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.threads import CallThread, call_plugin
+from splitbrain.env.threads import CallThread
 from splitbrain.guest import channel
-from splitbrain.systems.program import ProgramSystem, session_of, thread_of, unwrapped
-from splitbrain.systems.simulated.client_process import RunView, TestbedView
+from splitbrain.systems.clients import thread_of, unwrapped
+from splitbrain.systems.deployment_calls import DeploymentCalls
+from splitbrain.systems.simulated.client_process import TestbedView
 from splitbrain.systems.simulated.remote import Blocking, Peer, Remote, Shared, shared
 
 
@@ -117,42 +118,19 @@ async def _run_body(body: Remote, txn: Any) -> Any:
 class _Agent:
     """The object on which the harness makes its first calls."""
 
-    def attach(self, system: ProgramSystem, spec: TestSpec, testbed: TestbedView) -> None:
-        self._system, self._spec, self._testbed = system, spec, testbed
+    def attach(self, create: Callable[..., Deployment], testbed: TestbedView) -> None:
+        self._calls = DeploymentCalls(create(testbed=testbed))
 
-    def probe(self, method: str, address: str) -> Awaitable[Any]:
-        probe: Callable[[str], Awaitable[Any]] = getattr(self._system, method)
-        return probe(address)
-
-    def accepts(self, address: str) -> Awaitable[bool]:
-        return ProgramSystem.serves(self._system, address)
-
-    def primaries(self) -> Awaitable[Any]:
-        return self._system.primaries(self._spec, self._testbed)
-
-    def initialize(self) -> Awaitable[Any]:
-        routine = self._system.routine_operations()["initialize"]
-        return call_plugin(routine.method, self._spec, self._testbed)
+    def forward(self, method: str, *arguments: Any) -> Any:
+        return getattr(self._calls, method)(*arguments)
 
     def create(self, factory: Callable[..., object], *arguments: Any) -> Shared:
         """Create an object that needs the network, for a system that has no client class."""
         return shared(factory(*arguments))
 
-    async def routine(
-        self, name: str, is_probe: bool, arguments: tuple[Any, ...], fields: dict[str, Any]
-    ) -> Any:
-        routine = self._system.routine_operations()[name]
-        method = routine.probe if is_probe and routine.probe else routine.method
-        run = RunView(spec=self._spec, testbed=self._testbed, **fields)
-        result = await call_plugin(method, run, *arguments)
-        if isinstance(result, Collection) and not isinstance(result, str | bytes):
-            return list(result) if name == "members" else None  # dict views cannot be pickled
-        return result if isinstance(result, int | float | str | bytes) else None
-
-    async def open(self, vocabulary: str, address: str) -> tuple[Shared, Shared | None]:
+    async def open(self, vocabulary: str, node: str) -> tuple[Shared, Shared | None]:
         """Return a session, and a faster way to make its simple calls if it blocks."""
-        spec = msgspec.structs.replace(self._spec, vocabulary=vocabulary)
-        session = await session_of(partial(self._system.open_client, spec, address))
+        session = await self._calls.session(vocabulary, node)
         own, thread = unwrapped(session), thread_of(session)
         blocking = None if thread is None else shared(_BlockingSession(own, thread))
         return shared(_Session(session), own), blocking

@@ -9,13 +9,11 @@ import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.revisions import report_revision
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Links, Program
 from splitbrain.errors import Unsupported
 from splitbrain.substrates.sim.python.command import CONFIG_DIR, DATA_DIR, python_entry
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from splitbrain.substrates.sim.python.testbed import PythonTestbed
 
 _AGENT: Final = "splitbrain.systems.simulated.agent"
-_RUN_FIELDS: Final = ("client_nodes", "data_files", "election_s", "interval_s")
 _LOOP_METHODS: Final = frozenset({"transact", "watch", "close"})
 """The methods of a session that need the event loop of the clients' process, even if they block."""
 
@@ -45,7 +42,7 @@ class NodeView(NamedTuple):
     control_path: str = ""
 
     def __getattr__(self, name: str) -> NoReturn:
-        _reject("node", name)
+        reject_in_simulation("node", name)
 
 
 class TestbedView:
@@ -63,18 +60,14 @@ class TestbedView:
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         return self.nodes[node].ports[port] if port else self.nodes[node].address
 
-    def __getattr__(self, name: str) -> NoReturn:
-        _reject("testbed", name)
-
-
-class RunView(SimpleNamespace):
-    """What a plugin's routine operations can use of the run in the clients' process."""
+    def crashes(self) -> tuple[()]:
+        return ()
 
     def __getattr__(self, name: str) -> NoReturn:
-        _reject("run", name)
+        reject_in_simulation("testbed", name)
 
 
-def _reject(owner: str, name: str) -> NoReturn:
+def reject_in_simulation(owner: str, name: str) -> NoReturn:
     if name.startswith("_"):
         raise AttributeError(name)
     raise Unsupported(f"a plugin cannot use {owner}.{name} in a simulation. Use --on local.")
@@ -96,10 +89,10 @@ def require_python(
     python_entry(first)
 
 
-def _image(system: object, spec: TestSpec) -> Image:
+def _image(classes: Sequence[type], spec: TestSpec) -> Image:
     """Return a zygote that has loaded the agent, and the modules of the system's classes."""
     preloads: dict[tuple[Any, ...], None] = {(_AGENT,): None}
-    for name in reversed([base.__module__ for base in type(system).__mro__]):
+    for name in reversed([base.__module__ for each in classes for base in each.__mro__]):
         path = getattr(sys.modules.get(name), "__file__", None)
         if path is not None and not name.startswith("splitbrain.") and name != "typing":
             digest = zlib.crc32(Path(path).read_bytes())
@@ -110,25 +103,36 @@ def _image(system: object, spec: TestSpec) -> Image:
 
 
 class ClientProcess:
-    """Has the methods of a ``ProgramSystem`` that use the network, and runs them in the simulator."""
+    """Has the methods of ``DeploymentCalls``, and runs them in the simulator.
 
-    def __init__(self, system: object, spec: TestSpec, testbed: PythonTestbed) -> None:
+    Args:
+        create: creates the deployment, given its ``testbed``.
+        classes: the plugin's classes, whose modules the process loads.
+    """
+
+    def __init__(
+        self,
+        create: Callable[..., object],
+        classes: Sequence[type],
+        spec: TestSpec,
+        testbed: PythonTestbed,
+    ) -> None:
         view = TestbedView(
             {name: NodeView(name, it.address, it.ports) for name, it in testbed.nodes.items()}
         )
         for node in testbed.nodes.values():
-            node.sources.directories = plugin_directories(system)
+            node.sources.directories = plugin_directories(classes[0])
         is_ready = asyncio.Event()
         self._peer = peer = Peer(lambda data: machine.post("remote", data))
         handlers: dict[str, Callable[..., Any]] = {
             "remote": peer.receive,
             "ready": is_ready.set,
         }
-        machine = testbed.start_clients(_image(system, spec), (_AGENT, "main"), handlers)
+        machine = testbed.start_clients(_image(classes, spec), (_AGENT, "main"), handlers)
 
         async def attach() -> None:
             await is_ready.wait()
-            await peer.call(0, "attach", system, spec, view)
+            await peer.call(0, "attach", create, view)
 
         self._attached = asyncio.ensure_future(attach())
 
@@ -140,28 +144,11 @@ class ClientProcess:
             await asyncio.shield(self._attached)
         return await self._peer.call(0, method, *arguments)
 
-    async def serves(self, address: str) -> bool:
-        return bool(await self.call("probe", "serves", address))
+    def __getattr__(self, method: str) -> Callable[..., Awaitable[Any]]:
+        return partial(self.call, "forward", method)
 
-    async def server_version(self, address: str) -> str:
-        return str(await self.call("probe", "server_version", address))
-
-    async def server_time(self, address: str) -> float | None:
-        time: float | None = await self.call("probe", "server_time", address)
-        return time
-
-    async def primaries(self, spec: TestSpec, testbed: object) -> Sequence[str]:
-        return tuple(await self.call("primaries"))
-
-    async def routine(
-        self, run: RunContext, name: str, is_probe: bool, arguments: tuple[Any, ...]
-    ) -> Any:
-        """Call a routine operation, or its probe. Only numbers and member lists are returned."""
-        fields = {field: getattr(run, field) for field in _RUN_FIELDS}
-        return await self.call("routine", name, is_probe, arguments, fields)
-
-    async def session(self, vocabulary: str, address: str) -> Any:
-        return _Session(*await self.call("open", vocabulary, address))
+    async def session(self, vocabulary: str, node: str) -> Any:
+        return _Session(*await self.call("open", vocabulary, node))
 
 
 class _Body:

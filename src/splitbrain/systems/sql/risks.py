@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.driver import Connection
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.sql.variants import UPDATE_INSERT, Variant
 
 _Rows = Sequence[Sequence[Any]]

@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.sessions import WithoutTimestamps, decoded
-from splitbrain.systems.sql.driver import Answer, Connection
+from splitbrain.systems.common.sessions import WithoutTimestamps
+from splitbrain.systems.common.sql_connection import Answer, Connection
+from splitbrain.systems.sessions import decode_value
 from splitbrain.systems.sql.layout import Layout, layout_of
 from splitbrain.systems.sql.lock_waits import LockWaits
 from splitbrain.systems.sql.table import Table, text_of
@@ -45,7 +46,7 @@ class KvSession:
         table, k = self._layout.locate(key)
         rows = (await self._ask(table.get, k)).rows
         await self._connection.confirm()
-        return decoded(rows[0][0], key) if rows else None
+        return decode_value(rows[0][0], key) if rows else None
 
     async def put(self, key: str, value: Any) -> None:
         write = Write(*self._layout.locate(key), key, value)
@@ -232,19 +233,19 @@ class _Txn:
     async def get(self, key: str) -> Any:
         table, k = self._layout.locate(key)
         rows = (await self._ask(table.get, k)).rows
-        return decoded(rows[0][0], key) if rows else None
+        return decode_value(rows[0][0], key) if rows else None
 
     async def get_for_update(self, key: str) -> Any:
         table, k = self._layout.locate(key)
         if rows := (await self._ask(table.lock, k)).rows:
-            return decoded(rows[0][0], key)
+            return decode_value(rows[0][0], key)
         await self._confirm_absent(key)
         return None
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
         rows = (await self._ask(*self._layout.scan(start, end, limit))).rows
         entries = self._layout.scanned(rows, start, end, limit)
-        return [(key, decoded(value, key)) for key, value in entries]
+        return [(key, decode_value(value, key)) for key, value in entries]
 
     async def put(self, key: str, value: Any) -> None:
         await self._upsert(Write(*self._layout.locate(key), key, value))

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.systems.sessions import encoded
+from splitbrain.systems.common.sessions import encoded
 from splitbrain.systems.sql.predicates import RowTable
 
 PRIMARY_KEY: Final = "primary-key"

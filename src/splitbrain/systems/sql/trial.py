@@ -17,9 +17,9 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.driver import Connection
-from splitbrain.systems.sql.guarantees import isolation_of
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sql_connection import Connection
+from splitbrain.systems.common.sql_guarantees import isolation_of
 from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import SECONDARY_INDEX

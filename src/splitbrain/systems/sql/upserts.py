@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from splitbrain.errors import Definite, Undecodable
-from splitbrain.systems.sessions import decoded
+from splitbrain.systems.common.sql_connection import Answer
+from splitbrain.systems.sessions import decode_value
 from splitbrain.systems.sql import variants
-from splitbrain.systems.sql.driver import Answer
 from splitbrain.systems.sql.table import Table, text_of
 
 Ask = Callable[..., Awaitable[Answer]]
@@ -51,7 +51,7 @@ class Write(NamedTuple):
         """Return the text that replaces the stored text."""
         if not self.appends:
             return self.inserted
-        elements = decoded(stored, self.key)
+        elements = decode_value(stored, self.key)
         if not isinstance(elements, list):
             raise Undecodable(stored, key=self.key)
         return text_of([*elements, self.value])

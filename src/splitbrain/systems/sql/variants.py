@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Literal
 
 import msgspec
 
+from splitbrain.contracts.choices import Choices, sparse_choice
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import Choices, System, sparse_choice
 from splitbrain.errors import Unsupported
+from splitbrain.systems.common.sql_guarantees import sends_sql
 from splitbrain.systems.sql.table import (
     PRIMARY_KEY,
     SCAN,
@@ -30,7 +31,6 @@ SELECT_FOR_UPDATE: Final = "select-for-update"
 DELETE_INSERT: Final = "delete-insert"
 ACCESSES: Final = (PRIMARY_KEY, SECONDARY_INDEX, SCAN)
 UPSERTS: Final = (ON_CONFLICT, UPDATE_INSERT, MERGE, SELECT_FOR_UPDATE, DELETE_INSERT)
-_CHECKED_BY_LEVEL: Final = ("append", "wr", "mini", "predicate")
 _GUIDE: Final = "docs/guides/sql-variants.md"
 
 
@@ -152,67 +152,36 @@ def _can_copy_table(dialect: Dialect) -> bool:
     )
 
 
-class WithVariants(System):
-    """A SQL system, which accepts ``SqlOptions`` and varies them in a hunt."""
+def draw_variant(
+    spec: TestSpec, dialect: Dialect, choices: Choices, *, is_known: bool
+) -> Mapping[str, Scalar]:
+    """Choose the SQL variant for one run of a hunt.
 
-    def _sql_dialect(self, spec: TestSpec) -> Dialect | None:
-        """Return the dialect of the test's servers, or None if a plugin has not defined one."""
-        raise NotImplementedError
-
-    def _knows_server(self, spec: TestSpec) -> bool:
-        """Whether the servers are known to support every statement that the dialect allows."""
-        return False
-
-    def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        """Draw from the system's tables, and then choose the SQL variant."""
-        options = super().world_options(spec, choices)
-        spec = msgspec.structs.replace(spec, options={**options, **spec.options})
-        return {**options, **self._draw_variant(spec, choices)}
-
-    def _draw_variant(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        """Choose the SQL variant for one run of a hunt.
-
-        If the server is not known in advance, the statements that it may not support are used only
-        through ``mixed``, which tries them first.
-        """
-        dialect = self._sql_dialect(spec) if _sends_sql(spec) else None
-        if dialect is None:
-            return {}
-        is_known, obstacles = self._knows_server(spec), _obstacles(spec, dialect)
-        candidates = SqlOptions.named(
-            sql_tables=(1, 2, 3, 5) if _can_copy_table(dialect) else (1,),
-            sql_key_type=("text", "integer") if dialect.integer else ("text",),
-            sql_access=(PRIMARY_KEY, MIXED, *(ACCESSES if is_known else (SCAN,))),
-            sql_upsert=(ON_CONFLICT, MIXED, *(UPSERTS if is_known else ()), MIXED),
-            sql_pause_ms=(0, 0, 1, 5),
-        )
-        # A read-only replica rejects FOR UPDATE.
-        reads_primary = ConsistencyOptions.of(spec).read_from == "leader"
-        if is_known and spec.vocabulary == "txn" and reads_primary:
-            modes = ("optimistic", "optimistic", "optimistic", "both", "pessimistic")
-            candidates |= ConsistencyOptions.named(txn_mode=modes)
-        options = {}
-        for name, values in candidates.items():
-            if not _applies(name, spec):
-                continue
-            possible = [each for each in values if each not in obstacles]
-            value = sparse_choice(choices, name, possible)
-            if value != values[0]:  # the first value is the default
-                options[name] = value
-        return options
-
-
-def _sends_sql(spec: TestSpec) -> bool:
-    """Whether splitbrain's own client runs the workload's statements."""
-    from splitbrain.systems.client_program.client_adapter import ClientProgramOptions
-
-    has_program = ClientProgramOptions.of(spec).client_program is not None
-    return spec.vocabulary in ("kv", "txn") and not has_program
-
-
-def may_vary_isolation(spec: TestSpec) -> bool:
-    """Whether the test requests an isolation level, and its checker can verify any of them."""
-    return spec.workload in _CHECKED_BY_LEVEL and _sends_sql(spec)
+    If the server is not known in advance, the statements that it may not support are used only
+    through ``mixed``, which tries them first.
+    """
+    obstacles = _obstacles(spec, dialect)
+    candidates = SqlOptions.named(
+        sql_tables=(1, 2, 3, 5) if _can_copy_table(dialect) else (1,),
+        sql_key_type=("text", "integer") if dialect.integer else ("text",),
+        sql_access=(PRIMARY_KEY, MIXED, *(ACCESSES if is_known else (SCAN,))),
+        sql_upsert=(ON_CONFLICT, MIXED, *(UPSERTS if is_known else ()), MIXED),
+        sql_pause_ms=(0, 0, 1, 5),
+    )
+    # A read-only replica rejects FOR UPDATE.
+    reads_primary = ConsistencyOptions.of(spec).read_from == "leader"
+    if is_known and spec.vocabulary == "txn" and reads_primary:
+        modes = ("optimistic", "optimistic", "optimistic", "both", "pessimistic")
+        candidates |= ConsistencyOptions.named(txn_mode=modes)
+    options = {}
+    for name, values in candidates.items():
+        if not _applies(name, spec):
+            continue
+        possible = [each for each in values if each not in obstacles]
+        value = sparse_choice(choices, name, possible)
+        if value != values[0]:  # the first value is the default
+            options[name] = value
+    return options
 
 
 def _applies(name: str, spec: TestSpec) -> bool:
@@ -220,13 +189,12 @@ def _applies(name: str, spec: TestSpec) -> bool:
     return spec.workload != "predicate" or name in SqlOptions.named(sql_pause_ms=0)
 
 
-def check_variant(spec: TestSpec, system: System) -> None:
+def check_variant(spec: TestSpec, dialect_of: Callable[[TestSpec], Dialect] | None) -> None:
     """Raise Unsupported if the test has a SQL option that its system cannot honor."""
-    given = sorted(SqlOptions.declarations().keys() & spec.options.keys())
+    given = sorted(SqlOptions.declarations().keys() & spec.builtin_options.keys())
     if not given:
         return
-    dialect_of = getattr(system, "_sql_dialect", None)
-    if dialect_of is None or not _sends_sql(spec):
+    if dialect_of is None or not sends_sql(spec):
         raise Unsupported(
             f"option {given[0]} applies only to the key-value tables of splitbrain's SQL client, "
             f"which this test of {spec.system} does not use; remove the option"

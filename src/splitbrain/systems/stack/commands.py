@@ -8,15 +8,16 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from splitbrain.contracts.capabilities import Capabilities, SelfManaged
+from splitbrain.contracts.declarations import FaultModel
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.services import HasUrl
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
-from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem
 from splitbrain.systems.stack.definition import (
     Stack,
     environment_of,
@@ -35,29 +36,22 @@ from splitbrain.systems.stack.templates import (
 _IN_DIRECTORY: Final = 'cd "$1" && shift && exec env "$@"'
 
 
-class CommandSystem(ProgramSystem):
+class CommandSystem(SelfManaged):
     """The system of a service that is only a command. The stack starts its nodes."""
 
     name = "command"
     vocabularies = frozenset()
-    asked_who_leads = timestamps = False
-    fault_model = {  # noqa: RUF012
-        kind: limit
-        for kind, limit in ProgramSystem.fault_model.items()
-        if kind != Fault.DISK_SLOW
-    }
-
-    def validate(self, spec: TestSpec) -> None:
-        """Accept any test."""
+    capabilities = Capabilities(is_external=True)
+    faults = FaultModel(kind for kind in FaultModel.DEFAULT if kind != Fault.DISK_SLOW)
 
 
-def _url(system: System, addresses: Sequence[str]) -> str:
+def _url(system: SystemUnderTest, addresses: Sequence[str]) -> str:
     if isinstance(system, HasUrl):
         return system.connection_url(addresses)
     return f"http://{addresses[0]}"
 
 
-def check_placeholders(stack: Stack, systems: Mapping[str, System], name: str) -> None:
+def check_placeholders(stack: Stack, systems: Mapping[str, SystemUnderTest], name: str) -> None:
     """Raise RequestError if a placeholder of a service has no value."""
     known = [*NODE_PLACEHOLDERS, *systems]
     for each in (*placeholders_of(stack, name), *placeholders_of(stack, name, setup=True)):
@@ -66,7 +60,7 @@ def check_placeholders(stack: Stack, systems: Mapping[str, System], name: str) -
             if each not in known:
                 raise UnknownName("placeholder", each, known)
             continue
-        fields = [f"{other}.{it}" for it in (*SERVICE_FIELDS, *systems[other].ports)]
+        fields = [f"{other}.{it}" for it in (*SERVICE_FIELDS, *systems[other].server.ports)]
         if dot and each not in fields:
             raise UnknownName("placeholder", each, fields)
         if not listens(stack, other):
@@ -84,10 +78,14 @@ class Commands:
     """The commands of one run."""
 
     def __init__(
-        self, stack: Stack, systems: Mapping[str, System], spec: TestSpec, testbed: Testbed
+        self,
+        stack: Stack,
+        systems: Mapping[str, SystemUnderTest],
+        spec: TestSpec,
+        testbed: Testbed,
     ) -> None:
         self._stack, self._systems, self._testbed = stack, systems, testbed
-        self._directory = stack.directory if spec.substrate in ON_THIS_MACHINE else ""
+        self._directory = stack.directory if spec.uses_local_programs else ""
 
     def program(self, name: str, node: str) -> Program:
         service = self._stack.services[name]
@@ -138,7 +136,7 @@ class Commands:
     def _service_value(self, caller: str, service: str, field: str) -> str:
         system, nodes = self._systems[service], nodes_of(self._stack, service)
         own, links = self._testbed.node(caller), self._testbed.links(caller)
-        if field in system.ports:
+        if field in system.server.ports:
             return ",".join(links.at(field).get(node, own.ports[field]) for node in nodes)
         addresses = [links.get(node, own.address) for node in nodes]
         if field == "addresses":

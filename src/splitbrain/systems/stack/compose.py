@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import replace
 
 from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.contracts.declarations import FaultModel
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import ServiceView
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
@@ -23,7 +24,8 @@ from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.stacks.targets import check_targets
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.substrate import live_node_names
-from splitbrain.systems.program import Prefixed, Running
+from splitbrain.systems.clients import Prefixed
+from splitbrain.systems.cluster import Cluster
 from splitbrain.systems.stack.commands import CommandSystem
 from splitbrain.systems.stack.definition import ComposeStack
 from splitbrain.systems.stack.system import ServiceSystem, declared_model
@@ -49,15 +51,15 @@ def _by_service(nodes: Sequence[str]) -> Mapping[str, tuple[str, ...]]:
 class ComposeSystem(ServiceSystem):
     """Any service may call any other with which it shares a network."""
 
-    in_memory = True
-    """Hunts then omit rolling restarts, which existing containers do not support."""
-
     def __init__(self, stack: ComposeStack, spec: TestSpec) -> None:
         self._stack, self._container = stack, CommandSystem()
-        self.serves = self._container.serves
         self.systems = dict.fromkeys(_by_service(spec.nodes), self._container)
         super().__init__(spec, stack.client, stack.level)
         self._name_targets(spec)
+
+    def faults(self, spec: TestSpec) -> FaultModel:
+        """Omit rolling restarts, which existing containers do not support."""
+        return FaultModel(self._fault_kinds(spec), restarts=False)
 
     def select_nodes(self, spec: TestSpec) -> tuple[str, ...]:
         self._require_project(spec)
@@ -124,26 +126,22 @@ class ComposeSystem(ServiceSystem):
         return _RunningProject(self, spec, testbed)
 
 
-class _RunningProject(Running):
+class _RunningProject(Cluster):
     def __init__(self, stack: ComposeSystem, spec: TestSpec, testbed: Testbed) -> None:
         super().__init__(CommandSystem(), spec, testbed)
         self._stack, self._containers = stack, cast("BorrowedTestbed", testbed)
+        self.openers = {name: partial(self._session_at, name) for name in stack.clients}
 
     async def ready(self) -> None:
         for name, node in self._containers.nodes.items():
-            self.awaited = f"the health check of {name} has not passed"
-            await self.wait_until(node.host.is_healthy)
+            awaited = f"the health check of {name} has not passed"
+            await self.deployment.wait_until(node.host.is_healthy, awaited)
         for name in self._stack.client_nodes(self._spec):
-            self.awaited = f"{name} at {self._client_address(name)}"
-            await self.wait_until(partial(self._system.serves, self._client_address(name)))
-
-    def __getattr__(self, vocabulary: str) -> Any:
-        if vocabulary.startswith("_") or vocabulary not in self._stack.clients:
-            raise AttributeError(f"a stack has no attribute {vocabulary!r}")
-        return partial(self._session_at, vocabulary)
+            awaited = f"{name} at {self.deployment.address(name)}"
+            await self.deployment.wait_until(partial(self.accepts_clients, name), awaited)
 
     async def _session_at(self, vocabulary: str, node: str) -> Any:
         session = await self._stack.open_session(
-            self._spec, vocabulary, self._client_address(node)
+            self._spec, vocabulary, self.deployment.address(node)
         )
         return Prefixed(session, self._containers.key_prefix)

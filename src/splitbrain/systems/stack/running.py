@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import graphlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
+from splitbrain.contracts.deployment import raise_crash
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import Composite, RunningComposite, ServiceView
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import HarnessError, NodeFailed
-from splitbrain.systems.program import Running
+from splitbrain.errors import NodeFailed
+from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.lifecycle import start_system
 from splitbrain.systems.stack.commands import Commands, CommandSystem
 from splitbrain.systems.stack.definition import Stack, listens
 from splitbrain.systems.stack.supervisor import is_stable
@@ -31,7 +33,7 @@ class _ServiceTestbed:
     """A testbed in which a service's system sees only its own nodes."""
 
     def __init__(self, testbed: Testbed, service: ServiceView) -> None:
-        self._testbed, self._ports = testbed, service.system.ports
+        self._testbed, self._ports = testbed, service.system.server.ports
         self.nodes = {name: testbed.node(name) for name in service.nodes}
 
     def __getattr__(self, name: str) -> Any:
@@ -45,16 +47,16 @@ class _ServiceTestbed:
         return Links(own(links), {port: own(links.at(port)) for port in self._ports})
 
 
-class _Worker(Running):
+class _Worker(Cluster):
     """A started command that does not listen."""
 
     async def ready(self) -> None:
         await asyncio.sleep(_GRACE_S)
-        self.raise_crash()
+        raise_crash(self._testbed)
 
 
 class RunningStack(RunningComposite):
-    """Implements ``RunningSystem``. Services wait for each other, so ``ready`` starts them."""
+    """Services wait for each other, so ``ready`` starts them."""
 
     def __init__(
         self,
@@ -72,13 +74,13 @@ class RunningStack(RunningComposite):
         self._entry = next(each for each in self._services.values() if each.is_entry)
         self._commands = Commands(stack, system.systems, spec, testbed)
         self._running: dict[str, RunningSystem] = {}
+        self.openers = {name: partial(self._session, name) for name in system.vocabularies}
         self._steps: dict[str, str] = {}
         """What each service that is starting has not done yet."""
         after = {name: service.after for name, service in stack.services.items()}
         self._order = tuple(graphlib.TopologicalSorter(after).static_order())
 
-    @property
-    def awaited(self) -> str:
+    def describe_wait(self) -> str:
         return "; ".join(f"service {name!r} {step}" for name, step in self._steps.items())
 
     def service(self, name: str) -> tuple[RunningSystem, Testbed]:
@@ -94,8 +96,7 @@ class RunningStack(RunningComposite):
             await asyncio.gather(*tasks)
         finally:
             await end_tasks(tasks)
-        for crash in self._testbed.crashes():
-            raise NodeFailed(crash.node, crash.reason, crash.log)
+        raise_crash(self._testbed)
 
     async def _bring_up(self, name: str, done: Mapping[str, asyncio.Event]) -> None:
         service = self._stack.services[name]
@@ -120,9 +121,11 @@ class RunningStack(RunningComposite):
         service, testbed = self._services[name], self._testbed_of(name)
         system, random = service.system, self._random.child(name)
         if not isinstance(system, CommandSystem):
-            self._running[name] = await system.start(service.spec, testbed, random, self._pacer)
+            self._running[name] = await start_system(
+                system, service.spec, testbed, random, self._pacer
+            )
             return
-        make = Running if listens(self._stack, name) else _Worker
+        make = Cluster if listens(self._stack, name) else _Worker
         self._running[name] = make(system, service.spec, testbed)
         for node in service.nodes:
             await testbed.node(node).start(self._commands.program(name, node))
@@ -148,14 +151,6 @@ class RunningStack(RunningComposite):
                 return nodes
             await asyncio.sleep(_GRACE_S)
 
-    async def kv(self, node: str) -> Any:
-        return await self._session("kv", node)
-
-    def __getattr__(self, vocabulary: str) -> Callable[[str], Awaitable[Any]]:
-        if vocabulary.startswith("_") or vocabulary not in self._system.vocabularies:
-            raise AttributeError(f"a stack has no attribute {vocabulary!r}")
-        return partial(self._session, vocabulary)
-
     async def _session(self, vocabulary: str, node: str) -> Any:
         if vocabulary in self._system.clients:
             address = self._testbed.client_address(node)
@@ -165,40 +160,31 @@ class RunningStack(RunningComposite):
             name
         ].proxy_for:  # the worker's route leads to the proxy
             name, node = behind, self._services[behind].nodes[0]
-        return await getattr(self._running[name], vocabulary)(node)
+        return await self._running[name].openers[vocabulary](node)
 
     async def primaries(self) -> Sequence[str]:
         return await self._running[self._entry.name].primaries()
-
-    async def _query(self, name: str, method: str, *arguments: str) -> Any:
-        """Call an optional method of a running system."""
-        query = getattr(self._running[name], method, None)
-        return query and await query(*arguments)
 
     async def server_versions(self) -> Sequence[str]:
         return [
             f"{name}: {version}"
             for name in self._services
-            for version in await self._query(name, "server_versions") or ()
+            for version in await self._running[name].server_versions()
+            if version
         ]
 
     async def settings(self) -> Mapping[str, str]:
         return {
             f"{name}.{key}": value
             for name in self._services
-            for key, value in (await self._query(name, "settings") or {}).items()
+            for key, value in (await self._running[name].settings() or {}).items()
         }
 
     async def server_time(self, node: str) -> float | None:
-        return cast(
-            "float | None", await self._query(node.rpartition("-")[0], "server_time", node)
-        )
+        return await self._running[node.rpartition("-")[0]].server_time(node)
 
-    async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        raise HarnessError(f"a stack has no admin action {action!r}")
-
-    async def probes(self) -> Mapping[str, int]:
-        return {}
+    async def accepts_clients(self, node: str) -> bool:
+        return await self._running[node.rpartition("-")[0]].accepts_clients(node)
 
     async def stop(self) -> None:
         """Stop the commands first, so that they do not log the loss of their servers."""

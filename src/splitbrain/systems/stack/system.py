@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -12,20 +12,27 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.queue import PROMISES
+from splitbrain.contracts.capabilities import Capabilities, capabilities_of, client_nodes_of
 from splitbrain.contracts.clients import proxied
+from splitbrain.contracts.declarations import FaultModel, Server, Timeouts
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
+from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import Composite, ServiceView, service_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem, System, explanation_of
+from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.variation import Variations
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError, Unsupported
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.stacks.targets import SERVICE_ROLES, check_targets
-from splitbrain.systems.program import ProgramSystem, session_of
+from splitbrain.systems.clients import session_of
+from splitbrain.systems.lifecycle import validate_system
+from splitbrain.systems.requirements import impossible_faults
 from splitbrain.systems.stack.commands import CommandSystem, check_placeholders
 from splitbrain.systems.stack.definition import Stack, calls_of, entry_of, nodes_of
 from splitbrain.systems.stack.running import RunningStack
@@ -38,9 +45,6 @@ _UNSUPPORTED_OPTIONS: Final = (
     "binaries",
     "upgrade-binaries",
 )
-_CLIENT_ATTRIBUTES: Final = (
-    "vocabularies", "retried_vocabularies", "isolation", "timestamps", "proxied_clients", "login",
-)  # fmt: skip
 
 
 @contextlib.contextmanager
@@ -56,11 +60,11 @@ def _naming(service: str) -> Iterator[None]:
 
 
 def declared_model(
-    faults: bool | Collection[str], system: System, spec: TestSpec
+    faults: bool | Collection[str], system: SystemUnderTest, spec: TestSpec
 ) -> Mapping[Fault, Limit]:
     """Return the fault model that a service's ``faults`` argument stands for."""
     return (
-        system.withstands(spec)
+        system.faults(spec).kinds
         if faults is True
         else {Fault(kind): Limit() for kind in faults or ()}
     )
@@ -69,8 +73,7 @@ def declared_model(
 class ServiceSystem(Composite):
     """The base class of started and Compose stacks, with their clients, targets and fault model."""
 
-    needs_mounts = proxied_clients = True
-    timestamps = False
+    capabilities = Capabilities(is_external=True)
 
     def __init__(self, spec: TestSpec, client: Any, level: str) -> None:
         self.name, self._level = spec.system, level
@@ -94,16 +97,16 @@ class ServiceSystem(Composite):
             names += (f"{each.name}/{callee}" for callee in each.calls)
         self.targets = tuple(dict.fromkeys(names))
 
-    def level(self, spec: TestSpec) -> str:
+    def consistency(self, spec: TestSpec) -> str:
         return "" if self._level in PROMISES and spec.workload != "queue" else self._level
 
     async def open_session(self, spec: TestSpec, vocabulary: str, address: str) -> Any:
         client = self.clients[vocabulary]
         return await session_of(
-            partial(client, await proxied(address), self.op_timeout_s(spec))
+            partial(client, await proxied(address), op_timeout_of(self, spec))
         )
 
-    def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
+    def _fault_kinds(self, spec: TestSpec) -> Mapping[Fault, Limit]:
         """Return the faults that some service withstands, and that all named targets withstand."""
         services = self.services(spec)
         model: dict[Fault, Limit] = {}
@@ -120,7 +123,7 @@ class ServiceSystem(Composite):
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         services = self.services(spec)
-        reasons = {k: v for it in services for k, v in it.system.impossible(it.spec).items()}
+        reasons = {k: v for it in services for k, v in it.impossible.items()}
         if all(each.is_spared for each in services):
             return dict.fromkeys(Fault, "every service of the stack has faults=False")
         if any(each.calls and not each.is_spared for each in services):
@@ -142,14 +145,13 @@ class StackSystem(ServiceSystem):
         self,
         stack: Stack,
         spec: TestSpec,
-        make: Callable[[Any, Mapping[str, Any], TestSpec], System],
+        make: Callable[[Any, Mapping[str, Any], TestSpec], SystemUnderTest],
     ) -> None:
         super().__init__(spec, stack.client, stack.level)
         self._stack, self._entry = stack, entry_of(stack)
         self._calls = {name: calls_of(stack, name) for name in stack.services}
         self._nodes = tuple(node for name in stack.services for node in nodes_of(stack, name))
-        self._testbed: Testbed | None = None
-        systems: dict[str, System] = {}
+        systems: dict[str, SystemUnderTest] = {}
         for name, service in stack.services.items():
             with _naming(name):
                 systems[name] = (
@@ -158,33 +160,31 @@ class StackSystem(ServiceSystem):
                     else make(service.system, service.options, self._narrowed(spec, name))
                 )
         self.systems = systems
-        self.ports = self._joined("ports")
-        self.failure_log_lines = self._joined("failure_log_lines")
-        self.expected_log_lines = self._joined("expected_log_lines")
-        self.needs = {k: v for system in systems.values() for k, v in system.needs.items()}
-        self.asked_who_leads = systems[self._entry].asked_who_leads
+        servers = [system.server for system in systems.values()]
+        self.server = Server(
+            requires={k: v for each in servers for k, v in each.requires.items()},
+            ports=_joined(each.ports for each in servers),
+            failure_log_lines=_joined(each.failure_log_lines for each in servers),
+            expected_log_lines=_joined(each.expected_log_lines for each in servers),
+        )
+        polls_leaders = capabilities_of(systems[self._entry]).polls_leaders
+        self.capabilities = replace(self.capabilities, polls_leaders=polls_leaders)
+        self.variations = Variations(nodes=(len(self._nodes),))
         self._choose_clients()
         self._name_targets(spec)
-        self.in_memory = Fault.KILL not in self.withstands(spec)
-        """Hunts then omit rolling restarts."""
 
     def select_nodes(self, spec: TestSpec) -> tuple[str, ...]:
         is_plain = len(spec.nodes) in (DEFAULTS["nodes"], len(self._nodes))
         return self._nodes if is_plain else spec.nodes  # ``validate`` rejects the others
-
-    def _joined(self, attribute: str) -> tuple[str, ...]:
-        values = (
-            each for system in self.systems.values() for each in getattr(system, attribute)
-        )
-        return tuple(dict.fromkeys(values))
 
     def _choose_clients(self) -> None:
         self._client_service = ""
         """The service whose system provides the clients, unless the user does."""
         if not self.clients:
             self._client_service = self._stack.services[self._entry].proxy_for or self._entry
-            for attribute in _CLIENT_ATTRIBUTES:
-                setattr(self, attribute, getattr(self.systems[self._client_service], attribute))
+            system = self.systems[self._client_service]
+            self.vocabularies = system.vocabularies
+            self.driver = replace(system.driver, sticky=False)
 
     def _narrowed(self, spec: TestSpec, name: str) -> TestSpec:
         options = {**self._stack.services[name].options, **spec.options}
@@ -210,7 +210,8 @@ class StackSystem(ServiceSystem):
         service, system = self._stack.services[name], self.systems[name]
         model = declared_model(service.faults, system, spec)
         is_replicated = service.nodes > 1 and not service.command
-        excluded = set(system.impossible(spec))
+        impossible = impossible_faults(system, spec)
+        excluded = set(impossible)
         if not (is_replicated or self._calls[name]):
             excluded |= BETWEEN_NODES
         return ServiceView(
@@ -222,6 +223,7 @@ class StackSystem(ServiceSystem):
                 for kind, limit in model.items()
                 if kind not in excluded and (limit.nodes != "minority" or service.nodes > 2)
             },
+            impossible=impossible,
             is_spared=not service.faults,
             calls=self._calls[name],
             is_replicated=is_replicated,
@@ -255,41 +257,45 @@ class StackSystem(ServiceSystem):
         for file in self._stack.services[service.name].files.values():
             if isinstance(file, Path) and not Path(self._stack.directory, file).is_file():
                 raise RequestError(f"{file} in files is not a file")
-        if not system.needs_mounts or system.further_nodes(spec):
+        if not capabilities_of(system).is_external or instruments_of(system).further_nodes(
+            spec
+        ):
             raise Unsupported(
                 f"{system.name} cannot be a service, because it does not run exactly one ordinary "
                 "program on each of its nodes"
             )
-        if service.is_proxy and not self.proxied_clients:
+        if service.is_proxy and not self.driver.proxied:
             raise Unsupported("the clients of the service in proxy_for cannot be redirected")
-        system.validate(spec)
+        validate_system(system, spec)
 
-    def further_faults(self, spec: TestSpec) -> Sequence[str]:
+    def faults(self, spec: TestSpec) -> FaultModel:
+        kinds = self._fault_kinds(spec)
+        return FaultModel(kinds, also=self._routine_faults(spec), restarts=Fault.KILL in kinds)
+
+    def _routine_faults(self, spec: TestSpec) -> Sequence[str]:
         """Return the routine operations. A database's other promises do not bind an application."""
         return [
             name
             for each in self.services(spec)
             if self._stack.services[each.name].faults is True
-            for name in each.system.further_faults(each.spec)
+            for name in each.system.faults(each.spec).also
             if name in routine_faults(each.system)
         ]
 
-    def election_timeout_s(self, spec: TestSpec) -> float:
-        return max(each.system.election_timeout_s(each.spec) for each in self.services(spec))
-
-    def default_op_timeout_s(self, spec: TestSpec) -> float:
-        return max(each.system.op_timeout_s(each.spec) for each in self.services(spec))
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        services = self.services(spec)
+        return Timeouts(
+            election_s=max(each.system.timeouts(each.spec).election_s for each in services),
+            operation_s=max(op_timeout_of(each.system, each.spec) for each in services),
+        )
 
     def client_nodes(self, spec: TestSpec) -> Sequence[str]:
-        return self.systems[self._entry].client_nodes(self._spec_of(spec, self._entry))
+        return client_nodes_of(self.systems[self._entry], self._spec_of(spec, self._entry))
 
-    def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
-        return (len(self._nodes),)
-
-    def level(self, spec: TestSpec) -> str:
+    def consistency(self, spec: TestSpec) -> str:
         if self._stack.level or not (name := self._client_service):
-            return super().level(spec)
-        return self.systems[name].level(self._spec_of(spec, name))
+            return super().consistency(spec)
+        return self.systems[name].consistency(self._spec_of(spec, name))
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
@@ -305,25 +311,21 @@ class StackSystem(ServiceSystem):
                 for key, value in settings.items()
                 if key.startswith(prefix)
             }
-            if text := explanation_of(service.system, service.spec, kind, own):
+            if text := service.system.explain(service.spec, kind, own):
                 return f"in {service.name}, {text}"
         if kind == NODE_CRASH:
             return "see the node's log; if it exits by design when it loses a server, set restart=True"
         return ""
 
-    async def serves(self, address: str) -> bool:
-        """Apply the readiness check of the service that listens at an address."""
-        assert self._testbed is not None
-        node = next(it for it in self._nodes if self._testbed.client_address(it) == address)
-        system = self.systems[node.rpartition("-")[0]]
-        return isinstance(system, ProgramSystem) and await system.serves(address)
-
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        self._testbed = testbed
         return RunningStack(self._stack, self, spec, testbed, random=random, pacer=pacer)
 
 
 def _scheduled_targets(spec: TestSpec) -> list[str]:
     return [target for fault in spec.schedule for target in fault.targets]
+
+
+def _joined(lists: Iterable[Iterable[str]]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(each for names in lists for each in names))

@@ -9,24 +9,24 @@ compared. Invariants that depend on these are listed as not checked.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
+from splitbrain.contracts.declarations import Driver, Timeouts
+from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import RunningSystem, System
-from splitbrain.contracts.testbed import Testbed
-from splitbrain.contracts.variation import OnlyIf, Values
-from splitbrain.env import Pacer
+from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.variation import OnlyIf, Variations
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
-from splitbrain.systems.endpoints import addresses_of
-from splitbrain.systems.existing_system import reject_faults
+from splitbrain.harness.setup import LoopPacer
+from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.tikv.options import TikvOptions
+
+if TYPE_CHECKING:
+    from splitbrain.systems.tikv.sessions import TikvSessions
 
 _OP_TIMEOUT_S = 5.0
 _DISCOVERY_S = 5.0
-
-
-OPTIONS = TikvOptions.declarations()
 
 
 def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
@@ -37,7 +37,7 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     """
     from splitbrain.cluster.connection import is_address
 
-    addresses = addresses_of(spec, remedy="pass only HOST:PORT")
+    addresses = Endpoint.addresses(spec, remedy="pass only HOST:PORT")
     for address in addresses:
         if not is_address(address):
             raise RequestError(
@@ -51,28 +51,63 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     return addresses
 
 
-class Tikv(System):
+class TikvDeployment(Deployment):
+    _sessions: TikvSessions | None = None
+
+    async def check_servers(self) -> None:
+        """Discover the cluster through PD."""
+        from splitbrain.cluster.connection import discover
+        from splitbrain.env.grpc_channels import Tls
+        from splitbrain.systems.tikv.sessions import TikvSessions
+
+        spec, pacer = self.spec, LoopPacer(self.testbed)
+        options, tls = TikvOptions.of(spec), None
+        if options.ca is not None:
+            tls = Tls(ca=options.ca, cert=options.cert or "", key=options.key or "")
+        cluster = await discover(endpoints_of(spec), pacer, _DISCOVERY_S, tls)
+        random = Random(spec.seed).child("system")
+        self._sessions = TikvSessions(spec, random, pacer, cluster, self.timeout_s)
+        await self._sessions.ready()
+
+    async def create_namespace(self) -> None:
+        """Do nothing, because the sessions add their own prefix."""
+
+    async def drop_namespace(self) -> None:
+        """Leave the keys in place."""
+
+    async def open_session(self, node: str, vocabulary: str) -> Any:
+        assert self._sessions is not None
+        return await (self._sessions.txn if vocabulary == "txn" else self._sessions.kv)(node)
+
+    async def server_version(self, node: str) -> str:
+        assert self._sessions is not None
+        return ", ".join(dict.fromkeys(await self._sessions.server_versions()))
+
+    async def close(self) -> None:
+        if self._sessions is not None:
+            await self._sessions.stop()
+
+
+class TikvSystem(SystemUnderTest):
     """An existing TiKV cluster (--endpoints), tested without faults."""
 
     name = "tikv"
-    takes_endpoints = True
     vocabularies = frozenset({"kv", "txn"})
     election_s = 10.0
     """TiKV's default Raft election timeout."""
-    hunt_client_options: Mapping[str, Values] = {
-        "lock-ttl-ms": OnlyIf(lambda spec: spec.vocabulary == "txn", 100, 500),
-    }
+    driver = Driver(timestamps=True, proxied=False)
+    options = TikvOptions
+    Deployment = TikvDeployment
+    variations = Variations(
+        client_options={
+            "lock-ttl-ms": OnlyIf(lambda spec: spec.vocabulary == "txn", 100, 500),
+        },
+    )
 
-    def default_op_timeout_s(self, spec: TestSpec) -> float:
-        return _OP_TIMEOUT_S
+    def timeouts(self, spec: TestSpec) -> Timeouts:
+        return Timeouts(election_s=self.election_s, operation_s=_OP_TIMEOUT_S)
 
     def validate(self, spec: TestSpec) -> None:
-        """Reject tests that require control of the cluster.
-
-        Raises:
-            RequestError: no address was given, or the substrate is not ``local``.
-            Unsupported: the test requests faults.
-        """
         endpoints_of(spec)
         options = TikvOptions.of(spec)
         if options.ca is None and (options.cert, options.key) != (None, None):
@@ -80,26 +115,6 @@ class Tikv(System):
                 "the 'cert' and 'key' options require the 'ca' option. Set it to the certificate "
                 "file of the CA that signed the servers' certificates"
             )
-        reject_faults(spec)
-
-    async def start(
-        self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
-    ) -> RunningSystem:
-        """Discover the cluster through PD.
-
-        Raises:
-            HostError: no PD member responds.
-            RequestError: a TLS file is invalid.
-        """
-        from splitbrain.cluster.connection import discover
-        from splitbrain.env.grpc_channels import Tls
-        from splitbrain.systems.tikv.running import RunningTikv
-
-        options, tls = TikvOptions.of(spec), None
-        if options.ca is not None:
-            tls = Tls(ca=options.ca, cert=options.cert or "", key=options.key or "")
-        cluster = await discover(endpoints_of(spec), pacer, _DISCOVERY_S, tls)
-        return RunningTikv(spec, random, pacer, cluster, self.op_timeout_s(spec))
 
 
-SYSTEMS = {"tikv": Tikv}
+SYSTEMS = {"tikv": TikvSystem}

@@ -33,9 +33,9 @@ _FOREIGN_MARKERS: Final = frozenset({"pyvenv.cfg", "history.jsonl", "conda-meta"
 _SKIPPED: Final = (".", "__pycache__", "node_modules", "site-packages")
 
 
-def plugin_directories(system: object) -> tuple[Path, ...]:
+def plugin_directories(system: type) -> tuple[Path, ...]:
     """Return the directories of the user's modules that define a system."""
-    names = (base.__module__ for base in type(system).__mro__)
+    names = (base.__module__ for base in system.__mro__)
     files = (
         getattr(sys.modules.get(name), "__file__", None)
         for name in names

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from splitbrain.contracts.option import milliseconds_by_node
+from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.testbed import Links, RunInfo
 from splitbrain.env import Timer

@@ -9,9 +9,10 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.rotation import RotationOptions
@@ -39,9 +40,9 @@ Action = Callable[[], Awaitable[Any]]
 Observe = Callable[[], Awaitable[str | None]]
 
 
-def fills_all_stores(spec: TestSpec, system: System) -> bool:
+def fills_all_stores(spec: TestSpec, system: SystemUnderTest) -> bool:
     """Whether every region has a peer on every non-spare store, as with 3 or 5 stores."""
-    running = len(system.client_nodes(spec)) - RoleOptions.of(spec).spares
+    running = len(client_nodes_of(system, spec)) - RoleOptions.of(spec).spares
     return replicas_of(spec, running) >= running
 
 
@@ -53,7 +54,7 @@ class MinitikvFault(FaultInjector):
     min_stores: ClassVar[int] = 1
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
         if cls.needs_transactions and spec.vocabulary != "txn":
@@ -63,7 +64,7 @@ class MinitikvFault(FaultInjector):
             )
         if cls.needs_pd and (reason := cluster_view.missing_pd(spec)):
             return reason
-        if (stores := len(system.client_nodes(spec))) < cls.min_stores:
+        if (stores := len(client_nodes_of(system, spec))) < cls.min_stores:
             return (
                 f"needs at least {cls.min_stores} nodes, but this test has {stores}. "
                 "Increase --nodes"

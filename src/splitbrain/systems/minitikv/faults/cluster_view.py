@@ -12,8 +12,9 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Injection
+from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.targets import REPLY_TIMEOUT_S, SystemFaults, ask_all
 from splitbrain.systems.minitikv.node_roles import has_pd
@@ -150,8 +151,8 @@ class MinitikvFaults(SystemFaults):
     }
     election_moment = "raft-elected"
 
-    def missing(self, spec: TestSpec, system: System) -> str | None:
-        if "pd-transfer-leader" not in system.admin_actions:
+    def missing(self, spec: TestSpec, system: SystemUnderTest) -> str | None:
+        if "pd-transfer-leader" not in instruments_of(system).admin_actions:
             return f"needs a placement driver, which {spec.system} does not have"
         return missing_pd(spec)
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.faults.base import NEW_MEMBERS, RegionFault
@@ -95,7 +95,7 @@ class ChangeMembers(RegionFault):
     _next_id = _FIRST_ID
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
         if has_pd(spec):

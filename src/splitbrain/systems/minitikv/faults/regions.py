@@ -8,7 +8,7 @@ from typing import ClassVar
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.faults.base import (
@@ -252,7 +252,7 @@ class MovePeer(RegionFault):
     caused_moments = NEW_MEMBERS
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
         if fills_all_stores(spec, system):

@@ -17,7 +17,7 @@ from typing import ClassVar
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import site_of
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext
@@ -60,7 +60,7 @@ class _StoreFault(AdminActionFault):
     caused_moments: ClassVar[tuple[str, ...]] = NEW_MEMBERS
 
     @classmethod
-    def missing(cls, spec: TestSpec, system: System) -> str | None:
+    def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
         if not cls._has_room(spec, system):
@@ -68,7 +68,7 @@ class _StoreFault(AdminActionFault):
         return None
 
     @classmethod
-    def _has_room(cls, spec: TestSpec, system: System) -> bool:
+    def _has_room(cls, spec: TestSpec, system: SystemUnderTest) -> bool:
         return RoleOptions.of(spec).spares > 0
 
     def _spares(self) -> list[str]:
@@ -152,7 +152,7 @@ class RemoveStore(_StoreFault):
     _keeps_pd_members: ClassVar[bool] = False
 
     @classmethod
-    def _has_room(cls, spec: TestSpec, system: System) -> bool:
+    def _has_room(cls, spec: TestSpec, system: SystemUnderTest) -> bool:
         return not fills_all_stores(spec, system)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
@@ -226,7 +226,7 @@ class ReplaceStore(RemoveStore):
     _keeps_pd_members = True
 
     @classmethod
-    def _has_room(cls, spec: TestSpec, system: System) -> bool:
+    def _has_room(cls, spec: TestSpec, system: SystemUnderTest) -> bool:
         return super()._has_room(spec, system) or RoleOptions.of(spec).spares > 0
 
     async def _remove(self, injection: Injection, node: str) -> Sequence[Proof]:

@@ -11,8 +11,8 @@ from splitbrain.contracts.workload import Body, Txn, TxnOptions
 from splitbrain.env.random import Stream
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import Undetermined
+from splitbrain.systems.common.sessions import WithoutTimestamps
 from splitbrain.systems.minitikv.sessions import TxnSession
-from splitbrain.systems.sessions import WithoutTimestamps
 from splitbrain.workloads.txn_client import TxnWorkloadOptions, run_micros
 
 T = TypeVar("T")

@@ -18,8 +18,8 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.frontends.mongo import MongoServer
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, HarnessError, Undetermined
+from splitbrain.systems.common.sessions import after_retry
 from splitbrain.systems.minitikv.front_ends.base import FrontEndSession, Pipe
-from splitbrain.systems.sessions import after_retry
 
 T = TypeVar("T")
 Document = Mapping[str, Any]

@@ -16,9 +16,9 @@ from splitbrain.cluster.frontends import mysql_packets as packets
 from splitbrain.cluster.frontends.mysql import MySqlConnection
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, HarnessError, Undetermined
+from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.minitikv.front_ends.base import FrontEndSession, Pipe
 from splitbrain.systems.mysql.session import IN_DATABASE, outcome
-from splitbrain.systems.sql.driver import Answer
 from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.session import TxnSession, _Txn
 from splitbrain.systems.sql.variants import DELETE_INSERT, ON_CONFLICT, Variant

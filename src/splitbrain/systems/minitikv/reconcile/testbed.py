@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
-from splitbrain.contracts.system import RunningSystem
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.testbed import Node, Testbed
 from splitbrain.systems.minitikv.reconcile.plan import Step
 from splitbrain.systems.minitikv.reconcile.state import (

@@ -13,19 +13,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain import Definite, Dialect, ProgramSystem, TestSpec, Undetermined
-from splitbrain.contracts.testbed import Links, Node, Testbed
-from splitbrain.substrates.addresses import split_address
+from splitbrain import (
+    Definite,
+    Links,
+    Node,
+    TestSpec,
+    Undetermined,
+    split_address,
+)
+from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.oracle.replicas import transaction_count
 from splitbrain.systems.mysql.oracle.routing import Routed
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.driver import Connection
-from splitbrain.systems.sql.running import Replicated
 
 _POLL_S: Final = 0.2
 _STATUS_TIMEOUT_S: Final = 2.0
@@ -119,43 +124,28 @@ def next_step(node: str, statuses: Mapping[str, Status | None]) -> str:
     return "bootstrap" if node == max(known, key=lambda name: known[name].transactions) else ""
 
 
-class ReplicationGroup(Replicated):
+class ReplicationGroup(Replication):
     """The members of a group. Clients use the primary, or their own node if it is a primary.
 
     Args:
-        connect: opens a connection to a node's own server, with a timeout in seconds.
         login: the credentials with which members fetch missed transactions.
     """
 
-    def __init__(
-        self,
-        system: ProgramSystem,
-        spec: TestSpec,
-        testbed: Testbed,
-        dialect: Dialect,
-        connect: Callable[[str, float], Awaitable[Connection]],
-        login: Server,
-    ) -> None:
-        super().__init__(system, spec, testbed, dialect, self._connect_to_primary)
-        self._open = connect
+    has_replicas = True
+
+    def __init__(self, deployment: ReplicatedServers, login: Server) -> None:
+        super().__init__(deployment)
         self._login = login
-        self._statuses: dict[str, Status | None] = dict.fromkeys(spec.nodes)
-        self._departures = dict.fromkeys(spec.nodes, 0)
+        self._statuses: dict[str, Status | None] = dict.fromkeys(self.spec.nodes)
+        self._departures = dict.fromkeys(self.spec.nodes, 0)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def ready(self) -> None:
-        """Form the group, and wait until every member has the test's table."""
-
         async def is_whole() -> bool:
-            statuses = self._statuses.items()
-            missing = [name for name, each in statuses if not each or each.state != "ONLINE"]
-            self.awaited = f"{', '.join(missing)} to join the group"
-            return not missing
+            return all(each and each.state == "ONLINE" for each in self._statuses.values())
 
         self._tasks = [asyncio.create_task(self._administer(node)) for node in self._statuses]
-        await self.wait_until(is_whole)
-        await super().ready()
-        await self._await_table()
+        await self.wait_until(is_whole, "every member to join the group")
 
     async def _administer(self, node: str) -> None:
         while True:
@@ -186,10 +176,10 @@ class ReplicationGroup(Replicated):
                 self._login.password,
             )
 
-    async def _connect_to_node(self, node: str) -> Connection:
+    async def connect_to_node(self, node: str) -> Connection:
         """Connect to a member. Outside the group, a server would serve old data without an error."""
         departures = self._departures[node]
-        inner = await self._open(node, self._system.op_timeout_s(self._spec))
+        inner = await self._open(node)
         try:
             state = (await _status(inner)).state
         except (Definite, Undetermined) as error:
@@ -199,11 +189,11 @@ class ReplicationGroup(Replicated):
             raise Definite("not-prepared", f"the state of the member {node} is {state}")
         return Routed(inner, lambda: self._departures[node] == departures)
 
-    async def _connect_to_primary(self, node: str) -> Connection:
-        if OracleOptions.of(self._spec).group_replication_mode == "multi-primary":
-            return await self._connect_to_node(node)
-        for primary in await self.primaries():
-            inner = await self._connect_to_node(primary)
+    async def connect_to_primary(self, node: str) -> Connection:
+        if OracleOptions.of(self.spec).group_replication_mode == "multi-primary":
+            return await self.connect_to_node(node)
+        for primary in await self.leaders():
+            inner = await self.connect_to_node(primary)
             return Routed(inner, lambda: self._primaries() in ([], [primary]))  # noqa: B023
         raise Definite("no-leader", "no member is the primary of a majority")
 
@@ -213,18 +203,18 @@ class ReplicationGroup(Replicated):
             name for name, each in statuses if each and each.is_primary and each.has_majority
         ]
 
-    async def primaries(self) -> Sequence[str]:
+    async def leaders(self) -> Sequence[str]:
         return self._primaries()
 
     async def switch_over(self, to: str) -> None:
         async with closing(await self._open(to, _ADMIN_TIMEOUT_S)) as connection:
             await connection.ask("SELECT group_replication_set_as_primary(@@server_uuid)")
 
-    async def stop(self) -> None:
+    async def close(self) -> None:
         for task in self._tasks:
             task.cancel()
         # A clean shutdown would wait for each member to leave the group.
-        await asyncio.gather(*(node.kill() for node in self._testbed.nodes.values()))
+        await asyncio.gather(*(node.kill() for node in self.testbed.nodes.values()))
         for error in await asyncio.gather(*self._tasks, return_exceptions=True):
             if isinstance(error, Exception):
                 raise error

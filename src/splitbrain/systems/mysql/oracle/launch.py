@@ -7,9 +7,7 @@ import shutil
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain import Program, TestSpec
-from splitbrain.contracts.binaries import BinariesOptions
-from splitbrain.substrates.tools.procfs import search_path
+from splitbrain import Installation, Program, TestSpec
 from splitbrain.systems.mysql.launch import USER
 
 _SERVE: Final = f"""\
@@ -76,8 +74,8 @@ exec "$server" $common --datadir="$PWD/database" --init-file="$PWD/tmp/user.sql"
 
 def find_server(spec: TestSpec) -> str | None:
     """Return the path of Oracle's server on this machine. MariaDB also installs a ``mysqld``."""
-    selected = os.path.expanduser(BinariesOptions.of(spec).binaries)
-    for directory in [selected] if selected else search_path().split(os.pathsep):
+    installation = Installation(spec)
+    for directory in (installation.directory or installation.search_path).split(os.pathsep):
         server = shutil.which("mysqld", path=directory)
         if server and not os.path.exists(os.path.join(directory, "mariadbd")):
             return server

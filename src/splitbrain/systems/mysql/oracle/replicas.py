@@ -12,17 +12,16 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from splitbrain import Definite, Dialect, ProgramSystem, TestSpec, Undetermined
-from splitbrain.contracts.testbed import Testbed
-from splitbrain.systems.existing_system import FailoverOptions
-from splitbrain.systems.failover import Copy, Follow, Group, Promote, ServerStatus, Step
-from splitbrain.systems.failover_controller import Controller, Member
+from splitbrain import Definite, TestSpec, Undetermined
+from splitbrain.systems.common.failover import Copy, Follow, Group, Promote, ServerStatus, Step
+from splitbrain.systems.common.failover_controller import Controller, Member
+from splitbrain.systems.common.options import FailoverOptions
+from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.oracle.routing import Routed
-from splitbrain.systems.sessions import closing
-from splitbrain.systems.sql.driver import Connection
-from splitbrain.systems.sql.running import Replicated
 
 NO_TIMEOUT_MS: Final = 2**32 - 1
 _STATUS: Final = """SELECT @@super_read_only, @@gtid_executed, service_state, host, port,
@@ -64,77 +63,71 @@ def transaction_count(gtids: str) -> int:
     return sum(int(last or first) - int(first) + 1 for first, last in ranges)
 
 
-class Replicas(Replicated):
+class Replicas(Replication):
     """Several servers, with one primary at a time.
 
     Args:
-        connect: opens a connection to a node's own server, with a timeout in seconds.
         server: returns the credentials for an address.
     """
 
+    has_replicas = True
+
     def __init__(
         self,
-        system: ProgramSystem,
-        spec: TestSpec,
-        testbed: Testbed,
-        dialect: Dialect,
-        connect: Callable[[str, float], Awaitable[Connection]],
+        deployment: ReplicatedServers,
         server: Callable[[str], Server],
         *,
         semi_synchronous: bool,
     ) -> None:
-        super().__init__(system, spec, testbed, dialect, self._connect_to_primary)
-        self._open = connect
+        super().__init__(deployment)
+        spec, testbed = self.spec, self.testbed
         # Both kinds of replication replace a primary that has lost too many of its replicas.
         group = Group(nodes=spec.nodes, patience_s=FailoverOptions.of(spec).failover_after_s)
         members: dict[str, _Member] = {}
         for node in spec.nodes:
             sources = {name: server(address) for name, address in testbed.links(node).items()}
-            own = partial(connect, node, group.patience_s)
+            own = partial(self._open, node, group.patience_s)
             members[node] = _Member(node, own, sources, members, semi_synchronous)
         self._members = members
         self._controller = Controller(group, members)
-        self.switch_over = self._controller.switch_over
+
+    async def switch_over(self, to: str) -> None:
+        await self._controller.switch_over(to)
 
     async def ready(self) -> None:
-        """Wait until all replicas follow the primary and have the test's table."""
+        """Wait until all replicas follow the primary."""
 
         async def accepts_connections(node: str) -> bool:
-            await (await self._connect_to_node(node)).close()
+            await (await self.connect_to_node(node)).close()
             return True
 
         async def is_whole() -> bool:
             members = self._members.values()
             return self._controller.whole() and all(each.has_current_copy for each in members)
 
-        for node in self._spec.nodes:
-            self.awaited = f"{node} to accept connections"
-            await self.wait_until(partial(accepts_connections, node))
-        self.awaited = "the replicas to connect"
+        for node in self.spec.nodes:
+            await self.wait_until(
+                partial(accepts_connections, node), f"{node} to accept connections"
+            )
         await self._controller.start(wait=False)
-        await self.wait_until(is_whole)
-        await super().ready()
-        await self._await_table()
+        await self.wait_until(is_whole, "the replicas to connect")
 
-    async def _connect_to_node(self, node: str) -> Connection:
-        return await self._open(node, self._system.op_timeout_s(self._spec))
-
-    async def _connect_for_reads(self, node: str) -> Connection:
+    async def connect_for_reads(self, node: str) -> Connection:
         """Connect to a server, unless it may have commits that a failover discards.
 
         A primary reveals its unacknowledged commits when it restarts, and when it is erased.
         """
         if node == self._controller.leader:
-            return await self._connect_to_primary(node)
+            return await self.connect_to_primary(node)
         member, promotions = self._members[node], self._controller.promotions
         if not member.has_current_copy:
             raise Definite("not-prepared", f"{node} is replacing its data")
         return Routed(
-            await self._connect_to_node(node),
+            await self.connect_to_node(node),
             lambda: member.has_current_copy and self._controller.promotions == promotions,
         )
 
-    async def _connect_to_primary(self, node: str) -> Connection:
+    async def connect_to_primary(self, node: str) -> Connection:
         """Connect to the primary, regardless of the client's node.
 
         A new primary may have commits that no replica has yet. The barrier replicates them before
@@ -142,7 +135,7 @@ class Replicas(Replicated):
         """
         controller = self._controller
         promotions = controller.promotions
-        inner = await self._connect_to_node(controller.leader)
+        inner = await self.connect_to_node(controller.leader)
         try:
             await inner.ask(_BARRIER)
         except (Definite, Undetermined) as error:
@@ -150,12 +143,11 @@ class Replicas(Replicated):
             raise Definite("no-leader", error.detail) from None
         return Routed(inner, lambda: controller.promotions == promotions)
 
-    async def primaries(self) -> Sequence[str]:
+    async def leaders(self) -> Sequence[str]:
         return [self._controller.leader] if self._controller.leads() else []
 
-    async def stop(self) -> None:
+    async def close(self) -> None:
         await self._controller.close()
-        await super().stop()
 
 
 class _Member(Member):

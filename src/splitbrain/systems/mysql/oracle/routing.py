@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from splitbrain import Undetermined
-from splitbrain.systems.sql.driver import Answer, Connection
+from splitbrain.systems.common.sql_connection import Answer, Connection
 
 
 class Routed:

@@ -8,8 +8,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Final
 
-from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.failover import (
+from splitbrain import Definite, Undetermined
+from splitbrain.systems.common.failover import (
     Follow,
     Group,
     Lead,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from splitbrain.cluster.client.options import ClientOptions, TxnOptions
@@ -17,7 +17,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.errors import Definite, HarnessError, HostError, NodeFailed
+from splitbrain.errors import Definite, HostError, NodeFailed
 from splitbrain.systems.minitikv.sessions import KvSession, SharedCaller, TxnSession, raw_client
 from splitbrain.systems.tikv.options import TikvOptions
 
@@ -26,7 +26,7 @@ _MIN_VERSION: Final = (5, 0, 1)
 """The first version that supports every request of splitbrain's client, including compare-and-swap."""
 
 
-class RunningTikv:
+class TikvSessions:
     """An existing TiKV cluster, in which every key of the run has a unique prefix."""
 
     def __init__(
@@ -112,10 +112,6 @@ class RunningTikv:
                 "check with --option mixed-keys=true."
             )
 
-    async def primaries(self) -> Sequence[str]:
-        """Return no nodes, because each region has its own leader, which is not a node of the test."""
-        return []
-
     async def kv(self, node: str) -> Kv:
         """Open a raw-key session that contacts one of the stores first."""
         stream = self._stream()
@@ -158,15 +154,6 @@ class RunningTikv:
     def _stream(self) -> Any:
         self._sessions += 1
         return self._random.stream("client", self._sessions)
-
-    async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        raise HarnessError(
-            f"the admin action {action!r} is not available for a cluster given with --endpoints"
-        )
-
-    async def probes(self) -> Mapping[str, int]:
-        """Return no counters, because the system has no seeded bugs."""
-        return {}
 
     async def stop(self) -> None:
         """Close the connections, and leave the cluster running."""

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import HostError
+from splitbrain import HostError, Options, TestSpec, option
 
 HEADROOM_BYTES: Final = 16 << 20
 """A server with less room than this below its limit counts as almost full."""
@@ -18,9 +16,6 @@ class SideEffectOptions(Options, owner="etcd, mysql, postgres, redis"):
         "Test an existing server (--endpoints) even if that can stop its replication, evict "
         "other data or exceed its quota.",
     )
-
-
-OPTIONS = SideEffectOptions.declarations()
 
 
 def allows_side_effects(spec: TestSpec) -> bool:

@@ -1,3 +1,0 @@
-"""Released names from the bundled systems that have no current equivalent."""
-
-CLIENT_PROGRAM_OPTION = "client-program"

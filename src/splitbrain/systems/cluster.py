@@ -1,0 +1,307 @@
+"""The life cycle of a deployment: starts its servers or attaches to existing ones, and cleans up."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from itertools import cycle
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from splitbrain.contracts.capabilities import capabilities_of, routines_of
+from splitbrain.contracts.deployment import (
+    AppliedSettings,
+    Cleanup,
+    Deployment,
+    Launch,
+    Namespace,
+    Preflight,
+    ServerSettings,
+    Sessions,
+    Startup,
+    new_deployment,
+    raise_crash,
+)
+from splitbrain.contracts.routine import deployment_routines
+from splitbrain.contracts.running import RunningSystem
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
+from splitbrain.contracts.testbed import Inhabited, Program, Testbed
+from splitbrain.errors import (
+    CannotError,
+    Definite,
+    HarnessError,
+    HostError,
+    SplitbrainError,
+    Undetermined,
+    describe_origin,
+)
+from splitbrain.systems.clients import Prefixed
+from splitbrain.systems.common.sessions import closing
+from splitbrain.systems.deployment_calls import DeploymentCalls
+from splitbrain.systems.endpoints import Endpoint
+from splitbrain.systems.programs import program_on, start_programs
+from splitbrain.systems.read_back import verify_settings
+from splitbrain.systems.written_keys import TrackedSession, TrackedTransactions, delete_keys
+
+if TYPE_CHECKING:
+    from splitbrain.systems.simulated.client_process import ClientProcess
+
+_POLL_S: Final = 0.05
+_SERVER_ERRORS: Final = (Definite, Undetermined, OSError)
+
+
+class Cluster(RunningSystem):
+    """Runs one ``Deployment``. The test's nodes are assigned to any endpoints round-robin.
+
+    Args:
+        kind: the class of the deployment, if it is not the system's own.
+
+    Attributes:
+        client_process: in a simulation of programs, the process that can reach the nodes. It has
+            its own copy of the deployment.
+    """
+
+    def __init__(
+        self,
+        system: SystemUnderTest,
+        spec: TestSpec,
+        testbed: Testbed,
+        kind: type[Deployment] | None = None,
+    ) -> None:
+        self._description, self._spec, self._testbed = system, spec, testbed
+        kind = kind or system.Deployment
+        self._create = partial(
+            new_deployment,
+            kind,
+            system=system,
+            spec=spec,
+            timeout_s=op_timeout_of(system, spec),
+            namespace=_namespace(kind, spec, testbed),
+            _endpoint_of=dict(zip(spec.nodes, cycle(Endpoint.addresses(spec)), strict=False)),
+        )
+        self.deployment = self._create(testbed=testbed)
+        self.openers = {
+            name: partial(self._session, name) for name in {"kv", *system.vocabularies}
+        }
+        self.has_leader_per_shard = system.server.sharded
+        self.client_process: ClientProcess | None = None
+        self._calls = DeploymentCalls(self.deployment)
+        self._written_keys: set[str] = set()
+        self._may_have_data = False
+
+    async def launch(self) -> None:
+        """Start the nodes, unless the servers already exist."""
+        if self._spec.has_endpoints:
+            return
+        start = partial(start_programs, self._description, self._spec, self._testbed)
+        if isinstance(self.deployment, Launch):
+            await self.deployment.launch(start)
+        else:
+            await start(self._testbed.nodes)
+        self.simulate_clients(type(self._description), type(self.deployment))
+
+    def simulate_clients(self, *classes: type) -> None:
+        """If the programs are simulated, start a process that has loaded the plugin's classes."""
+        if (
+            self._spec.substrate == "sim"
+            and capabilities_of(self._description).simulates_program
+        ):
+            from splitbrain.systems.simulated.client_process import (
+                ClientProcess,
+            )  # slow to import
+
+            testbed: Any = self._testbed
+            self.client_process = ClientProcess(self._create, classes, self._spec, testbed)
+            self._calls = cast("DeploymentCalls", self.client_process)
+
+    async def ready(self) -> None:
+        await (self._attach() if self._spec.has_endpoints else self._await_nodes())
+
+    def describe_wait(self) -> str:
+        return self.deployment._awaited
+
+    async def _await_nodes(self) -> None:
+        deployment, testbed = self.deployment, self._testbed
+        is_new = not isinstance(testbed, Inhabited)
+        if is_new:
+            await self._initialize()
+        if isinstance(deployment, Startup):
+            await self._calls.method("wait_ready")
+        has_check = type(deployment).is_ready is not Deployment.is_ready
+        if has_check or capabilities_of(self._description).is_external:
+            for node in testbed.nodes:
+                awaited = f"{node} at {deployment.address(node)}"
+                await deployment.wait_until(partial(self._calls.is_ready, node), awaited)
+        if isinstance(deployment, Namespace):
+            await self._retry("create_namespace", _SERVER_ERRORS)
+        if is_new and isinstance(deployment, AppliedSettings):
+            deployment._awaited = "the servers to report their settings"
+            await verify_settings(testbed, partial(self._calls.method, "applied_settings"))
+
+    async def _initialize(self) -> None:
+        routine = deployment_routines(type(self.deployment)).get("initialize")
+        if routine and not routine.unavailable(self._spec):
+            await self._retry("initialize", (OSError, Definite))
+
+    async def _retry(self, method: str, transient: tuple[type[Exception], ...]) -> None:
+        """Call a method of the deployment until it returns, for as long as its errors are transient."""
+        self.deployment._awaited = f"{method} has not returned"
+        while True:
+            try:
+                await self._calls.method(method)
+            except transient as error:
+                self.deployment._awaited = f"{method} failed with {error!r}"
+            except SplitbrainError:
+                raise
+            except Exception as error:
+                origin = describe_origin(self._origin())
+                raise HarnessError(
+                    f"the {method} method of {origin} failed with {error!r}"
+                ) from error
+            else:
+                return
+            raise_crash(self._testbed)
+            await asyncio.sleep(_POLL_S)
+
+    def _origin(self) -> type:
+        return type(self.deployment)
+
+    async def _attach(self) -> None:
+        """Check the existing servers, and create the namespace.
+
+        Raises:
+            HostError: a server does not respond, or rejects the login or the namespace.
+        """
+        deployment, first = self.deployment, self._spec.nodes[0]
+        has_namespace, node = isinstance(deployment, Namespace), first
+        self._may_have_data = not has_namespace  # the check may write under the prefix
+        try:
+            if isinstance(deployment, Preflight):
+                await self._calls.method("check_servers")
+            else:
+                for node in self._distinct_nodes():
+                    await (self._calls.server_version if has_namespace else self._try_client)(
+                        node
+                    )
+            if has_namespace:
+                node, self._may_have_data = first, True
+                await self._calls.method("create_namespace")
+        except _SERVER_ERRORS as error:
+            raise HostError(
+                f"cannot use the server at {deployment.address(node)}: {error}. Check that the "
+                "server is running and that the address is correct."
+            ) from error
+
+    async def _try_client(self, node: str) -> None:
+        async with closing(await self._session(self._spec.vocabulary, node)) as session:
+            if self._spec.vocabulary == "kv":
+                await session.get("ready")
+
+    def _distinct_nodes(self) -> Iterable[str]:
+        """Return one node for each server."""
+        addresses = Endpoint.addresses(self._spec)
+        return self._spec.nodes[: len(addresses)] if addresses else self._testbed.nodes
+
+    async def _session(self, vocabulary: str, node: str) -> Any:
+        session, deployment = await self._calls.session(vocabulary, node), self.deployment
+        if not (prefix := deployment.namespace) or isinstance(deployment, Namespace):
+            return session
+        if vocabulary != "txn":
+            is_tracked = self._spec.has_endpoints and not isinstance(deployment, Cleanup)
+            return Prefixed(
+                TrackedSession(session, self._written_keys) if is_tracked else session, prefix
+            )
+        if prefixes_transactions(type(deployment)):
+            return session
+        return TrackedTransactions(session, prefix, self._written_keys)
+
+    async def accepts_clients(self, node: str) -> bool:
+        return await self._calls.is_ready(node)
+
+    async def primaries(self) -> Sequence[str]:
+        return () if self._spec.has_endpoints else await self._calls.leaders()
+
+    async def planned_primaries(self) -> Sequence[str]:
+        """Skip a deployment that discovers its own servers, because it would contact them."""
+        return () if isinstance(self.deployment, Sessions) else await self.primaries()
+
+    async def server_versions(self) -> Sequence[str]:
+        return [await self._calls.server_version(node) for node in self._distinct_nodes()]
+
+    async def version_on(self, node: str) -> str | None:
+        return (
+            await self._calls.server_version(node) if await self._calls.is_ready(node) else None
+        )
+
+    async def server_time(self, node: str) -> Any:
+        return await self._calls.server_time(node)
+
+    async def settings(self) -> Mapping[str, str] | None:
+        if isinstance(self.deployment, ServerSettings):
+            return dict(await self._calls.method("server_settings"))
+        return None
+
+    async def run_routine(
+        self, run: Any, name: str, is_probe: bool, arguments: Sequence[str]
+    ) -> Any:
+        return await self._calls.routine(name, is_probe, arguments)
+
+    def program_for_joining(self, node: str) -> Program:
+        routine = routines_of(self._description).get("joining_program")
+        build = partial(routine.method, self.deployment) if routine else None
+        return program_on(self._description, self._spec, self._testbed, node, build)
+
+    async def stop(self) -> None:
+        try:
+            if self._may_have_data:
+                await self._remove_data()
+        finally:
+            if self.client_process is None:  # a simulation just kills its processes
+                await self._close()
+
+    async def _close(self) -> None:
+        try:
+            await self._calls.method("close")
+        finally:
+            if not self._spec.has_endpoints:
+                await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
+
+    async def _remove_data(self) -> None:
+        deployment, node, vocabulary = (
+            self.deployment,
+            self._spec.nodes[0],
+            self._spec.vocabulary,
+        )
+        try:
+            if isinstance(deployment, Cleanup):
+                await self._calls.method("drop_namespace")
+            elif self._written_keys:
+                await delete_keys(
+                    await self._calls.session(vocabulary, node), self._written_keys, vocabulary
+                )
+        except (*_SERVER_ERRORS, CannotError) as error:
+            if not isinstance(deployment, Namespace):
+                noun, data = "keys", f"the keys that begin with {deployment.namespace}"
+            elif isinstance(error, CannotError):
+                raise
+            else:
+                noun, data = "data", deployment.namespace
+            raise HostError(
+                f"could not delete the test's {noun} from {deployment.address(node)}: {error}. "
+                f"Delete {data} yourself."
+            ) from error
+
+
+def _namespace(kind: type[Deployment], spec: TestSpec, testbed: Testbed) -> str:
+    if issubclass(kind, Namespace):  # a simulation must not depend on random names
+        return f"splitbrain_{'0' * 12 if spec.substrate == 'sim' else secrets.token_hex(6)}"
+    if spec.has_endpoints:
+        return f"splitbrain:{secrets.token_hex(6)}:"
+    return testbed.key_prefix if isinstance(testbed, Inhabited) else ""
+
+
+def prefixes_transactions(kind: type[Deployment]) -> bool:
+    """Whether a deployment applies the run's prefix to the keys of its transactions by itself."""
+    return issubclass(kind, Sessions) and issubclass(kind, Cleanup)

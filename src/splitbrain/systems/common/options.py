@@ -1,0 +1,91 @@
+"""The options of several bundled databases, and conditions on a test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, Literal
+
+from splitbrain import (
+    Fault,
+    Options,
+    RequestError,
+    StandardOptions,
+    SystemUnderTest,
+    TestSpec,
+    option,
+)
+
+READ_FROM: Final = ("leader", "eventual")
+DISK_FAULTS: Final = (Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL)
+
+
+class FailoverOptions(Options, owner="mysql, postgres, redis"):
+    failover_after_s: float = option(
+        2.0,
+        "Seconds that the primary must be unreachable before another server is promoted.",
+        between=(0.5, 60),
+    )
+
+
+class ReplicationOptions(Options, owner="mysql, postgres"):
+    replication: (
+        Literal["synchronous", "asynchronous", "semi-synchronous", "galera", "group"] | None
+    ) = option(
+        None,
+        "How commits are replicated to other nodes. PostgreSQL supports synchronous "
+        "(the default) and asynchronous. MariaDB supports asynchronous (the default), "
+        "semi-synchronous and galera. Oracle MySQL supports asynchronous (the default), "
+        "semi-synchronous and group.",
+    )
+
+
+def reject_server_options(spec: TestSpec, names: Iterable[str]) -> None:
+    """Raise RequestError if a test of existing servers has an option that configures servers."""
+    for name in sorted(set(names).intersection(spec.builtin_options)):
+        if spec.has_endpoints:
+            raise RequestError(
+                f"the option {name} configures the servers that splitbrain starts, so it cannot "
+                "be combined with --endpoints. Remove the option"
+            )
+
+
+def reject_value(name: str, value: str | None, system: str, supported: Sequence[str]) -> None:
+    """Raise RequestError if an option is set to a value that only other systems support."""
+    if value is not None and value not in supported:
+        *others, last = supported
+        values = f"values {', '.join(others)} and {last}" if others else f"value {last}"
+        raise RequestError(
+            f"invalid value {value} for option {name}: {system} supports only the {values}"
+        )
+
+
+def reject_read_from(spec: TestSpec, system: str) -> None:
+    """Raise RequestError unless the option ``read-from`` is ``leader`` or ``eventual``."""
+    reject_value("read-from", StandardOptions.of(spec).read_from, system, READ_FROM)
+
+
+def reads_own_node(spec: TestSpec) -> bool:
+    """Whether clients read from their own node, whose data may be stale."""
+    return StandardOptions.of(spec).read_from == "eventual"
+
+
+def may_have_failed(spec: TestSpec, *faults: str) -> bool:
+    """Whether any of these faults may have occurred, which is always true for existing servers."""
+    return spec.has_endpoints or not {*faults}.isdisjoint(spec.fault_names)
+
+
+def has_several_nodes(spec: TestSpec) -> bool:
+    return len(spec.nodes) > 1
+
+
+def dotted(version: Sequence[int]) -> str:
+    """Format a version number, such as 3.4.23."""
+    return ".".join(map(str, version))
+
+
+def op_timeout_s(system: SystemUnderTest, spec: TestSpec) -> float:
+    """Return the clients' timeout, for a server setting that must stay below it."""
+    timeouts = system.timeouts(spec)
+    return (
+        StandardOptions.of(spec).op_timeout or timeouts.operation_s or 2 * timeouts.election_s
+    )

@@ -1,0 +1,83 @@
+"""The deployment of SQL servers whose kind of replication depends on the test."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from splitbrain import SqlDeployment
+from splitbrain.systems.common.options import reads_own_node
+from splitbrain.systems.common.sql_connection import Connection
+
+
+class Replication:
+    """Sets up one kind of replication, and routes the clients. The default is a single server.
+
+    Attributes:
+        has_replicas: whether clients write to a primary, and may read from their own node.
+    """
+
+    has_replicas = False
+
+    def __init__(self, servers: ReplicatedServers) -> None:
+        self.spec, self.testbed, self.wait_until = (
+            servers.spec,
+            servers.testbed,
+            servers.wait_until,
+        )
+        self._open = servers.open
+
+    async def ready(self) -> None:
+        """Start the replication, and wait until all servers take part."""
+
+    async def connect_to_node(self, node: str) -> Connection:
+        return await self._open(node)
+
+    async def connect_to_primary(self, node: str) -> Connection:
+        return await self.connect_to_node(node)
+
+    async def connect_for_reads(self, node: str) -> Connection:
+        return await self.connect_to_node(node)
+
+    async def leaders(self) -> Sequence[str]:
+        return self.spec.nodes if len(self.spec.nodes) == 1 else ()
+
+    async def switch_over(self, to: str) -> None:
+        raise NotImplementedError
+
+    async def close(self) -> None:
+        """Stop supervising the servers."""
+
+
+class ReplicatedServers(SqlDeployment):
+    def __init__(self) -> None:
+        is_replicated = len(self.spec.nodes) > 1 and not self.spec.has_endpoints
+        self.replication = self.replicate() if is_replicated else Replication(self)
+        self.reads_replicas = self.replication.has_replicas and reads_own_node(self.spec)
+
+    def replicate(self) -> Replication:
+        raise NotImplementedError
+
+    async def open(self, node: str, timeout_s: float = 0) -> Connection:
+        """Connect to a node's server, whatever its role. The default timeout is the clients'."""
+        raise NotImplementedError
+
+    async def wait_ready(self) -> None:
+        await self.replication.ready()
+
+    async def connect(self, node: str) -> Connection:
+        return await self.replication.connect_to_node(node)
+
+    async def connect_for_writes(self, node: str) -> Connection:
+        return await self.replication.connect_to_primary(node)
+
+    async def connect_for_reads(self, node: str) -> Connection:
+        return await self.replication.connect_for_reads(node)
+
+    async def leaders(self) -> Sequence[str]:
+        return await self.replication.leaders()
+
+    async def table_node(self) -> str:
+        return next(iter(await self.leaders()), self.spec.nodes[0])
+
+    async def close(self) -> None:
+        await self.replication.close()

@@ -1,0 +1,157 @@
+"""Finds the mistakes in a plugin's description that would otherwise be ignored or fail late."""
+
+from __future__ import annotations
+
+import difflib
+import inspect
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final, cast
+
+import msgspec
+
+from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.declarations import Driver, FaultModel, Server
+from splitbrain.contracts.deployment import PROTOCOLS, Deployment, Sessions
+from splitbrain.contracts.option import Options
+from splitbrain.contracts.routine import MARK, PARAMETERS, deployment_routines, takes
+from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.variation import Variations
+from splitbrain.env.plugin_attributes import is_bundled, uses_attribute
+from splitbrain.errors import RequestError, describe_origin
+from splitbrain.systems.sql.database import SqlDatabase
+from splitbrain.systems.sql.deployment import SqlDeployment
+
+_GUIDE: Final = "docs/reference/systems.md"
+_REPLACEMENTS: Final = {
+    "server = Server(...)": "needs ports same_addresses data_files failure_log_lines "
+    "expected_log_lines simulated refuse_missing",
+    "driver = Driver(...)": "drivers timestamps retried_vocabularies proxied_clients",
+    "faults = FaultModel(...)": "fault_model also_withstands withstands further_faults",
+    "variations = Variations(...)": "hunt_settings hunt_options hunt_client_options "
+    "hunt_presets hunt_node_counts world_options",
+    "timeouts(self, spec)": "election_timeout_s op_timeout_s default_op_timeout_s",
+    "consistency(self, spec)": "level",
+    "classify_error(self, error)": "refused",
+    "Deployment": "deployment",
+    "is_ready(self, node) in the Deployment": "serves ready",
+    "is_leader(self, node) in the Deployment": "leads",
+    "leaders(self) in the Deployment": "primaries",
+    "close(self) in the Deployment": "disconnect",
+}
+_OLD_NAMES: Final = {old: new for new, names in _REPLACEMENTS.items() for old in names.split()}
+_METHODS: Final[Mapping[str, tuple[str, ...]]] = {
+    **PARAMETERS,
+    **{
+        name: tuple(inspect.signature(method).parameters)[1:]
+        for owner in (Deployment, *PROTOCOLS)
+        for name, method in vars(owner).items()
+        if not name.startswith("_") and name not in ("address", "wait_until")
+    },
+}
+"""The methods that splitbrain calls on a deployment, with their parameters."""
+_MEMBERS: Final = tuple(name for name in vars(SystemUnderTest) if not name.startswith("_"))
+
+
+def check_declaration(system: type[SystemUnderTest]) -> None:
+    """Raise RequestError for the first mistake in a plugin's class or in its deployment."""
+    for problem in () if is_bundled(system) else _problems(system):
+        raise RequestError(f"{describe_origin(system)} {problem}. See {_GUIDE}")
+
+
+def _problems(system: type[SystemUnderTest]) -> Iterator[str]:
+    yield from _wrong_types(system)
+    kind = system.Deployment
+    for name, value in _own_members(system):
+        if name in _METHODS or (inspect.isfunction(value) and MARK in vars(value)):
+            yield f"defines {name}, which is a method of its Deployment. Move it there"
+        yield from _misnamed(name, system, _MEMBERS)
+    for name, value in _own_members(kind):
+        if (
+            name in _MEMBERS
+            and (inspect.isroutine(value) or isinstance(value, FaultModel | msgspec.Struct))
+            and name not in ("client", "server", "driver", "options", "name")
+        ):
+            yield f"defines {name} in its Deployment. Move it to the system's own class"
+        if inspect.isfunction(value) and MARK not in vars(value):
+            yield from _misnamed(name, kind, _METHODS)
+    yield from _wrong_signatures(kind)
+    if issubclass(system, SqlDatabase):
+        connects = (
+            system.connect is not SqlDatabase.connect
+            or system.Deployment.connect is not SqlDeployment.connect
+        )
+        if not connects or "dialect" not in dir(system):
+            yield "must define the method connect(self, address, timeout_s) and the attribute dialect"
+    elif kind.open_client is Deployment.open_client and not issubclass(kind, Sessions):
+        may_set_client = system.__init__ is not object.__init__ or issubclass(
+            system, SelfManaged
+        )
+        if system.client is None and not may_set_client:
+            yield "must define the attribute client"
+
+
+def _wrong_types(system: type[SystemUnderTest]) -> Iterator[str]:
+    for name, value, expected in (
+        ("server", system.server, Server),
+        ("driver", system.driver, Driver),
+        ("variations", system.variations, Variations),
+    ):
+        if not isinstance(value, expected):
+            yield f"must set {name} to splitbrain.{expected.__name__}(...), not to {value!r}"
+        for field in msgspec.structs.fields(value):
+            given = getattr(value, field.name)
+            if isinstance(field.default, tuple) and isinstance(given, str | int):
+                yield f"must set {field.name} to a tuple, such as ({given!r},)"
+            if field.default_factory is dict and not isinstance(given, Mapping):
+                yield f"must set {field.name} to a dictionary, not to {given!r}"
+    if not callable(system.faults):
+        yield "must set faults to splitbrain.FaultModel(...)"
+    for method in ("timeouts", "consistency", "validate"):
+        if not callable(inspect.getattr_static(system, method)):
+            yield f"must define {method} as a method with the parameters (self, spec)"
+    if isinstance(cast("object", system.vocabularies), str):
+        yield f"must set vocabularies to a set, such as {{{system.vocabularies!r}}}"
+    if not isinstance(system.options, Mapping) and not _extends(system.options, Options):
+        yield "must set options to a subclass of splitbrain.Options, or to a dictionary"
+    base = SqlDeployment if issubclass(system, SqlDatabase) else Deployment
+    if not _extends(system.Deployment, base):
+        yield f"has a Deployment that does not extend splitbrain.{base.__name__}"
+
+
+def _extends(value: object, base: type) -> bool:
+    return isinstance(value, type) and issubclass(value, base)
+
+
+def _wrong_signatures(kind: type[Deployment]) -> Iterator[str]:
+    expected = {**dict.fromkeys(deployment_routines(kind), ("node",)), **_METHODS}
+    for name, value in _own_members(kind):
+        if name not in expected or not inspect.isfunction(value):
+            continue
+        if not takes(value, len(expected[name])):
+            yield f"must give {name} the parameters ({', '.join(('self', *expected[name]))})"
+        is_async = inspect.iscoroutinefunction(value)
+        if name in (
+            ("open_client", "joining_program") if is_async else ("launch", "open_session")
+        ):
+            yield f"must define {name} with {'def' if is_async else 'async def'}"
+    if not takes(kind.__init__, 0):
+        yield "has a Deployment whose __init__ requires arguments. Use self.spec instead"
+
+
+def _own_members(kind: type) -> Iterator[tuple[str, object]]:
+    for base in kind.__mro__[:-1]:
+        if not is_bundled(base):
+            yield from ((k, v) for k, v in vars(base).items() if not k.startswith("_"))
+
+
+def _misnamed(name: str, owner: type, known: Collection[str]) -> Iterator[str]:
+    """Report a member that nothing uses, and whose name suggests that splitbrain should."""
+    if name in known or uses_attribute(owner, name):
+        return
+    missing = {*known} - {own for own, _ in _own_members(owner)}
+    for new in (
+        [_OLD_NAMES[name]]
+        if name in _OLD_NAMES
+        else difflib.get_close_matches(name, missing, 1, 0.87)
+    ):
+        yield f"defines {name}, which splitbrain does not use. Define {new}, or rename it to _{name}"

@@ -1,0 +1,47 @@
+"""Validates and starts any system, with its own clients or with the user's client program."""
+
+from __future__ import annotations
+
+from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.running import RunningSystem
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.testbed import Testbed
+from splitbrain.env import Pacer
+from splitbrain.env.random import Random
+from splitbrain.systems.client_program import client_adapter
+from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.endpoints import Endpoint
+from splitbrain.systems.requirements import reject_unproxied, validate_deployment
+from splitbrain.systems.sql.database import SqlDatabase, validate_sql
+
+
+def validate_system(system: SystemUnderTest, spec: TestSpec) -> None:
+    """Reject an invalid or unsupported test before anything is started."""
+    if uses_program := client_adapter.has_client_program(spec):
+        client_adapter.validate_program(spec)
+    if isinstance(system, SqlDatabase):
+        validate_sql(system, spec)
+    if isinstance(system, SelfManaged):
+        system.validate(spec)
+    else:
+        validate_deployment(system, spec)
+    if uses_program:
+        reject_unproxied(spec, Endpoint.addresses(spec))
+
+
+async def start_system(
+    system: SystemUnderTest, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
+) -> RunningSystem:
+    """Start the system on every node, without waiting for it to become ready."""
+    uses_program = client_adapter.has_client_program(spec)
+    if uses_program and spec.has_endpoints:
+        return Cluster(system, spec, testbed, client_adapter.ProgramDeployment)
+    if isinstance(system, SelfManaged):
+        running = await system.start(spec, testbed, random, pacer)
+    else:
+        running = cluster = Cluster(system, spec, testbed)
+        await cluster.launch()
+    if uses_program:
+        running.openers = client_adapter.program_openers(system, spec, testbed)
+    return running

@@ -1,0 +1,65 @@
+"""MariaDB servers, or existing MySQL-compatible ones, during a run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from itertools import cycle
+from typing import TYPE_CHECKING
+
+from splitbrain import Dialect, Links, Setting
+from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
+from splitbrain.systems.mysql import variables
+from splitbrain.systems.mysql.endpoints import Server, servers_of
+from splitbrain.systems.mysql.replication import FixedPrimary, Galera
+
+if TYPE_CHECKING:
+    from splitbrain.systems.mysql.session import Connection
+
+
+class MySqlDeployment(ReplicatedServers):
+    @cached_property
+    def _existing(self) -> Mapping[str, tuple[str, Server]]:
+        """The address and the credentials of each node's server in ``--endpoints``."""
+        return dict(zip(self.spec.nodes, cycle(servers_of(self.spec).items()), strict=False))
+
+    def describe_server(self, node: str) -> str:
+        return self._existing[node][0] if self._existing else self.address(node)
+
+    def dialect(self) -> Dialect:
+        from splitbrain.systems.mysql.session import IN_DATABASE
+
+        has_database = any(server.database for _, server in self._existing.values())
+        return IN_DATABASE if has_database else super().dialect()
+
+    async def open(self, node: str, timeout_s: float = 0) -> Connection:
+        from splitbrain.systems.mysql.session import Connection
+
+        server = (
+            self._existing[node][1]
+            if self._existing
+            else self.system.credentials(self.address(node))
+        )
+        return await Connection.open(server, timeout_s or self.timeout_s)
+
+    def replicate(self) -> Replication:
+        if self.system.replication(self.spec) == "galera":
+            return Galera(self)
+        return FixedPrimary(self, self.system.credentials)
+
+    async def create_namespace(self) -> None:
+        await super().create_namespace()
+        if self.system.replication(self.spec):
+            await self.wait_until(self._is_replicated)
+
+    async def _is_replicated(self) -> bool:
+        await self.await_replication()
+        return True
+
+    async def applied_settings(self, node: str) -> Sequence[Setting]:
+        async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:
+            rows = (await connection.ask("SHOW GLOBAL VARIABLES")).rows
+        nodes = self.testbed.nodes
+        argv = self.system.program(self.spec, nodes[node], Links.direct(nodes, node)).argv
+        return variables.settings_of(argv, {row[0]: row[1] for row in rows})

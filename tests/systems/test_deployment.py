@@ -1,0 +1,159 @@
+"""A system's description, and the life cycle of its deployment."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+
+import pytest
+
+import splitbrain as sb
+from splitbrain.runner.catalog import builtin, with_system_options
+
+
+def members(kind):
+    return {name for name in (*vars(kind), *kind.__annotations__) if not name.startswith("_")}
+
+
+def test_the_base_classes_stay_small():
+    assert len(members(sb.SystemUnderTest)) + len(members(sb.Deployment)) <= 25
+
+
+class Memory:
+    def __init__(self, data):
+        self.data = data
+
+    async def get(self, key):
+        await asyncio.sleep(0.001)
+        return self.data.get(key)
+
+    async def put(self, key, value):
+        self.data[key] = value
+
+    async def cas(self, key, old, new):
+        if self.data.get(key) != old:
+            raise sb.Definite("cas-mismatch")
+        self.data[key] = new
+
+    async def delete(self, key):
+        self.data.pop(key, None)
+
+
+def run(system, directory, **settings):
+    defaults = {"on": "local", "nemesis": "none", "time_limit": 1}
+    return sb.run("register", system=system, results_dir=directory, **defaults | settings)
+
+
+def traced(calls, *, failing=""):
+    def step(name, result=None):
+        def method(self, *_):
+            calls.append(name)
+            if name == failing:
+                raise sb.Definite("refused")
+            return result
+
+        return method
+
+    class Traced(sb.SystemUnderTest):
+        def program(self, spec, node, links):
+            return sb.Program(
+                name="idle", argv=(sys.executable, "-c", "import signal; signal.pause()")
+            )
+
+        class Deployment(sb.Deployment):
+            initialize, wait_ready, is_ready = step("form"), step("wait"), step("ready", True)
+            check_servers, create_namespace = step("check"), step("create")
+            drop_namespace, close = step("drop"), step("close")
+
+            def __init__(self):
+                self.data = {}
+
+            def open_client(self, address, vocabulary):
+                calls.append("client")
+                return Memory(self.data)
+
+    return Traced
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"nodes": 2}, "form wait ready create client close"),
+        ({"endpoints": "a:1,b:1"}, "check create client drop close"),
+    ],
+)
+def test_one_deployment_serves_started_and_existing_servers(settings, expected, tmp_path):
+    calls = []
+    assert run(traced(calls), tmp_path, **settings).valid
+    assert list(dict.fromkeys(calls)) == expected.split()
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("failing", "expected"), [("check", "check close"), ("create", "check create drop close")]
+)
+def test_a_namespace_is_dropped_only_if_it_may_exist(failing, expected, tmp_path):
+    calls = []
+    with pytest.raises(sb.HostError, match="cannot use the server at a:1"):
+        run(traced(calls, failing=failing), tmp_path, endpoints="a:1")
+    assert calls == expected.split()
+
+
+@pytest.mark.processes
+def test_existing_data_is_neither_read_nor_changed(tmp_path):
+    data = dict.fromkeys(map(str, range(100)), "theirs")
+
+    class Shared(sb.SystemUnderTest):
+        client = staticmethod(lambda address, timeout_s: Memory(data))
+
+    assert run(Shared, tmp_path, endpoints="a:1").valid
+    assert data == dict.fromkeys(map(str, range(100)), "theirs")
+
+
+def test_a_systems_option_is_separate_from_a_built_in_one_of_the_same_name(tmp_path):
+    seen = []
+
+    class StoreOptions(sb.Options):
+        op_timeout: str = sb.option("never", "When the store gives up.")
+
+    class MyStore(sb.SystemUnderTest):
+        options = StoreOptions
+
+        class Deployment(sb.Deployment):
+            async def launch(self, start):
+                self.data = {}
+                seen.append((StoreOptions.of(self.spec).op_timeout, self.timeout_s))
+
+            async def open_session(self, node, vocabulary):
+                return Memory(self.data)
+
+    for options in ({"op-timeout": 3}, {"my-store.op-timeout": "soon"}):
+        assert run(MyStore, tmp_path, on="sim", options=options).valid
+    assert seen == [("never", 3), ("soon", 2)]
+
+
+@pytest.mark.parametrize(
+    ("system", "deployment", "advice"),
+    [
+        ({"fault_model": {}}, {}, "Define faults = FaultModel"),
+        ({"fault": sb.FaultModel()}, {}, "Define faults,"),
+        ({"faults": [sb.Fault.KILL]}, {}, "must set faults to"),
+        ({"is_ready": lambda self, node: True}, {}, "method of its Deployment"),
+        ({"server": sb.Server(ports="peer")}, {}, "must set ports to a tuple"),
+        ({"client": None}, {}, "must define the attribute client"),
+        ({}, {"leads": lambda self, node: True}, "Define is_leader"),
+        ({}, {"server_versions": lambda self: []}, "Define server_version,"),
+        ({}, {"members": lambda self, run, node: []}, r"members the parameters \(self, node\)"),
+        ({}, {"launch": lambda self, start: None}, "launch with async def"),
+        ({}, {"faults": sb.FaultModel()}, "Move it to the system"),
+    ],
+)
+def test_a_declaration_that_would_be_ignored_is_rejected(system, deployment, advice):
+    body = {
+        "client": Memory,
+        "Deployment": type("Servers", (sb.Deployment,), deployment),
+        **system,
+    }
+    with pytest.raises(sb.RequestError, match=advice):
+        with_system_options(builtin(), [type("Store", (sb.SystemUnderTest,), body)])
