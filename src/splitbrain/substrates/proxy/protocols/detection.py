@@ -1,0 +1,93 @@
+"""Detects a connection's protocol from its first bytes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from splitbrain.substrates.proxy.protocols import http, mysql, postgres, redis
+from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.exchanges import Exchanges
+from splitbrain.substrates.proxy.protocols.stream import (
+    Conversation,
+    Reading,
+    Stream,
+    Unreadable,
+)
+
+_WORD = re.compile(rb"[A-Za-z-]{0,24}")
+
+
+class ConnectionParser:
+    """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse."""
+
+    def __init__(self) -> None:
+        self._client, self._server = Stream(), Stream()
+        self._conversation: Conversation | None = None
+        self._exchanges: Exchanges | None = None
+        self._client_started = False
+        self._requests = self._read_requests()
+        self._replies = self._read_replies()
+
+    def from_client(self, data: bytes) -> Sequence[bytes | Call]:
+        self._client_started = True
+        output, rest = self._parse(self._client, self._requests, data)
+        return output + self._exchanges.from_client(rest) if self._exchanges else output
+
+    def from_server(self, data: bytes) -> Sequence[bytes | Call]:
+        output, rest = self._parse(self._server, self._replies, data)
+        return output + self._exchanges.from_server(rest) if self._exchanges else output
+
+    def _parse(
+        self, stream: Stream, reader: Reading[None], data: bytes
+    ) -> tuple[list[bytes | Call], bytes]:
+        """Return the parser's output, and the bytes that are left for the exchanges."""
+        if self._exchanges:
+            output, rest = stream.abandon()
+            return output, rest + data
+        if not data:
+            stream.release()
+            return stream.drain(), b""
+        stream.feed(data)
+        try:
+            next(reader)
+        except Exception as error:  # noqa: BLE001 - malformed traffic must still be forwarded
+            protocol = error.protocol if isinstance(error, Unreadable) else "bytes"
+            unanswered = self._conversation.unanswered() if self._conversation else ()
+            self._exchanges = Exchanges(protocol, unanswered)
+            return stream.abandon()
+        return stream.drain(), b""
+
+    def _read_requests(self) -> Reading[None]:
+        if not self._conversation:
+            self._conversation = yield from _detect(self._client)
+        yield from self._conversation.requests(self._client)
+
+    def _read_replies(self) -> Reading[None]:
+        if not self._conversation:
+            start = yield from self._server.peek(1 if self._client_started else 5)
+            if self._client_started or not mysql.is_greeting(start):
+                raise Unreadable
+            self._conversation = mysql.MySQL()
+        yield from self._conversation.replies(self._server)
+
+
+def _detect(client: Stream) -> Reading[Conversation]:
+    """Choose among the protocols in which the client sends first."""
+    first = yield from client.peek(1)
+    if first == b"\x16" and (yield from client.peek(2)) == b"\x16\x03":
+        raise Unreadable("tls")
+    if first == b"\0" and postgres.is_startup((yield from client.peek(8))):
+        return postgres.Postgres()
+    if first == b"*" and (yield from client.peek(2))[1:].isdigit():
+        return redis.Redis()
+    size = 1
+    while _WORD.fullmatch(start := (yield from client.peek(size))):
+        size += 1
+    word = start[:-1].decode()
+    if start[-1:].isspace() and (word in http.METHODS or redis.is_command(word)):
+        if http.is_request_line((yield from client.peek_line())):
+            return http.Http()
+        if redis.is_command(word):
+            return redis.Redis()
+    raise Unreadable

@@ -1,0 +1,342 @@
+"""The protocol of MySQL and MariaDB. A call is a COM_QUERY, an execution or a fetch."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.sql import Statement, analyze
+from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
+from splitbrain.substrates.proxy.protocols.stream import (
+    HELD_BYTES_MAX,
+    ROWS_BYTES_MAX,
+    TEXT_BYTES_MAX,
+    Reading,
+    Stream,
+    Unreadable,
+)
+from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepared, Session
+
+_PACKET_BYTES_MAX = 0xFFFFFF
+_OK, _LOCAL_FILE, _EOF, _ERROR = b"\0", b"\xfb", b"\xfe", b"\xff"
+_PROGRESS = b"\xff\xff\xff"  # MariaDB reports progress as error 65535
+
+# Capabilities. MariaDB's own are the upper 32 bits.
+_LONG_PASSWORD = 1  # MariaDB clears this to announce its own capabilities
+_COMPRESSION = 1 << 5 | 1 << 26
+_PROTOCOL_41 = 1 << 9
+_SSL = 1 << 11
+_DEPRECATE_EOF = 1 << 24
+_OPTIONAL_METADATA = 1 << 25
+_QUERY_ATTRIBUTES = 1 << 27
+_CACHE_METADATA = 1 << 36
+
+# Status flags
+_IN_TRANSACTION, _AUTOCOMMIT, _MORE_RESULTS = 0x1, 0x2, 0x8
+_CURSOR_EXISTS, _NO_BACKSLASH_ESCAPES = 0x40, 0x200
+
+# Commands
+_QUIT, _QUERY, _FIELD_LIST, _STATISTICS, _CHANGE_USER = 0x01, 0x03, 0x04, 0x09, 0x11
+_PREPARE, _EXECUTE, _SEND_LONG_DATA, _CLOSE, _FETCH = 0x16, 0x17, 0x18, 0x19, 0x1C
+_RESET_CONNECTION, _BULK_EXECUTE = 0x1F, 0xFA
+_WITH_RESULTS = (_QUERY, _EXECUTE, _BULK_EXECUTE)
+_WITHOUT_REPLY = (_QUIT, _SEND_LONG_DATA, _CLOSE)
+_WITH_ONE_PACKET = (0x02, 0x07, _STATISTICS, 0x0C, 0x0D, 0x0E, 0x1A, 0x1B, _RESET_CONNECTION)
+_WITH_REPLY = (*_WITH_RESULTS, *_WITH_ONE_PACKET, _FIELD_LIST, _CHANGE_USER, _PREPARE, _FETCH)
+
+_LAST_PREPARED = (
+    b"\xff\xff\xff\xff"  # MariaDB's ID for a statement whose own ID is not yet known
+)
+_FETCH_STATEMENTS = (Statement("call", "FETCH ?"),)
+_VALUE_SIZES = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 4, 13: 2}
+"""The sizes of binary values by type. Values of the other types start with their length."""
+
+
+def is_greeting(start: bytes) -> bool:
+    """Return whether the first 5 bytes of a connection are those of a MySQL server."""
+    return start[2:] == b"\0\0\x0a" and int.from_bytes(start[:2], "little") >= 32
+
+
+class _Request(NamedTuple):
+    command: int
+    execution: Execution | None = None
+    prepares: Sequence[Statement] = ()
+
+
+class _Fields:
+    """Reads the fields of a packet."""
+
+    def __init__(self, payload: bytes, position: int = 0) -> None:
+        self._payload = payload
+        self._position = position
+
+    def take(self, size: int) -> bytes:
+        self._position += size
+        if self._position > len(self._payload):
+            raise Unreadable
+        return self._payload[self._position - size : self._position]
+
+    def integer(self, size: int) -> int:
+        return int.from_bytes(self.take(size), "little")
+
+    def length(self) -> int:
+        """Read a length-encoded integer."""
+        first = self.integer(1)
+        return first if first < 0xFC else self.integer({0xFC: 2, 0xFD: 3}.get(first, 8))
+
+    def rest(self) -> bytes:
+        return self._payload[self._position :]
+
+
+class MySQL:
+    def __init__(self) -> None:
+        self._capabilities = 0
+        self._dialect = Dialect("mysql", backslashes=True)
+        self._session = Session("mysql")
+        self._statements: Prepared[bytes] = Prepared()
+        self._pending: deque[_Request] = deque()
+        self._file_requested = False
+
+    def unanswered(self) -> Iterable[Call]:
+        return (request.execution.call for request in self._pending if request.execution)
+
+    def requests(self, client: Stream) -> Reading[None]:
+        response = yield from _read_packet(client, 32)
+        capabilities = _Fields(response).integer(4)
+        client.release()
+        if capabilities & _SSL:
+            raise Unreadable("tls")
+        if not capabilities & _LONG_PASSWORD:
+            capabilities |= _Fields(response, 28).integer(4) << 32
+        self._capabilities &= capabilities
+        if self._capabilities & _COMPRESSION or not capabilities & _PROTOCOL_41:
+            raise Unreadable
+        while True:
+            client.release()
+            header = yield from client.peek(4)
+            is_command = header[3] == 0 and not self._file_requested
+            payload = yield from _read_packet(client, TEXT_BYTES_MAX if is_command else 1)
+            if not is_command:  # a part of a login or of a file
+                self._file_requested &= bool(payload)
+            elif request := self._request(_Fields(payload)):
+                self._pending.append(request)
+                if request.execution:
+                    client.mark(request.execution.call)
+
+    def _request(self, fields: _Fields) -> _Request | None:
+        command = fields.integer(1)
+        if command == _CLOSE:
+            self._statements.forget(fields.take(4))
+        if command in _WITHOUT_REPLY:
+            return None
+        if command not in _WITH_REPLY:
+            raise Unreadable
+        statements: Sequence[Statement] = ()
+        if command == _PREPARE:
+            statements = analyze(fields.rest(), self._dialect)
+            self._statements.put(_LAST_PREPARED, statements)
+            return _Request(command, prepares=statements)
+        if command == _QUERY:
+            if self._capabilities & _QUERY_ATTRIBUTES:
+                _skip_attributes(fields)
+            statements = analyze(fields.rest(), self._dialect)
+        elif command in (_EXECUTE, _BULK_EXECUTE):
+            statements = self._statements.get(fields.take(4))
+        elif command == _FETCH:
+            statements = _FETCH_STATEMENTS
+        return _Request(command, self._session.execute(statements))
+
+    def replies(self, server: Stream) -> Reading[None]:
+        self._capabilities = _offered_capabilities((yield from _read_packet(server, 1024)))
+        yield from self._read_login(server)
+        while True:
+            server.release()
+            yield from server.peek(1)
+            if not self._pending:  # an error before the server closes an idle connection
+                yield from _read_packet(server, 0)
+                continue
+            request = self._pending[0]
+            status = yield from self._read_reply(server, request)
+            self._pending.popleft()
+            if execution := request.execution:
+                execution.complete()
+                is_committed = status is not None and not status & _IN_TRANSACTION
+                if is_committed and execution.writes and execution.transaction.changed:
+                    execution.commits = True  # DDL commits the open transaction
+                server.mark(execution.finish(is_committed=is_committed))
+            self._synchronize(status, execution)
+
+    def _synchronize(self, status: int | None, execution: Execution | None) -> None:
+        """Correct the session's state after a reply. An error has no status flags."""
+        session = self._session
+        if status is not None:
+            self._dialect = Dialect("mysql", backslashes=not status & _NO_BACKSLASH_ESCAPES)
+            session.autocommit = bool(status & _AUTOCOMMIT)
+        if self._pending:
+            return
+        if status is not None:
+            session.is_open = bool(status & _IN_TRANSACTION)
+        if not session.is_open or (execution and execution.error == "1213"):  # a deadlock
+            session.end_transaction()
+
+    def _read_login(self, server: Stream) -> Reading[None]:
+        while True:
+            server.release()
+            payload = yield from _read_packet(server, 32)
+            if payload[:1] == _OK:
+                self._synchronize(_parse_ok(payload)[1], None)
+            if payload[:1] in (_OK, _ERROR):
+                return
+
+    def _read_reply(self, server: Stream, request: _Request) -> Reading[int | None]:
+        """Read a whole reply, and return its last status flags."""
+        command, execution = request.command, request.execution
+        if command in _WITH_RESULTS:
+            while True:
+                status = yield from self._read_result(server, execution)
+                if status is None or not status & _MORE_RESULTS:
+                    return status
+        if command in (_FETCH, _FIELD_LIST):
+            return (yield from self._read_rows(server, execution))
+        if command == _CHANGE_USER:
+            self._session.end_transaction()
+            yield from self._read_login(server)
+            return None
+        payload = yield from _read_packet(server, 32)
+        if payload[:1] != _OK or command == _STATISTICS:
+            return None
+        if command != _PREPARE:
+            return _parse_ok(payload)[1]
+        fields = _Fields(payload, 1)
+        self._statements.put(fields.take(4), request.prepares)
+        if not (self._capabilities & _OPTIONAL_METADATA and payload[12:13] == b"\0"):
+            for count in (fields.integer(2), fields.integer(2)):
+                for _ in range(count + bool(count and not self._capabilities & _DEPRECATE_EOF)):
+                    yield from _read_packet(server, 0)
+        return None
+
+    def _read_result(self, server: Stream, execution: Execution | None) -> Reading[int | None]:
+        while True:
+            first = (yield from server.peek(5))[4:]
+            if execution:
+                server.hold(HELD_BYTES_MAX if first in (_OK, _ERROR) else ROWS_BYTES_MAX)
+            payload = yield from _read_packet(server, 32)
+            if first != _LOCAL_FILE and not payload.startswith(_PROGRESS):
+                break
+            self._file_requested |= first == _LOCAL_FILE
+            server.release()
+        if first == _ERROR:
+            return _fail(execution, payload)
+        if first == _OK:
+            affected, status = _parse_ok(payload)
+            if execution:
+                execution.found |= affected > 0 or (
+                    execution.writes and not execution.counts_rows
+                )
+                execution.call.status = f"OK {affected}" if execution.counts_rows else "OK"
+            return status
+        return (yield from self._read_result_set(server, execution, _Fields(payload)))
+
+    def _read_result_set(
+        self, server: Stream, execution: Execution | None, header: _Fields
+    ) -> Reading[int | None]:
+        columns = header.length()
+        if (
+            self._capabilities & (_OPTIONAL_METADATA | _CACHE_METADATA)
+            and header.rest() == b"\0"
+        ):
+            columns = 0
+        for _ in range(columns):
+            yield from _read_packet(server, 0)
+        if not self._capabilities & _DEPRECATE_EOF:
+            status = _Fields((yield from _read_packet(server, 5)), 3).integer(2)
+            if status & _CURSOR_EXISTS:
+                return _open_cursor(execution, status)
+        return (yield from self._read_rows(server, execution))
+
+    def _read_rows(self, server: Stream, execution: Execution | None) -> Reading[int | None]:
+        rows = 0
+        while True:
+            start = yield from server.peek(5)
+            if start[4:] in (_EOF, _ERROR) and start[:3] != b"\xff\xff\xff":
+                if execution:
+                    server.hold(HELD_BYTES_MAX)
+                payload = yield from _read_packet(server, 32)
+                if not payload.startswith(_PROGRESS):
+                    break
+            else:
+                yield from _read_packet(server, 0)
+                rows += 1
+        if payload[:1] == _ERROR:
+            return _fail(execution, payload)
+        if self._capabilities & _DEPRECATE_EOF:
+            status = _parse_ok(payload)[1]
+        else:
+            status = _Fields(payload, 3).integer(2)
+        if status & _CURSOR_EXISTS and not rows:
+            return _open_cursor(execution, status)
+        if execution:
+            execution.found |= rows > 0
+            execution.call.status = "1 row" if rows == 1 else f"{rows} rows"
+        return status
+
+
+def _read_packet(stream: Stream, keep: int) -> Reading[bytes]:
+    """Consume a packet and its continuations, and return the start of its payload."""
+    size = int.from_bytes((yield from stream.read(4))[:3], "little")
+    payload = yield from stream.read(size, keep)
+    while size == _PACKET_BYTES_MAX:
+        size = int.from_bytes((yield from stream.read(4))[:3], "little")
+        yield from stream.skip(size)
+    return payload
+
+
+def _offered_capabilities(greeting: bytes) -> int:
+    fields = _Fields(greeting, greeting.index(b"\0") + 14)
+    capabilities = fields.integer(2)
+    fields.take(3)
+    capabilities |= fields.integer(2) << 16
+    fields.take(7)
+    return (
+        capabilities
+        if capabilities & _LONG_PASSWORD
+        else capabilities | fields.integer(4) << 32
+    )
+
+
+def _skip_attributes(fields: _Fields) -> None:
+    count = fields.length()
+    fields.length()
+    if not count:
+        return
+    nulls = fields.integer((count + 7) // 8)
+    fields.take(1)
+    types = []
+    for _ in range(count):
+        types.append(fields.integer(2) & 0xFF)
+        fields.take(fields.length())
+    for index, kind in enumerate(types):
+        if not nulls >> index & 1:
+            fields.take(_VALUE_SIZES[kind] if kind in _VALUE_SIZES else fields.length())
+
+
+def _parse_ok(payload: bytes) -> tuple[int, int]:
+    """Return the number of affected rows and the status flags."""
+    fields = _Fields(payload, 1)
+    affected = fields.length()
+    fields.length()
+    return affected, fields.integer(2)
+
+
+def _fail(execution: Execution | None, payload: bytes) -> int | None:
+    if execution:
+        execution.error = str(_Fields(payload, 1).integer(2))
+    return None
+
+
+def _open_cursor(execution: Execution | None, status: int) -> int:
+    if execution:
+        execution.found, execution.call.status = True, "cursor"
+    return status

@@ -1,0 +1,261 @@
+"""PostgreSQL's protocol, version 3. A call is a Query or an Execute message.
+
+Outside of a transaction block, the server commits at Sync, which may be after CommandComplete. A
+reply is therefore withheld until ReadyForQuery, but only if the client has already sent Sync and did
+not request the reply with Flush. Otherwise the reply is forwarded at once, and the later Sync is a
+call of its own: the commit.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.sql import Statement, analyze
+from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
+from splitbrain.substrates.proxy.protocols.stream import (
+    HELD_BYTES_MAX,
+    ROWS_BYTES_MAX,
+    TEXT_BYTES_MAX,
+    Reading,
+    Stream,
+    Unreadable,
+)
+from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepared, Session
+
+_CANCEL_REQUEST, _SSL_REQUEST, _GSS_REQUEST = 80877102, 80877103, 80877104
+_CLIENT_MESSAGES = b"BCDEFHPQSXcdfp"
+_SERVER_MESSAGES = b"123ACDEGHIKNRSTVZcdnstv"  # without W, which starts replication
+_TAG = re.compile(rb"([A-Z]+(?: [A-Z]+){0,4})(?: \d+)??(?: (\d{1,20}))?\0")
+_SQLSTATE = re.compile(rb"(?:^|\0)C([0-9A-Z]{5})\0")
+_FUNCTION_CALL = (Statement("call", "function call", ("function call",)),)
+
+
+def is_startup(start: bytes) -> bool:
+    """Return whether the first 8 bytes of a connection are those of a PostgreSQL client."""
+    size, code = int.from_bytes(start[:4]), int.from_bytes(start[4:])
+    return 8 <= size <= 10_000 and (code >> 16 == 3 or _CANCEL_REQUEST <= code <= _GSS_REQUEST)
+
+
+@dataclass(slots=True)
+class _Request:
+    """A message that awaits a reply.
+
+    Attributes:
+        kind: the message's type. ReadyForQuery answers all of them but Execute.
+        may_hold: whether ReadyForQuery will follow, and the client expects nothing before it.
+        ends_copy: whether this is the Sync after CopyDone or CopyFail.
+    """
+
+    kind: bytes
+    execution: Execution | None
+    may_hold: bool
+    ends_copy: bool = False
+
+
+class Postgres:
+    def __init__(self) -> None:
+        self._dialect = Dialect("postgres", backslashes=False)
+        self._session = Session("postgres")
+        self._statements: Prepared[bytes] = Prepared()
+        self._portals: Prepared[bytes] = Prepared()
+        self._encryption_requests: deque[int] = deque()
+        self._pending: deque[_Request] = deque()
+        self._unsynced: deque[_Request] = deque()  # Executes since the last Sync or Flush
+        self._completed: list[Execution] = []  # calls whose replies wait for ReadyForQuery
+        self._reply_precedes_commit = False
+        self._copy_ended = False
+
+    def unanswered(self) -> Iterable[Call]:
+        executions = [*self._completed, *(request.execution for request in self._pending)]
+        return (execution.call for execution in executions if execution)
+
+    def requests(self, client: Stream) -> Reading[None]:
+        while True:
+            client.release()
+            start = yield from client.peek(8)
+            if not is_startup(start):
+                raise Unreadable
+            yield from client.skip(int.from_bytes(start[:4]))
+            if (code := int.from_bytes(start[4:])) not in (_SSL_REQUEST, _GSS_REQUEST):
+                break
+            self._encryption_requests.append(code)
+        while True:
+            client.release()
+            kind, size = yield from _peek_header(client, _CLIENT_MESSAGES)
+            yield from client.skip(5)
+            body = yield from client.read(size, TEXT_BYTES_MAX if kind in b"QPBEC" else 0)
+            if kind in b"PBC":
+                self._define(kind, body)
+            elif (request := self._request(kind, body)) is not None:
+                self._pending.append(request)
+                if request.execution:
+                    client.mark(request.execution.call)
+
+    def _define(self, kind: bytes, body: bytes) -> None:
+        name, _, rest = body.partition(b"\0")
+        text = rest.partition(b"\0")[0]
+        if kind == b"P":
+            self._statements.put(name[:64], analyze(text, self._dialect))
+        elif kind == b"B":
+            self._portals.put(name[:64], self._statements.get(text[:64]))
+        else:
+            (self._statements if name[:1] == b"S" else self._portals).forget(name[1:65])
+
+    def _request(self, kind: bytes, body: bytes) -> _Request | None:
+        session, text = self._session, body.partition(b"\0")[0]
+        if kind == b"E":
+            execution = session.execute(self._portals.get(text[:64]))
+            self._unsynced.append(_Request(kind, execution, may_hold=False))
+            return self._unsynced[-1]
+        if kind == b"H":
+            self._reply_precedes_commit |= bool(session.transaction.writes)
+            self._unsynced.clear()
+        self._copy_ended |= kind in b"cf"
+        if kind not in b"QFS":
+            return None
+        execution = None
+        if kind != b"S":
+            is_query = kind == b"Q"
+            execution = session.execute(
+                analyze(text, self._dialect) if is_query else _FUNCTION_CALL
+            )
+        elif self._reply_precedes_commit and session.transaction.writes and not session.is_open:
+            execution = session.execute([Statement("commit")])
+        while self._unsynced:
+            self._unsynced.pop().may_hold = True
+        if not session.is_open:
+            session.end_transaction()
+        request = _Request(kind, execution, may_hold=True, ends_copy=self._copy_ended)
+        self._reply_precedes_commit = self._copy_ended = False
+        return request
+
+    def replies(self, server: Stream) -> Reading[None]:
+        while True:
+            first = yield from server.peek(1)
+            if self._encryption_requests and first != b"E":
+                self._encryption_requests.popleft()
+                yield from server.skip(1)
+                server.release()
+                if first != b"N":
+                    raise Unreadable("tls" if first == b"S" else "bytes")
+                continue
+            kind, size = yield from _peek_header(server, _SERVER_MESSAGES)
+            self._hold_or_release(server, kind)
+            yield from server.skip(5)
+            body = yield from server.read(size, 1024 if kind in b"CESZ" else 0)
+            if kind == b"S" and body.startswith(b"standard_conforming_strings\0"):
+                self._dialect = Dialect("postgres", backslashes=body.endswith(b"\0off\0"))
+            elif self._pending:
+                self._reply(server, kind, body)
+
+    def _hold_or_release(self, server: Stream, kind: bytes) -> None:
+        """Decide whether to withhold the message that is about to be read."""
+        oldest = self._pending[0] if self._pending else None
+        if not oldest or not oldest.may_hold or kind in b"Gd":
+            server.release()
+        elif self._completed or (oldest.execution and kind in b"CEsVZ"):
+            server.hold(HELD_BYTES_MAX)
+        elif oldest.execution and kind in b"TD":
+            server.hold(ROWS_BYTES_MAX)
+        elif not (oldest.execution and oldest.execution.call.status):
+            server.release()
+
+    def _reply(self, server: Stream, kind: bytes, body: bytes) -> None:
+        oldest = self._pending[0]
+        if kind == b"Z":
+            self._ready(server, body)
+        elif kind == b"G" and oldest.kind == b"E":
+            self._start_copy(oldest)
+        elif kind in b"DV" and oldest.execution:
+            oldest.execution.found = True
+        elif kind in b"CEIs":
+            if oldest.execution:
+                _record(oldest.execution, kind, body)
+            if kind == b"E":
+                self._fail_completed(body, is_at_commit=oldest.kind == b"S")
+            if oldest.kind == b"E":
+                self._complete(server, self._pending.popleft())
+
+    def _complete(self, server: Stream, request: _Request) -> None:
+        if self._unsynced and self._unsynced[0] is request:
+            self._unsynced.popleft()
+            self._reply_precedes_commit = True
+        if not request.execution:
+            return
+        request.execution.complete()
+        if request.may_hold:
+            self._completed.append(request.execution)
+        else:
+            server.mark(request.execution.finish(is_committed=False))
+            server.release()
+
+    def _fail_completed(self, error: bytes, *, is_at_commit: bool) -> None:
+        """Record that an error has rolled back the statements since the last commit."""
+        for execution in reversed(self._completed):
+            if execution.commits:
+                break
+            execution.writes = False
+            if is_at_commit:
+                _record(execution, b"E", error)
+
+    def _start_copy(self, request: _Request) -> None:
+        """Forget the Sync after an Execute of COPY FROM STDIN, because the server ignores it."""
+        pending = self._pending
+        if len(pending) > 1 and pending[1].kind == b"S" and not pending[1].ends_copy:
+            del pending[1]
+            if len(pending) == 1:
+                request.may_hold = False
+                self._unsynced.append(request)
+
+    def _ready(self, server: Stream, status: bytes) -> None:
+        while self._pending:
+            request = self._pending.popleft()
+            if execution := request.execution:
+                if request.kind == b"E":
+                    execution.error = "skipped"  # after an error, up to Sync
+                elif request.kind == b"S":
+                    execution.call.status = "COMMIT"
+                execution.complete()
+                self._completed.append(execution)
+            if request.kind != b"E":
+                break
+        for execution in self._completed:
+            is_committed = status == b"I" and not execution.transaction.is_explicit
+            server.mark(execution.finish(is_committed=is_committed))
+        self._completed.clear()
+        server.release()
+        if not self._pending:
+            if status != b"I":
+                self._session.is_open = True
+            elif self._session.is_open:
+                self._session.end_transaction()
+
+
+def _peek_header(stream: Stream, kinds: bytes) -> Reading[tuple[bytes, int]]:
+    """Return the next message's type and the size of its body."""
+    header = yield from stream.peek(5)
+    size = int.from_bytes(header[1:], signed=True) - 4
+    if header[0] not in kinds or size < 0:
+        raise Unreadable
+    return header[:1], size
+
+
+def _record(execution: Execution, kind: bytes, body: bytes) -> None:
+    """Record a message that ends a statement."""
+    if kind == b"E":
+        code = _SQLSTATE.search(body)
+        execution.error = code[1].decode() if code else "error"
+        execution.transaction.changed = False
+    elif kind == b"s":
+        execution.call.status = "suspended"
+    elif tag := _TAG.fullmatch(body):
+        verb, count = tag[1].decode(), tag[2]
+        if verb == "ROLLBACK" and execution.only_commits:
+            execution.error = verb  # the transaction had failed
+        is_control = verb in ("BEGIN", "COMMIT", "SET", "SAVEPOINT", "RELEASE")
+        execution.found |= count != b"0" and not is_control
+        execution.call.status = f"{verb} {count.decode()}" if count else verb

@@ -1,0 +1,82 @@
+"""Which Redis commands are calls, which of them write, and where their keys are."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from splitbrain.substrates.proxy.protocols.shapes import mask_key, vocabulary
+
+PLUMBING = vocabulary("""
+    ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG DISCARD ECHO FUNCTION HELLO INFO LATENCY MEMORY
+    MODULE MONITOR MULTI PING QUIT READONLY READWRITE RESET ROLE SCRIPT SELECT SENTINEL SLOWLOG TIME
+    UNWATCH WATCH
+""")
+SUBSCRIPTIONS = vocabulary(
+    "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE"
+)
+READS = vocabulary("""
+    BITCOUNT BITFIELD_RO BITPOS DBSIZE DUMP EVALSHA_RO EVAL_RO EXISTS EXPIRETIME FCALL_RO GEODIST
+    GEOHASH GEOPOS GEOSEARCH GET GETBIT GETRANGE HEXISTS HGET HGETALL HKEYS HLEN HMGET HPTTL
+    HRANDFIELD HSCAN HSTRLEN HTTL HVALS JSON.GET JSON.MGET KEYS LCS LINDEX LLEN LPOS LRANGE MGET
+    OBJECT PEXPIRETIME PFCOUNT PTTL PUBSUB RANDOMKEY SCAN SCARD SDIFF SINTER SINTERCARD SISMEMBER
+    SMEMBERS SMISMEMBER SORT_RO SRANDMEMBER SSCAN STRLEN SUNION TTL TYPE WAIT WAITAOF XINFO XLEN
+    XPENDING XRANGE XREAD XREVRANGE ZCARD ZCOUNT ZDIFF ZINTER ZINTERCARD ZLEXCOUNT ZMSCORE
+    ZRANDMEMBER ZRANGE ZRANGEBYLEX ZRANGEBYSCORE ZRANK ZREVRANGE ZREVRANGEBYLEX ZREVRANGEBYSCORE
+    ZREVRANK ZSCAN ZSCORE ZUNION
+""")
+CONDITIONAL_WRITES = vocabulary("""
+    BLMOVE BLMPOP BLPOP BRPOP BRPOPLPUSH BZMPOP BZPOPMAX BZPOPMIN COPY DEL EXPIRE EXPIREAT GETDEL
+    GETEX HDEL HSETNX LMOVE LMPOP LPOP LPUSHX LREM MOVE MSETNX PERSIST PEXPIRE PEXPIREAT RENAMENX
+    RPOP RPOPLPUSH RPUSHX SADD SETNX SMOVE SPOP SREM UNLINK XACK XDEL XREADGROUP XTRIM ZMPOP ZPOPMAX
+    ZPOPMIN ZREM ZREMRANGEBYLEX ZREMRANGEBYRANK ZREMRANGEBYSCORE
+""")
+"""Writes that have changed nothing if their reply is empty."""
+SCRIPTS = vocabulary("EVAL EVALSHA EVAL_RO EVALSHA_RO FCALL FCALL_RO")
+_OTHER_WRITES = vocabulary("""
+    APPEND BITFIELD BITOP DECR DECRBY EXEC FLUSHALL FLUSHDB GEOADD GEORADIUS GEOSEARCHSTORE GETSET
+    HEXPIRE HGETDEL HGETEX HINCRBY HINCRBYFLOAT HMSET HPERSIST HPEXPIRE HSET HSETEX INCR INCRBY
+    INCRBYFLOAT LINSERT LPUSH LSET LTRIM MSET PFADD PFMERGE PSETEX PUBLISH RENAME RESTORE RPUSH
+    SDIFFSTORE SET SETBIT SETEX SETRANGE SINTERSTORE SORT SPUBLISH SUNIONSTORE XADD XAUTOCLAIM XCLAIM
+    XGROUP XSETID ZADD ZDIFFSTORE ZINCRBY ZINTERSTORE ZRANGESTORE ZUNIONSTORE
+""")
+KNOWN = PLUMBING | SUBSCRIPTIONS | READS | CONDITIONAL_WRITES | SCRIPTS | _OTHER_WRITES
+
+_KEY_POSITIONS = {
+    name: positions
+    for names, positions in (
+        ("DBSIZE EXEC FLUSHALL FLUSHDB PUBSUB RANDOMKEY SCAN WAIT WAITAOF", slice(0)),
+        ("DEL EXISTS MGET PFCOUNT PFMERGE SDIFF SINTER SUNION UNLINK", slice(None)),
+        ("BLPOP BRPOP BZPOPMAX BZPOPMIN", slice(-1)),
+        ("BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE", slice(2)),
+        ("MSET MSETNX", slice(0, None, 2)),
+        ("BITOP OBJECT XGROUP XINFO", slice(1, 2)),
+    )
+    for name in names.split()
+}
+_KEY_COUNT_POSITIONS = {
+    **dict.fromkeys(vocabulary("LMPOP SINTERCARD ZDIFF ZINTER ZINTERCARD ZMPOP ZUNION"), 0),
+    **dict.fromkeys(SCRIPTS | {"BLMPOP", "BZMPOP"}, 1),
+}
+
+
+def describe(name: str, arguments: Sequence[bytes]) -> str:
+    """Return a command's name and its masked keys, which are sorted because their order may vary.
+
+    >>> describe("BRPOP", [b"mail", b"jobs:2", b"jobs:1", b"5"])
+    'BRPOP jobs:? mail'
+    """
+    return " ".join([name, *sorted({mask_key(key) for key in _keys(name, arguments)})])
+
+
+def _keys(name: str, arguments: Sequence[bytes]) -> Sequence[bytes]:
+    if name in _KEY_POSITIONS:
+        return arguments[_KEY_POSITIONS[name]]
+    if name in _KEY_COUNT_POSITIONS:
+        count, *rest = arguments[_KEY_COUNT_POSITIONS[name] :] or [b""]
+        return rest[: int(count)] if count.isdigit() else ()
+    if name in ("XREAD", "XREADGROUP"):
+        words = [argument.upper() for argument in arguments]
+        rest = list(arguments[words.index(b"STREAMS") + 1 :]) if b"STREAMS" in words else []
+        return rest[: len(rest) // 2]
+    is_known = name in KNOWN and name not in PLUMBING
+    return arguments[:1] if is_known or "." in name else ()  # modules use names like JSON.SET
