@@ -155,9 +155,18 @@ class AppliedSettings(Protocol):
         """Return a ``Setting`` for each value that the server was given."""
 
 
+@runtime_checkable
+class SavedData(Protocol):
+    def save_data(self) -> Any:
+        """Save the servers' data, or raise ``Unsupported`` to have their files copied instead."""
+
+    def restore_data(self) -> Any:
+        """End all sessions, and return to the saved data. This is called many times."""
+
+
 PROTOCOLS: Final = (
     Launch, Startup, Sessions, Leaders, LeaderCheck, Preflight, Namespace, Cleanup, ServerVersion,
-    ServerTime, ServerSettings, AppliedSettings,
+    ServerTime, ServerSettings, AppliedSettings, SavedData,
 )  # fmt: skip
 """The protocols besides the routine operations, which ``contracts.routine`` defines."""
 

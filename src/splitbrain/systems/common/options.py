@@ -12,6 +12,7 @@ from splitbrain import (
     StandardOptions,
     SystemUnderTest,
     TestSpec,
+    Unsupported,
     option,
 )
 
@@ -89,3 +90,9 @@ def op_timeout_s(system: SystemUnderTest, spec: TestSpec) -> float:
     return (
         StandardOptions.of(spec).op_timeout or timeouts.operation_s or 2 * timeouts.election_s
     )
+
+
+def require_own_single_server(spec: TestSpec) -> None:
+    """Raise Unsupported unless splitbrain has started exactly one server."""
+    if spec.has_endpoints or len(spec.nodes) > 1:
+        raise Unsupported("data can be saved only on a single server that splitbrain started")

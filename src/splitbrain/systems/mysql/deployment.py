@@ -8,6 +8,7 @@ from itertools import cycle
 from typing import TYPE_CHECKING
 
 from splitbrain import Dialect, Links, Setting
+from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
 from splitbrain.systems.mysql import variables
@@ -15,10 +16,13 @@ from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.replication import FixedPrimary, Galera
 
 if TYPE_CHECKING:
+    from splitbrain.systems.mysql.saved_data import SavedDatabases
     from splitbrain.systems.mysql.session import Connection
 
 
 class MySqlDeployment(ReplicatedServers):
+    __saved: SavedDatabases
+
     @cached_property
     def _existing(self) -> Mapping[str, tuple[str, Server]]:
         """The address and the credentials of each node's server in ``--endpoints``."""
@@ -56,6 +60,16 @@ class MySqlDeployment(ReplicatedServers):
     async def _is_replicated(self) -> bool:
         await self.await_replication()
         return True
+
+    def save_data(self) -> None:
+        from splitbrain.systems.mysql.saved_data import SavedDatabases
+
+        require_own_single_server(self.spec)
+        self.__saved = SavedDatabases(self.system.credentials(self.address(self.spec.nodes[0])))
+        self.__saved.save()
+
+    def restore_data(self) -> None:
+        self.__saved.restore()
 
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:

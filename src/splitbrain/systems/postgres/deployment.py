@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain import Setting, maintenance
+from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
 
 if TYPE_CHECKING:
+    from splitbrain.systems.postgres.saved_data import SavedDatabases
     from splitbrain.systems.postgres.session import Connection
 
 _EFFECTIVE_SETTINGS: Final = "SELECT name, current_setting(name), unit FROM pg_settings"
@@ -20,6 +22,8 @@ _CHECKPOINTER_VIEW_SINCE: Final = 170000
 
 
 class PostgresDeployment(ReplicatedServers):
+    __saved: SavedDatabases
+
     def _server(self, node: str) -> str:
         address = self.address(node)
         return address if self.spec.has_endpoints else self.system.connection_string(address)
@@ -56,6 +60,16 @@ class PostgresDeployment(ReplicatedServers):
                 actual = "on"  # a synonym since version 15
             settings.append(Setting(name, value, actual, name in _ESSENTIAL, {"": unit}))
         return settings
+
+    def save_data(self) -> None:
+        from splitbrain.systems.postgres.saved_data import SavedDatabases
+
+        require_own_single_server(self.spec)
+        self.__saved = SavedDatabases(self._server(self.spec.nodes[0]))
+        self.__saved.save()
+
+    def restore_data(self) -> None:
+        self.__saved.restore()
 
     async def transfer_leader(self, leader: str, to: str) -> None:
         await self.replication.switch_over(to)

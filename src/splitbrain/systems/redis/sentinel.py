@@ -8,17 +8,23 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from splitbrain import Definite, Undetermined, end_tasks, operation
+from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.redis.deployment import RedisDeployment
 from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.options import why_no_switchover
 
 if TYPE_CHECKING:
     from splitbrain.systems.redis.connection import ReconnectingConnection, SentinelClient
+    from splitbrain.systems.redis.saved_data import SavedKeys
 
 _SWITCHOVER_TIMEOUT_S: Final = 5.0
+_RESTORE_TIMEOUT_S: Final = 60.0
 
 
 class SentinelDeployment(RedisDeployment):
+    __saved: SavedKeys
+
     def __init__(self) -> None:
         super().__init__()
         self._is_single = len(self.spec.nodes) == 1
@@ -49,6 +55,17 @@ class SentinelDeployment(RedisDeployment):
             asyncio.create_task(sentinel_client.listen())
             for sentinel_client in self._sentinel_clients.values()
         ]
+
+    async def save_data(self) -> None:
+        from splitbrain.systems.redis.saved_data import save_keys
+
+        require_own_single_server(self.spec)
+        async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
+            self.__saved = await save_keys(connection)
+
+    async def restore_data(self) -> None:
+        async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
+            await self.__saved.restore(connection)
 
     async def _serves(self, node: str) -> bool:
         replication = await self._replication(node)

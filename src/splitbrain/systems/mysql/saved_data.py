@@ -1,0 +1,302 @@
+"""Saves the definitions and rows of a server's databases, and restores them.
+
+The rows are copied to tables on the same server, so that no value is converted. Creating tables is
+slow, so a database is recreated only if its definitions have changed. Otherwise it is refilled.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import pymysql
+from pymysql.constants import ER
+
+from splitbrain import HostError, Unsupported
+from splitbrain.systems.mysql.endpoints import Server
+
+_COPIES: Final = "splitbrain_saved"
+_NOT_SAVED: Final = ("information_schema", "mysql", "performance_schema", "sys", _COPIES)
+_ENGINES: Final = ("InnoDB", "MyISAM", "Aria", "MEMORY")
+_XA_ROLLED_BACK: Final = 1402
+_POLL_S: Final = 0.002
+_TIMEOUT_S: Final = 60
+_SQL_MODE: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"
+_SESSION: Final = (
+    f"SET sql_mode = '{_SQL_MODE}', time_zone = '+00:00', foreign_key_checks = 0, sql_log_bin = 0, "
+    f"sql_safe_updates = 0, innodb_lock_wait_timeout = {_TIMEOUT_S}"
+)
+_COUNTER: Final = re.compile(r"^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)", re.MULTILINE)
+_SESSIONS: Final = """SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID()
+    AND user NOT IN ('system user', 'event_scheduler') AND command <> 'Daemon'"""
+_OBJECTS: Final = (
+    """SELECT IF(table_type = 'BASE TABLE', 'TABLE', table_type), table_name, IFNULL(engine, '')
+    FROM information_schema.tables WHERE table_schema = %s ORDER BY 1, 2""",
+    """SELECT routine_type, routine_name, '' FROM information_schema.routines
+    WHERE routine_schema = %s ORDER BY 1, 2""",
+    """SELECT 'TRIGGER', trigger_name, event_object_table FROM information_schema.triggers
+    WHERE trigger_schema = %s ORDER BY action_order, 2""",
+    """SELECT 'EVENT', event_name, '' FROM information_schema.events WHERE event_schema = %s""",
+)
+_STORED_COLUMNS: Final = """SELECT column_name FROM information_schema.columns
+    WHERE table_schema = %s AND table_name = %s AND IFNULL(generation_expression, '') = ''
+    ORDER BY ordinal_position"""
+_PROGRAMS: Final = ("FUNCTION", "PROCEDURE", "PACKAGE", "PACKAGE BODY", "TRIGGER")
+_KINDS: Final = ("DATABASE", "SEQUENCE", "TABLE", "VIEW", *_PROGRAMS)
+
+
+class _Definition(NamedTuple):
+    """A database, or an object in it.
+
+    Attributes:
+        detail: the engine of a table, or the table of a trigger.
+        statement: creates the object, without a table's auto-increment counter.
+    """
+
+    kind: str
+    name: str
+    detail: str = ""
+    statement: str = ""
+    sql_mode: str = _SQL_MODE
+    collation: str = "utf8mb4_general_ci"
+
+
+class _Schema(NamedTuple):
+    definitions: Sequence[_Definition]
+    counters: Mapping[str, int]
+
+    def names(self, kind: str) -> list[str]:
+        return [each.name for each in self.definitions if each.kind == kind]
+
+
+class _Session:
+    def __init__(self, connection: pymysql.Connection[Any]) -> None:
+        self._connection = connection
+
+    def ask(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
+        with self._connection.cursor() as cursor:
+            cursor.execute(statement, values or None)
+            return list(cursor.fetchall())
+
+    def databases(self) -> list[str]:
+        return [name for (name,) in self.ask("SHOW DATABASES") if name not in _NOT_SAVED]
+
+    def users(self) -> set[tuple[Any, ...]]:
+        return set(self.ask("SELECT user, host FROM mysql.user"))
+
+    def has_rows(self, table: str) -> bool:
+        return bool(self.ask(f"SELECT 1 FROM {table} LIMIT 1"))  # noqa: S608
+
+    def schema(self, database: str) -> _Schema:
+        """Make a database the default one, and read its definitions."""
+        self.ask(f"USE {_quoted(database)}")
+        objects = [row for query in _OBJECTS for row in self.ask(query, database)]
+        definitions, counters = [], {}
+        for kind, name, detail in [("DATABASE", database, ""), *objects]:
+            definition = _Definition(kind, name, detail)
+            if kind in _KINDS:
+                (row,) = self.ask(f"SHOW CREATE {kind} {_quoted(name)}")
+                if kind in _PROGRAMS:
+                    definition = _Definition(kind, name, detail, row[2], row[1], row[4])
+                elif kind == "VIEW":
+                    definition = _Definition(kind, name, detail, row[1], collation=row[3])
+                else:
+                    definition = _Definition(kind, name, detail, _COUNTER.sub(r"\1", row[1]))
+                    counters[name] = int(it[2]) if (it := _COUNTER.search(row[1])) else 1
+            definitions.append(definition)
+        return _Schema(definitions, counters)
+
+    def create(self, database: str, definition: _Definition) -> None:
+        if definition.kind != "DATABASE":
+            self.ask(f"USE {_quoted(database)}")
+        collation = definition.collation if definition.collation.startswith("utf8") else None
+        self.ask(
+            "SET sql_mode = %s, collation_connection = IFNULL(%s, @@collation_connection)",
+            definition.sql_mode,
+            collation,
+        )
+        try:
+            self.ask(definition.statement)
+        finally:
+            self.ask(f"SET sql_mode = '{_SQL_MODE}'")
+
+    def end_others(self) -> None:
+        """End all other sessions, and roll back the XA transactions that outlive them."""
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        while sessions := self.ask(_SESSIONS):
+            if time.monotonic() > deadline_s:
+                raise HostError(f"the server still has sessions after {_TIMEOUT_S} s")
+            for (session,) in sessions:
+                with _ignoring(ER.NO_SUCH_THREAD):
+                    self.ask(f"KILL {session}")
+            time.sleep(_POLL_S)
+        for format_id, length, _, data in self.prepared():
+            with _ignoring(_XA_ROLLED_BACK):  # the transaction had no changes
+                self.ask(
+                    f"XA ROLLBACK X'{data[:length].hex()}', X'{data[length:].hex()}', {format_id}"
+                )
+
+    def prepared(self) -> list[tuple[Any, ...]]:
+        """Return the prepared XA transactions, whose identifiers may be any bytes."""
+        self.ask("SET character_set_results = binary")
+        rows = self.ask("XA RECOVER")
+        self.ask("SET character_set_results = utf8mb4")
+        return rows
+
+
+class SavedDatabases:
+    """The saved state of a server. All methods block."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._users: set[tuple[Any, ...]] = set()
+        self._schemas: dict[str, _Schema] = {}
+        self._expected: dict[str, Sequence[_Definition]] = {}
+        """What the server reports for an unchanged database. Recreating it can alter the text."""
+        self._inserts: dict[str, str] = {}
+        """The statement that fills each table that had rows."""
+        self._restarts: list[str] = []
+
+    def save(self) -> None:
+        with self._connect() as session:
+            if session.prepared():
+                raise Unsupported("a prepared XA transaction cannot be copied")
+            self._users = session.users()
+            self._schemas = {name: session.schema(name) for name in session.databases()}
+            for schema in self._schemas.values():
+                for kind, name, detail, *_ in schema.definitions:
+                    if kind not in _KINDS or (kind == "TABLE" and detail not in _ENGINES):
+                        raise Unsupported(f"{name} ({kind} {detail}) cannot be copied")
+            session.ask(f"DROP DATABASE IF EXISTS {_COPIES}")
+            session.ask(f"CREATE DATABASE {_COPIES}")
+            for database, schema in self._schemas.items():
+                self._expected[database] = schema.definitions
+                for name in schema.names("TABLE"):
+                    self._save_rows(session, database, name)
+                for name in schema.names("SEQUENCE"):
+                    self._save_sequence(session, _quoted(database, name))
+
+    def _save_rows(self, session: _Session, database: str, name: str) -> None:
+        table, copy = _quoted(database, name), f"{_COPIES}.t{len(self._inserts)}"
+        if session.has_rows(table):
+            names = session.ask(_STORED_COLUMNS, database, name)
+            columns = ", ".join(_quoted(column) for (column,) in names)
+            values = ", ".join(f"{_quoted(it)} AS c{i}" for i, (it,) in enumerate(names))
+            copied = ", ".join(f"c{i}" for i in range(len(names)))
+            session.ask(f"CREATE TABLE {copy} (position SERIAL) SELECT {values} FROM {table}")  # noqa: S608
+            self._inserts[table] = (
+                f"INSERT INTO {table} ({columns}) SELECT {copied} FROM {copy} ORDER BY position"  # noqa: S608
+            )
+
+    def _save_sequence(self, session: _Session, sequence: str) -> None:
+        """Take the next value and put it back, because MariaDB does not show a cached one."""
+        ((value,),) = session.ask(f"SELECT NEXTVAL({sequence})")
+        self._restarts.append(f"ALTER SEQUENCE {sequence} RESTART WITH {value}")
+        session.ask(self._restarts[-1])
+
+    def restore(self) -> None:
+        with self._connect() as session:
+            session.end_others()
+            for user, host in session.users() - self._users:
+                if host:
+                    session.ask("DROP USER %s@%s", user, host)
+                else:
+                    session.ask("DROP ROLE %s", user)
+            current = {name: session.schema(name) for name in session.databases()}
+            for name, schema in list(current.items()):
+                if schema.definitions != self._expected.get(name):
+                    session.ask(f"DROP DATABASE {_quoted(name)}")
+                    del current[name]
+            missing = [name for name in self._schemas if name not in current]
+            self._create(session, missing)
+            current |= {name: session.schema(name) for name in missing}
+            for name, schema in current.items():
+                has_triggers = self._refill(session, name, schema)
+                self._expected[name] = (
+                    session.schema(name) if has_triggers else schema
+                ).definitions
+            for statement in self._restarts:
+                session.ask(statement)
+
+    def _create(self, session: _Session, databases: Sequence[str]) -> None:
+        """Create all objects. One that fails is retried, as it may depend on a later one."""
+        pending = [(name, it) for name in databases for it in self._schemas[name].definitions]
+        pending.sort(key=lambda each: _KINDS.index(each[1].kind))
+        while pending:
+            failed, errors = [], []
+            for database, definition in pending:
+                try:
+                    session.create(database, definition)
+                except pymysql.Error as error:
+                    failed.append((database, definition))
+                    errors.append(error)
+            if len(failed) == len(pending):
+                raise errors[0]
+            pending = failed
+
+    def _refill(self, session: _Session, database: str, current: _Schema) -> bool:
+        """Restore a database's rows and counters. Return whether that recreated any trigger."""
+        saved = self._schemas[database]
+        tables = {name: _quoted(database, name) for name in saved.names("TABLE")}
+        filled = {
+            name: table
+            for name, table in tables.items()
+            if table in self._inserts or session.has_rows(table)
+        }
+        triggers = [
+            it for it in saved.definitions if it.kind == "TRIGGER" and it.detail in filled
+        ]
+        for trigger in triggers:
+            session.ask(f"DROP TRIGGER {_quoted(database, trigger.name)}")
+        session.ask("BEGIN")
+        for table in filled.values():
+            session.ask(f"DELETE FROM {table}")  # noqa: S608
+            if table in self._inserts:
+                session.ask(self._inserts[table])
+        session.ask("COMMIT")
+        for name, table in tables.items():
+            if current.counters[name] != saved.counters[name]:
+                session.ask(f"ALTER TABLE {table} AUTO_INCREMENT = {saved.counters[name]}")
+        for trigger in triggers:
+            session.create(database, trigger)
+        return bool(triggers)
+
+    @contextlib.contextmanager
+    def _connect(self) -> Iterator[_Session]:
+        server = self._server
+        try:
+            with pymysql.connect(
+                host=server.host,
+                port=server.port,
+                user=server.user,
+                password=server.password,
+                ssl_disabled=True,
+                autocommit=True,
+                charset="utf8mb4",
+                read_timeout=_TIMEOUT_S,
+                init_command=_SESSION,
+            ) as connection:
+                yield _Session(connection)
+        except pymysql.Error as error:
+            raise HostError(f"the server reported: {' '.join(map(str, error.args))}") from error
+
+
+@contextlib.contextmanager
+def _ignoring(code: int) -> Iterator[None]:
+    try:
+        yield
+    except pymysql.Error as error:
+        if error.args[:1] != (code,):
+            raise
+
+
+def _quoted(*names: str) -> str:
+    """Quote the parts of an identifier.
+
+    >>> _quoted("shop", "a`b")
+    '`shop`.`a``b`'
+    """
+    return ".".join(f"`{name.replace('`', '``')}`" for name in names)

@@ -1,0 +1,82 @@
+"""Saves the keys, functions and configuration of a server in memory, and restores them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from redis.exceptions import ResponseError
+
+from splitbrain import HostError
+from splitbrain.systems.redis.connection import Command, ReconnectingConnection, info_of, scan
+
+_BATCH: Final = 1000
+_INTERRUPT: Final[Sequence[Command]] = (
+    ("SCRIPT", "KILL"),
+    ("FUNCTION", "KILL"),
+    ("CLIENT", "UNPAUSE"),
+)
+"""These fail if there is nothing to interrupt, or if the server is too old to have them."""
+_DISCONNECT: Final[Sequence[Command]] = (
+    ("CLIENT", "KILL", "TYPE", "normal"),
+    ("CLIENT", "KILL", "TYPE", "pubsub"),
+)
+
+
+@dataclass(frozen=True)
+class SavedKeys:
+    """A server's configuration, and the commands that recreate its data."""
+
+    configuration: Mapping[bytes, bytes]
+    commands: Sequence[Command]
+
+    async def restore(self, connection: ReconnectingConnection) -> None:
+        await connection.ask_all(_INTERRUPT)
+        await _execute(connection, _DISCONNECT)
+        current = await _configuration(connection)
+        settings: list[Command] = [
+            ("CONFIG", "SET", name, value)
+            for name, value in self.configuration.items()
+            if current.get(name) != value
+        ]
+        await _execute(connection, [*settings, *self.commands])
+
+
+async def save_keys(connection: ReconnectingConnection) -> SavedKeys:
+    """Read a server's data. Each restore gives a key the time to live that it has now."""
+    commands: list[Command] = [("FLUSHALL",), ("SCRIPT", "FLUSH")]
+    (functions,) = await connection.ask_all([("FUNCTION", "DUMP")])
+    if not isinstance(functions, ResponseError):  # Redis 7 introduced functions
+        commands.append(("FUNCTION", "RESTORE", functions, "FLUSH"))
+    for database in info_of(await connection.ask("INFO", "keyspace")):
+        select = ("SELECT", database.removeprefix("db"))
+        await connection.ask(*select)
+        commands.append(select)
+        async for keys in scan(connection, "*"):
+            replies = await _execute(
+                connection, [(command, key) for key in keys for command in ("PTTL", "DUMP")]
+            )
+            commands += [
+                ("RESTORE", key, str(max(ttl_ms, 0)), value, "REPLACE")  # SCAN may repeat keys
+                for key, ttl_ms, value in zip(keys, replies[::2], replies[1::2], strict=True)
+                if value is not None and ttl_ms not in (0, -2)  # or else it has just expired
+            ]
+    return SavedKeys(await _configuration(connection), commands)
+
+
+async def _configuration(connection: ReconnectingConnection) -> dict[bytes, bytes]:
+    reply = await connection.ask("CONFIG", "GET", "*")
+    return dict(zip(reply[::2], reply[1::2], strict=True))
+
+
+async def _execute(
+    connection: ReconnectingConnection, commands: Sequence[Command]
+) -> list[Any]:
+    replies: list[Any] = []
+    for start in range(0, len(commands), _BATCH):
+        replies += await connection.ask_all(commands[start : start + _BATCH])
+    for command, reply in zip(commands, replies, strict=True):
+        if isinstance(reply, ResponseError):
+            raise HostError(f"the server rejected {command[0]!s}: {reply}")
+    return replies
